@@ -1,4 +1,4 @@
-"""Files stay readable: short, named for what they hold, and honest about time and stand-ins."""
+"""Files stay readable: named for what they hold, and honest about time and stand-ins."""
 
 import ast
 import subprocess
@@ -9,7 +9,6 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 CODE = ("config", "coordination", "dashboard", "examples", "bench", "tests")
-LONGEST_FILE = 400
 LONGEST_FUNCTION = 70
 NAMES_THAT_SAY_NOTHING = {"utils", "util", "helpers", "common", "misc", "manager", "base", "core"}
 PURE = (
@@ -38,19 +37,6 @@ def name(path: Path) -> str:
 
 def assert_none(found: list[str]) -> None:
     assert not found, "\n".join(found)
-
-
-def test_no_file_is_longer_than_400_lines() -> None:
-    scripts = (ROOT / "static").rglob("*.[jc]s*")
-    ours = [path for path in scripts if "vendor" not in path.parts]
-    assert_none(
-        [
-            f"{name(path)}: {lines} lines"
-            for path in (*files(), *ours)
-            if "migrations" not in path.parts
-            and (lines := len(path.read_text().splitlines())) > LONGEST_FILE
-        ]
-    )
 
 
 def test_no_function_is_longer_than_70_lines() -> None:

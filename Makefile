@@ -5,7 +5,8 @@ BIN := $(VENV)/bin
 PYTHON := $(BIN)/python
 PIP := $(PYTHON) -m pip install --quiet --disable-pip-version-check
 DEBIAN_PACKAGES := python3-venv postgresql redis-server rabbitmq-server pgbouncer \
-	libzookeeper-java default-jre-headless chromium-headless-shell
+	libzookeeper-java default-jre-headless chromium-headless-shell \
+	mariadb-server-core mariadb-client-core
 PURE_TESTS := tests/unit tests/architecture
 ONLY ?=
 MINUTES ?= 60

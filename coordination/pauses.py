@@ -1,8 +1,8 @@
 """How long to wait before trying again what failed."""
 
-import time
 from random import random
 
+from coordination import clock
 from coordination.kernel.backoff import backoff_ms
 
 
@@ -23,11 +23,11 @@ class Pause:
     @property
     def lasts(self) -> bool:
         """Whether it is too early to try again."""
-        return time.monotonic() < self._until
+        return clock.monotonic() < self._until
 
     def begin(self) -> None:
         """It has just failed."""
-        self._until = time.monotonic() + self._next_s
+        self._until = clock.monotonic() + self._next_s
         self._next_s = min(self._next_s * 2, self._longest_s)
 
     def reset(self) -> None:

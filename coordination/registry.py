@@ -11,6 +11,7 @@ from coordination.connections.redis import RedisStore
 from coordination.connections.redis_async import AsyncRedisConnection
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
 from coordination.kernel.nearest import unknown_message
+from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings import RABBITMQ, REDIS, ZOOKEEPER, StoreSettings
 
 if TYPE_CHECKING:
@@ -38,7 +39,8 @@ def settings_of(alias: str) -> StoreSettings:
     stores = conf.current().stores
     # A task is given what a message says, also a list.
     if not isinstance(alias, str) or alias not in stores:
-        raise InvalidArgument(unknown_message("store", alias, stores), store=f"{alias!s:.80}")
+        shown = alias[:80] if isinstance(alias, str) else short_repr(alias)
+        raise InvalidArgument(unknown_message("store", alias, stores), store=shown)
     return stores[alias]
 
 

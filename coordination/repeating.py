@@ -1,9 +1,9 @@
 """Asking once more when a reply was lost. The call has an id, so it gets the first answer again."""
 
-import time
 from collections.abc import Callable
 from typing import TypeVar
 
+from coordination import clock
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 
 T = TypeVar("T")
@@ -14,11 +14,11 @@ def repeated(call: Callable[[int], T], *, deadline_ms: int) -> T:
 
     Raises OutcomeUnknown when neither told, and whatever else `call` raises the first time.
     """
-    due = time.monotonic() + deadline_ms / 1000
+    due = clock.monotonic() + deadline_ms / 1000
     try:
         return call(deadline_ms)
     except OutcomeUnknown as unknown:
-        left_ms = int((due - time.monotonic()) * 1000)
+        left_ms = int((due - clock.monotonic()) * 1000)
         if left_ms <= 0:
             raise
         try:

@@ -11,6 +11,7 @@ from celery import Signature, current_app
 from coordination import conf
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.arguments import json_arguments
+from coordination.kernel.reprs import short_repr
 
 ARGUMENTS_BYTES_MAX = 64 * 1024
 PARTS = frozenset({"task", "args", "kwargs", "immutable"})
@@ -46,13 +47,14 @@ def allowed(given: object, *, what: str = "then") -> "Signature[Any]":
     patterns = conf.current().continuations
     if not isinstance(task, str) or not any(fnmatchcase(task, pattern) for pattern in patterns):
         raise InvalidArgument(
-            f"{what} names task {task!r:.100}, which COORDINATION['CONTINUATIONS'] does not allow."
+            f"{what} names task {short_repr(task, 100)}, which COORDINATION['CONTINUATIONS'] does "
+            "not allow."
         )
     assert isinstance(given, dict)
     parts = {part: value for part, value in given.items() if value}
     options = parts.pop("options", {})
     if not isinstance(options, dict):
-        raise InvalidArgument(f"options of {what} must be a mapping, not {options!r:.80}.")
+        raise InvalidArgument(f"options of {what} must be a mapping, not {short_repr(options)}.")
     strange = {*set(parts) - PARTS, *set(options) - OPTIONS}
     if strange:
         raise InvalidArgument(
@@ -66,12 +68,12 @@ def allowed(given: object, *, what: str = "then") -> "Signature[Any]":
 def _refuse_bad_values(parts: dict[str, Any], options: dict[str, Any], *, what: str) -> None:
     for part, kind in (("args", list | tuple), ("kwargs", dict), ("immutable", bool)):
         if part in parts and not isinstance(parts[part], kind):
-            raise InvalidArgument(f"{part} of {what} are not {parts[part]!r:.80}.")
+            raise InvalidArgument(f"{part} of {what} are not {short_repr(parts[part])}.")
     if not isinstance(options.get("queue", ""), str):
-        raise InvalidArgument(f"queue of {what} must be a str, not {options['queue']!r:.80}.")
+        raise InvalidArgument(f"queue of {what} must be a str, not {short_repr(options['queue'])}.")
     for number in ("priority", "countdown", "expires"):
         value = options.get(number, 0)
         if not isinstance(value, int | float) or isinstance(value, bool) or not value >= 0:
-            raise InvalidArgument(f"{number} of {what} must be 0 or more, not {value!r:.80}.")
+            raise InvalidArgument(f"{number} of {what} must be 0 or more, not {short_repr(value)}.")
     given = {"args": list(parts.get("args", ())), "kwargs": dict(parts.get("kwargs", {}))}
     json_arguments(given, what=f"arguments of {what}", bytes_max=ARGUMENTS_BYTES_MAX)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import time
+from coordination import clock
 
 
 def now_ms() -> int:
     """Milliseconds since the epoch."""
-    return time.time_ns() // 1_000_000
+    return clock.time_ns() // 1_000_000

@@ -11,11 +11,11 @@ from __future__ import annotations
 import json
 import re
 from collections import deque
-from time import monotonic
 from typing import Any, Final
 
 from channels.generic.websocket import AsyncWebsocketConsumer
 
+from coordination.clock import monotonic
 from dashboard.access import may_view, rights
 from dashboard.clock import now_ms
 from dashboard.feed.asking import ask

@@ -3,7 +3,6 @@
 from collections import OrderedDict
 from collections.abc import Iterable, Mapping
 from contextlib import AbstractContextManager
-from time import monotonic
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn
 
 from django.conf import settings
@@ -20,7 +19,9 @@ from coordination.caches.reading import Ticket, reading
 from coordination.caches.stores.redis import ABSENT
 from coordination.caches.tiers import NAMES_MAX, Tiers
 from coordination.caches.types import Entry
+from coordination.clock import monotonic
 from coordination.exceptions import InvalidArgument
+from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings_rules import SettingsFault
 
 FOR_EVER_S = 1_000 * 365 * 86_400
@@ -254,7 +255,9 @@ class CoherentCache(AsynchronousCache):
         if timeout is None:
             return None
         if not isinstance(timeout, int | float) or timeout != timeout:  # noqa: PLR0124  NaN
-            raise InvalidArgument(f"timeout is a number of seconds or None, not {timeout!r:.80}.")
+            raise InvalidArgument(
+                f"timeout is a number of seconds or None, not {short_repr(timeout)}."
+            )
         if timeout > FOR_EVER_S:
             return None
         return 0 if timeout <= 0 else max(1, round(timeout * 1000))

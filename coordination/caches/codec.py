@@ -8,6 +8,7 @@ from django.utils.module_loading import import_string
 
 from coordination.caches.near import Held
 from coordination.exceptions import InvalidArgument
+from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings_rules import SettingsFault
 
 #: Nobody can change such a value, so one copy of it serves everybody.
@@ -73,7 +74,8 @@ class Codec:
             plain = self._serializer.dumps(value)
         except Exception as error:
             raise InvalidArgument(
-                f"The value of {key!r:.80}, a {type(value).__name__}, cannot be stored: {error}",
+                f"The value of {short_repr(key)}, a {type(value).__name__}, cannot be stored: "
+                f"{error}",
                 name=str(key),
             ) from error
         if isinstance(value, int) and plain.isdigit():
@@ -82,7 +84,7 @@ class Codec:
         stored = plain if self._compressor is None else self._compressor.compress(plain)
         if len(stored) > self._bytes_max:
             raise InvalidArgument(
-                f"The value of {key!r:.80} takes {len(stored)} bytes; the limit is "
+                f"The value of {short_repr(key)} takes {len(stored)} bytes; the limit is "
                 f"{self._bytes_max} (OPTIONS['VALUE_BYTES_MAX']).",
                 name=str(key),
             )
@@ -100,7 +102,8 @@ class Codec:
             value = self._serializer.loads(plain)
         except Exception as error:
             error.add_note(
-                f"So the value of {key.decode()!r:.200} cannot be read here: it was written by "
+                f"So the value of {short_repr(key.decode(), 200)} cannot be read here: it was "
+                "written by "
                 "other code, or with another SERIALIZER or COMPRESSOR. Delete it, or raise the "
                 "VERSION of the cache."
             )

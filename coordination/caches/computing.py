@@ -15,12 +15,12 @@ import inspect
 import logging
 import math
 import random
-import time
 from collections.abc import Awaitable, Callable, Generator
 from concurrent.futures import Future, wait
 from threading import Event
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from coordination import clock
 from coordination.caches.committing import is_changing
 from coordination.caches.near import Held
 from coordination.caches.stores.leases import Lease, RedisLeases, Turn
@@ -119,7 +119,7 @@ class Computing:
         if cost_s is None:
             return False
         uniform = 1.0 - random.random()  # noqa: S311  spreads callers, secures nothing
-        return time.monotonic() - cost_s * math.log(uniform) >= held.expires
+        return clock.monotonic() - cost_s * math.log(uniform) >= held.expires
 
     def _miss(self, wanted: Wanted) -> Steps:
         """Of all who do this for one value at once, one computes it."""
@@ -186,7 +186,7 @@ class Computing:
 
     def _compute(self, wanted: Wanted, token: str) -> Steps:
         name, former = wanted.name, wanted.former
-        began = time.monotonic()
+        began = clock.monotonic()
         try:
             value = yield Compute()
         except BaseException as error:
@@ -198,7 +198,7 @@ class Computing:
             return self._given(former)
         if len(self._costs) >= COSTS_MAX:
             self._costs.clear()
-        self._costs[name] = time.monotonic() - began
+        self._costs[name] = clock.monotonic() - began
         if token:
             yield Ask(lambda: self._keep(wanted, value, token))
         return value

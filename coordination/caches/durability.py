@@ -4,6 +4,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
 
+from coordination import clock
 from coordination.caches.journal_options import Durability, JournalOptions, WhenFull
 from coordination.caches.stores.journalled import FULL, Send
 from coordination.connections.redis import RedisStore
@@ -106,8 +107,8 @@ class CachePromise:
             if reply is not None:
                 self._see_through([key])
             return reply
-        until, attempt = time.monotonic() + options.wait_ms / 1000, 0
-        while options.when_full is WhenFull.BLOCK and (now := time.monotonic()) < until:
+        until, attempt = clock.monotonic() + options.wait_ms / 1000, 0
+        while options.when_full is WhenFull.BLOCK and (now := clock.monotonic()) < until:
             attempt += 1
             wait_ms = pause_ms(attempt, base_ms=AGAIN_MS, cap_ms=AGAIN_MS_MAX)
             time.sleep(min(wait_ms / 1000, until - now))

@@ -9,7 +9,6 @@ lease has passed finds the other's token, and writes nothing.
          └────────────────────────── forget the entries ◀────────────────┘
 """
 
-import time
 import uuid
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
@@ -17,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 from django.core.exceptions import ObjectDoesNotExist, ValidationError
 from django.db import DataError, IntegrityError, connections, transaction
 
-from coordination import failpoints
+from coordination import clock, failpoints
 from coordination.caches.behind import Behind, Change
 from coordination.caches.stores.journal import Entry, Held, Journal
 from coordination.caches.stores.redis import SHARDS
@@ -104,7 +103,7 @@ class Flusher:
         Raises what the database raises, and those of the store; then nothing is lost, and the next
         step does it again.
         """
-        now = time.monotonic()
+        now = clock.monotonic()
         if now >= self._renew_at or not self._held.tokens:
             self._held = self._journal.hold(
                 self._owner, lease_ms=LEASE_MS, shards=shards, guest=self._guest
@@ -131,7 +130,7 @@ class Flusher:
         if not self._journal.acknowledge(self._held, entries):
             self._renew_at = 0.0
         self._forget(_overtaken(refused))
-        self._adapt(entries, time.monotonic() - now)
+        self._adapt(entries, clock.monotonic() - now)
         return len(entries)
 
     def retry(self) -> None:

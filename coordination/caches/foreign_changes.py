@@ -10,6 +10,7 @@ from typing import Any, Final
 from django.db import models
 
 from coordination.exceptions import ConflictError
+from coordination.kernel.reprs import short_repr
 
 FIELD: Final = "version"
 STEP: Final = 2**20
@@ -33,7 +34,7 @@ def refuse_overtaken(rows: "models.QuerySet[Any]", unique: str, read: Mapping[An
     for key, version in read.items():
         now = standing.get(key)
         if now is None or (now - version) % STEP:
-            row = f"{rows.model._meta.label} {key!r:.80}"
+            row = f"{rows.model._meta.label} {short_repr(key)}"
             what = "deleted" if now is None else "changed by others"
             raise ConflictError(
                 f"{row} was {what} after the cached value was read from it.",

@@ -11,6 +11,7 @@ import threading
 import time
 import uuid
 
+from coordination import clock
 from coordination.caches.near import Near
 from coordination.caches.reporting import Reporter
 from coordination.caches.stores.redis import RedisValues
@@ -93,11 +94,11 @@ class Listener:
 
     def _is_asking(self) -> bool:
         newest = max(self._asked.values(), default=0.0)
-        return time.monotonic() - newest < self._patience_s
+        return clock.monotonic() - newest < self._patience_s
 
     def _question(self) -> int:
         question = next(self._questions)
-        self._asked[question] = time.monotonic()
+        self._asked[question] = clock.monotonic()
         return question
 
     def _run(self) -> None:
@@ -129,13 +130,13 @@ class Listener:
             self._asked.clear()
             # It brings the script to a server that lacks it.
             self._values.echo(self._own, self._question())
-            listening_since = time.monotonic()
+            listening_since = clock.monotonic()
             while not self._closed.is_set():
                 self._tick()
                 messages = subscription.messages(self.look_s)
                 if subscription.cut or (not messages and self.is_silent(LOOK_S)):
                     return False
-                if time.monotonic() - max(self._near.fresh_at, listening_since) > IDLE_S:
+                if clock.monotonic() - max(self._near.fresh_at, listening_since) > IDLE_S:
                     return True
                 for message in messages:
                     self.hear(message)
@@ -152,7 +153,7 @@ class Listener:
 
     def is_silent(self, seconds: float) -> bool:
         """Whether a question has waited so long: half a connection looks like a quiet one."""
-        now = time.monotonic()
+        now = clock.monotonic()
         # Without a thread nobody would hear the answer; the next read begins one.
         return bool(self._thread) and now - min(list(self._asked.values()), default=now) > seconds
 
@@ -168,7 +169,7 @@ class Listener:
             return
         asked_at = self._asked.get(told.asked)
         if asked_at is not None:
-            heard_at = time.monotonic()
+            heard_at = clock.monotonic()
             self._near.hear_echo(told, asked_at=asked_at)
             self._near.ages.vouch(asked_at=asked_at, heard_at=heard_at, at_us=told.at_us)
             # An earlier question that is not answered by now was lost on its way.

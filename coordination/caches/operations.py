@@ -4,7 +4,6 @@ A deed is recorded before it is done, so that nobody acts without a name and a r
 """
 
 import logging
-import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -12,6 +11,7 @@ from typing import Any, Final
 from django.conf import settings
 from django.core.cache import caches
 
+from coordination import clock
 from coordination.caches.backend import CoherentCache
 from coordination.caches.recording import append
 from coordination.caches.stores.reports import Reports
@@ -187,9 +187,9 @@ def _with_owners(alias: str) -> WriteMigrateCache:
 
 def _remove_below(cache: CoherentCache, beginning: str, remove: Remove) -> Removed:
     """Page by page; each removal is told to every process."""
-    end, values = time.monotonic() + WITHIN_S, 0
+    end, values = clock.monotonic() + WITHIN_S, 0
     for names in cache.tiers.values.names(cache.name_of(beginning)):
-        if time.monotonic() > end:
+        if clock.monotonic() > end:
             return Removed(values=values, whole=False)
         values += sum(remove(names))
     return Removed(values=values, whole=True)

@@ -7,6 +7,7 @@ from typing import TypeVar
 
 from coordination.caches.types import Notify, OnStale
 from coordination.connections.redis import CONNECT_MS, DEADLINE_MS
+from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings_rules import (
     SettingsFault,
     count,
@@ -79,7 +80,7 @@ def parse_options(raw: object, *, more: Sequence[str] = (), where: str = WHERE) 
     sizes = {} if isinstance(near, bool) else table(near, f"{where}['L1']", _NEAR_KEYS)
     protocol = top.get("PROTOCOL", 2)
     if protocol not in (2, 3):
-        raise SettingsFault(f"{where}['PROTOCOL'] must be 2 or 3, not {protocol!r:.80}.")
+        raise SettingsFault(f"{where}['PROTOCOL'] must be 2 or 3, not {short_repr(protocol)}.")
     return CacheOptions(
         max_staleness_ms=duration(top, "MAX_STALENESS", MAX_STALENESS_S, where),
         on_stale=choice(OnStale, top, "ON_STALE", OnStale.BYPASS, where),

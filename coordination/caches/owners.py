@@ -2,12 +2,12 @@
 
 import atexit
 import threading
-import time
 import weakref
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
+from coordination import clock
 from coordination.caches.listening import IDLE_S, Listener
 from coordination.caches.near import NEVER, Held, Near
 from coordination.caches.options import CacheOptions
@@ -91,7 +91,7 @@ class OwnersTiers(Tiers):
         entry = super().entry(key)
         if entry is None:
             return None
-        if self.ownership.newest(key, time.monotonic()) == entry.version:
+        if self.ownership.newest(key, clock.monotonic()) == entry.version:
             return replace(entry, bound=0.0, owner=self.ownership.node)
         return replace(entry, owner=self.values.owner(key))
 
@@ -106,7 +106,7 @@ class OwnersTiers(Tiers):
 
     def _own(self, key: bytes) -> Held | None:
         """The value in Redis, where this process owns it and has it."""
-        now = time.monotonic()
+        now = clock.monotonic()
         number = self.ownership.newest(key, now)
         held = self.near.held.get(key)
         if number is None or held is None or held.number != number or now >= held.expires:
@@ -167,7 +167,7 @@ class OwnersListener(Listener):
                 self._owned.leave()
 
     def _tick(self) -> None:
-        now = time.monotonic()
+        now = clock.monotonic()
         if now < self._renew_at or now - self._ownership.used_at > IDLE_S:
             return
         if self._ownership.is_drained:
@@ -203,7 +203,7 @@ class OwnersListener(Listener):
                 self._owned.let_go(key, int(epoch))
         elif message.startswith(GIVEN):
             key = message.removeprefix(GIVEN)
-            self._ownership.begin(key, is_change=False, now=time.monotonic())
+            self._ownership.begin(key, is_change=False, now=clock.monotonic())
             with suppress(CoordinationError):  # the next read brings it
                 self._fetch([key])
         elif message == DRAIN:

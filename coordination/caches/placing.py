@@ -6,6 +6,7 @@ from typing import Protocol
 from django.utils.module_loading import import_string
 
 from coordination.caches.owning import Ownership
+from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings_rules import SettingsFault
 from coordination.membership.ring import Ring
 
@@ -40,7 +41,7 @@ def placing(option: str, ownership: Ownership) -> Placing:
     except ImportError as error:
         raise SettingsFault(
             f"OPTIONS['OWNER'] must be {', '.join(map(repr, _KNOWN))} or the dotted path of a "
-            f"function, not {option!r:.80}: {error}"
+            f"function, not {short_repr(option)}: {error}"
         ) from error
 
 

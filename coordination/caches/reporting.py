@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import logging
 import secrets
-import time
 from collections.abc import Callable
 from typing import Any, Final
 
+from coordination import clock
 from coordination.caches.near import Near
 from coordination.caches.stores.reports import DEADLINE_MS, Reports
 from coordination.caches.telling import Change, Question
@@ -51,24 +51,24 @@ class Reporter:
         self._heard += 1
         apart = self._near.ages.apart
         if apart is not None and self._heard % LOOKED_AT == 1:
-            lag_us = time.monotonic() * 1e6 + apart.most_us - change.at_us
+            lag_us = clock.monotonic() * 1e6 + apart.most_us - change.at_us
             self._lag_us = max(self._lag_us, round(lag_us))
 
     def step(self) -> None:
         """Tell, if it is time and something was read since. An outage is nobody's business here."""
-        began_at = time.monotonic()
+        began_at = clock.monotonic()
         if began_at < self._due_at or self._near.ages.apart is None:
             return
         try:
             self._report(began_at)
         except CoordinationError as error:
             logger.info("the copies of a cache were not reported: %s", error)
-        ended_at = time.monotonic()
+        ended_at = clock.monotonic()
         self._due_at = ended_at + max(EVERY_S, (ended_at - began_at) * TIMES)
 
     def answer(self, asked: Question) -> None:
         """Say which version of a key this process has."""
-        near, now = self._near, time.monotonic()
+        near, now = self._near, clock.monotonic()
         held = near.held.get(asked.key)
         said: dict[str, Any] = {"process": self._process, "version": None}
         if held is not None and now < held.expires:

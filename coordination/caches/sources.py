@@ -19,6 +19,7 @@ from django.utils.module_loading import import_string
 from coordination.caches.foreign_changes import FIELD, is_versioned, refuse_overtaken
 from coordination.caches.upserting import Upsert
 from coordination.exceptions import InvalidArgument
+from coordination.kernel.reprs import short_repr
 
 DEFAULT = "default"
 
@@ -91,7 +92,8 @@ class ModelSource:
         """Raise InvalidArgument where the row of `key` cannot take `value`."""
         if self._known(key) is None:
             raise InvalidArgument(
-                f"{type(self).__name__} has no row for the key {key!r:.80}: its keys are like "
+                f"{type(self).__name__} has no row for the key {short_repr(key)}: its keys are "
+                "like "
                 f"{self.key!r}.",
                 name=key,
             )
@@ -99,13 +101,15 @@ class ModelSource:
             return
         if not isinstance(value, Mapping) or set(value) | self._spare != set(self._names):
             raise InvalidArgument(
-                f"{type(self).__name__} takes a dict of {', '.join(self._names)} for {key!r:.80}, "
-                f"not {value!r:.80}.",
+                f"{type(self).__name__} takes a dict of {', '.join(self._names)} for "
+                f"{short_repr(key)}, "
+                f"not {short_repr(value)}.",
                 name=key,
             )
         if self._is_compared and type(value.get(FIELD, 0)) is not int:
             raise InvalidArgument(
-                f"The {FIELD} of {key!r:.80} is {value[FIELD]!r:.80}: it is the number that was "
+                f"The {FIELD} of {short_repr(key)} is {short_repr(value[FIELD])}: it is the number "
+                "that was "
                 "read, or left out to overwrite whatever stands.",
                 name=key,
             )

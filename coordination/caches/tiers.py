@@ -4,13 +4,13 @@ Django makes a backend object for each thread or request; what they share is her
 """
 
 import os
-import time
 import weakref
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextvars import ContextVar
 from typing import Any, ClassVar
 
+from coordination import clock
 from coordination.caches.codec import Codec, made
 from coordination.caches.computing import Computing
 from coordination.caches.listening import Listener
@@ -104,7 +104,7 @@ class Tiers:
             fresh_at, heard = self.near.fresh_at, self.near.numbers
             for key in keys:
                 held = self.near.held.get(key)
-                if held is None or time.monotonic() >= held.expires:
+                if held is None or clock.monotonic() >= held.expires:
                     continue
                 is_fresh = self._is_fresh(fresh_at) and (
                     reading is None
@@ -113,7 +113,7 @@ class Tiers:
                 (found if is_fresh else stale)[key] = held
                 if is_fresh:
                     held.hits += 1
-                    held.read_at = time.monotonic()
+                    held.read_at = clock.monotonic()
         missing = [key for key in keys if key not in found]
         if missing:
             found |= self._asked(missing, stale if reading is None else {})
@@ -148,7 +148,7 @@ class Tiers:
 
     def _is_fresh(self, fresh_at: float) -> bool:
         """Whether copies may be read that were right at this moment; asks for an echo in time."""
-        age_s = time.monotonic() - fresh_at
+        age_s = clock.monotonic() - fresh_at
         if age_s > self.soon_s:
             self.listener.ask()
         return age_s <= self.stale_s
@@ -159,10 +159,10 @@ class Tiers:
         held = self.near.held.get(key)
         if held is None or self.reading.get() is not None:
             return None
-        if not self._is_fresh(fresh_at) or time.monotonic() >= held.expires:
+        if not self._is_fresh(fresh_at) or clock.monotonic() >= held.expires:
             return None
         held.hits += 1
-        held.read_at = time.monotonic()
+        held.read_at = clock.monotonic()
         return held
 
     def ended(self, key: bytes, *, within_s: float) -> Held | None:
@@ -171,7 +171,7 @@ class Tiers:
         held = self.near.held.get(key)
         if held is None or self.reading.get() is not None or not self._is_fresh(fresh_at):
             return None
-        return held if held.expires <= time.monotonic() < held.expires + within_s else None
+        return held if held.expires <= clock.monotonic() < held.expires + within_s else None
 
     def entry(self, key: bytes) -> Entry | None:
         """The value as `find` gives it, with what is known of it."""
@@ -179,7 +179,7 @@ class Tiers:
         held = self.find(key)
         if held is None:
             return None
-        now = time.monotonic()
+        now = clock.monotonic()
         if self.near.clock_us:
             at_us = int(now * 1_000_000) + self.near.clock_us
         else:
@@ -201,7 +201,7 @@ class Tiers:
         claims = [self.near.claim(key) for key in keys]
         found: list[Held | None] = [None] * len(keys)
         try:
-            asked_at = time.monotonic()
+            asked_at = clock.monotonic()
             found = [self._held(key, stored, asked_at) for key, stored in self._read(keys)]
         finally:
             for key, claim, held in zip(keys, claims, found, strict=True):
@@ -237,7 +237,7 @@ class Tiers:
         claim = self.near.claim(key) if self.options.near else None
         held = version = None
         try:
-            asked_at = time.monotonic()
+            asked_at = clock.monotonic()
             version = self.values.write(
                 key,
                 stored,

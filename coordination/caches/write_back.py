@@ -10,6 +10,7 @@ from typing import Any, ClassVar, TypeVar
 from django.core.cache.backends.base import default_key_func
 from django.db import Error as DatabaseError
 
+from coordination import clock
 from coordination.caches.apart import apart, tidy
 from coordination.caches.backend import CoherentCache
 from coordination.caches.behind import Behind
@@ -26,6 +27,7 @@ from coordination.connections.database import in_transaction
 from coordination.connections.redis import RedisStore
 from coordination.exceptions import CoordinationError, NotSupportedByStore
 from coordination.kernel.durations import to_ms
+from coordination.kernel.reprs import short_repr
 from coordination.pauses import pause_ms
 
 logger = logging.getLogger(__name__)
@@ -104,13 +106,13 @@ class WriteBackTiers(Tiers):
 
     def flush(self, shards: Collection[int], wait_s: float) -> bool:
         """Whether the database has within `wait_s` what these shards have in the journal now."""
-        until, attempt = time.monotonic() + wait_s, 0
+        until, attempt = clock.monotonic() + wait_s, 0
         fault: Exception | None = None
         ends = self.journal.ends(shards)
         flusher = Flusher(self.journal, self.behind, guest=True)
         try:
             while self.journal.is_behind(ends):
-                flusher.patience_ms = max(AGAIN_MS, int((until - time.monotonic()) * 1000))
+                flusher.patience_ms = max(AGAIN_MS, int((until - clock.monotonic()) * 1000))
                 try:
                     if self._help(flusher, list(ends)):
                         attempt = 0
@@ -119,7 +121,7 @@ class WriteBackTiers(Tiers):
                     fault = error  # it is tried again, here or by `concord flush`
                 attempt += 1
                 wait_ms = pause_ms(attempt, base_ms=AGAIN_MS, cap_ms=AGAIN_MS_MAX)
-                if (left_s := until - time.monotonic()) <= 0:
+                if (left_s := until - clock.monotonic()) <= 0:
                     if fault is not None:
                         logger.warning("cache %s could not be flushed: %s", self.name, fault)
                     return False
@@ -225,7 +227,7 @@ class WriteBackCache(CoherentCache):
         if version not in (None, self.version) and self.tiers.behind.loads:
             raise NotSupportedByStore(
                 f"Cache {self.tiers.name!r} writes back: a row has no other version than "
-                f"{self.version!r}, so there is none with version={version!r:.40}.",
+                f"{self.version!r}, so there is none with version={short_repr(version, 40)}.",
                 store=self.tiers.name,
             )
         return super()._name(key, version)

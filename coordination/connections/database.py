@@ -11,13 +11,13 @@ transaction and does not know of prepared statements.
 """
 
 import json
-import time
 from typing import Any
 
 import psycopg
 from django.db import InterfaceError, OperationalError, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
+from coordination import clock
 from coordination.connections.database_errors import (
     NOT_IN_PREREQUISITE_STATE,
     UNDEFINED_OBJECT,
@@ -87,7 +87,7 @@ def start(
 
     `alone` makes them a transaction of their own where `atomic()` is open and nothing sent in it.
     """
-    due = time.monotonic() + deadline_ms / 1000
+    due = clock.monotonic() + deadline_ms / 1000
     connection = connections[using]
     try:
         pipeline = _pipeline(connection)

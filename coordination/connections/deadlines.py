@@ -7,7 +7,6 @@ SQLite has no server; a file that stays locked is given up after its own `timeou
 """
 
 import select
-import time
 from collections.abc import Callable, Generator, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
@@ -20,6 +19,7 @@ from psycopg.generators import fetch_many
 from psycopg.pq import TransactionStatus
 from psycopg.waiting import Ready, Wait
 
+from coordination import clock
 from coordination.connections.database import in_transaction, translate
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 
@@ -177,7 +177,7 @@ def _wait(
     raw: psycopg.Connection[Any], generator: Generator[Wait, Ready, Any], *_: Any, **__: Any
 ) -> Any:
     """As psycopg's `Connection.wait`, until the deadline."""
-    due = time.monotonic() + STATEMENT_MS / 1000
+    due = clock.monotonic() + STATEMENT_MS / 1000
     poll = select.poll()
     try:
         wanted = next(generator)
@@ -211,13 +211,13 @@ def _looking(
     look: Callable[[], object] | None,
 ) -> Generator[Wait, Ready | int, Any]:
     """The same generator: psycopg goes on with it every 0.1 s."""
-    since, look_after_s = time.monotonic(), LOOK_AFTER_S
+    since, look_after_s = clock.monotonic(), LOOK_AFTER_S
     try:
         wanted = next(generator)
         while True:
             ready = yield wanted
             if not ready:
-                passed_s = time.monotonic() - since
+                passed_s = clock.monotonic() - since
                 if passed_s >= limit_s:
                     raise _given_up(raw)
                 if look is not None and passed_s >= look_after_s:
@@ -230,7 +230,7 @@ def _looking(
 
 def _ready(raw: psycopg.Connection[Any], poll: "select.poll", due: float) -> Ready:
     try:
-        found = poll.poll(max(0.0, due - time.monotonic()) * 1000)
+        found = poll.poll(max(0.0, due - clock.monotonic()) * 1000)
     except BaseException:
         # Interrupted: the answer is still to come, and would be taken for that to the next one.
         raw.pgconn.finish()

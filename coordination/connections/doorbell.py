@@ -12,11 +12,12 @@ import os
 import secrets
 import select
 import threading
-import time
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
+
+from coordination import clock
 
 logger = logging.getLogger(__name__)
 
@@ -82,7 +83,7 @@ class Doorbell:
 
     def _run(self, pipe: int, path: Path) -> None:
         rest = b""
-        wanted_at = time.monotonic()
+        wanted_at = clock.monotonic()
         poll = select.poll()
         poll.register(pipe, select.POLLIN)
         while True:
@@ -91,7 +92,7 @@ class Doorbell:
                     *ids, rest = (rest + os.read(pipe, _READ_BYTES)).split(b"\n")
                     for id_ in ids:
                         self._heard(id_.decode(errors="replace"))
-            now = time.monotonic()
+            now = clock.monotonic()
             with self._mutex:
                 if self._wanted():
                     wanted_at = now

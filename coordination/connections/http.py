@@ -11,7 +11,6 @@ import os
 import socket
 import ssl
 import threading
-import time
 from collections import deque
 from collections.abc import Mapping
 from contextlib import suppress
@@ -21,6 +20,8 @@ from http.client import HTTPException, HTTPResponse
 from select import POLLIN, poll
 from typing import cast
 from urllib.parse import SplitResult, urlsplit
+
+from coordination import clock
 
 ANSWER_BYTES_MAX = 64 * 1024
 IDLE_MAX = 8
@@ -60,11 +61,11 @@ class _Wire:
     def __init__(self, origin: Origin, until: float) -> None:
         self.origin = origin
         self.socket = _connected(origin, until)
-        self.used_at = time.monotonic()
+        self.used_at = clock.monotonic()
 
     def usable(self) -> bool:
         """Whether the idle connection is open and clean: a silent one has no event."""
-        if time.monotonic() - self.used_at > IDLE_S:
+        if clock.monotonic() - self.used_at > IDLE_S:
             return False
         waiting = poll()
         waiting.register(self.socket, POLLIN)
@@ -115,7 +116,7 @@ class _Pool:
             wire.close()
 
     def put(self, wire: _Wire) -> None:
-        wire.used_at = time.monotonic()
+        wire.used_at = clock.monotonic()
         with self._mutex:
             idle = self._idle.setdefault(wire.origin, deque())
             idle.append(wire)
@@ -263,7 +264,7 @@ def _reached(host: str, port: int, until: float) -> socket.socket:
 
 
 def _left(until: float) -> float:
-    left = until - time.monotonic()
+    left = until - clock.monotonic()
     if left <= 0:
         raise TimeoutError("the deadline has passed")
     return left

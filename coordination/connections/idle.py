@@ -5,11 +5,12 @@ let go in every forked child before any other code of it runs.
 """
 
 import os
-import time
 import weakref
 from collections import deque
 from contextlib import suppress
 from typing import Any, ClassVar, Generic, Protocol, TypeVar
+
+from coordination import clock
 
 LATE_S = 10.0
 """How long an answer that nobody waits for may take before its connection is given up."""
@@ -86,7 +87,7 @@ class Idle(Generic[AnyWire, AnyLate]):
                 return
             if late.advance():
                 continue
-            if len(self._late) >= self.late_max or late.at < time.monotonic() - LATE_S:
+            if len(self._late) >= self.late_max or late.at < clock.monotonic() - LATE_S:
                 late.drop()
             else:
                 self._late.append(late)
@@ -97,7 +98,7 @@ class Idle(Generic[AnyWire, AnyLate]):
         A machine without power closes no connection. Each of the idle ones would let one more call
         wait for its whole deadline, while the address may lead to another server by now.
         """
-        if time.monotonic() - since >= SILENCE_S:
+        if clock.monotonic() - since >= SILENCE_S:
             self.drop()
 
     def drop(self) -> None:

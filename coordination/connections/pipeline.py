@@ -9,7 +9,6 @@ import itertools
 import logging
 import math
 import select
-import time
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -23,6 +22,7 @@ from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.pq.abc import PGresult
 from psycopg.types.datetime import TimestamptzLoader
 
+from coordination import clock
 from coordination.connections.database_errors import ConnectionLost, translate
 from coordination.exceptions import CoordinationError
 
@@ -287,7 +287,7 @@ def wait(*exchanges: Exchange) -> None:
             poll.register(pipeline.socket, _events(pipeline))
     while waiting:
         due = min(each.pipeline.due for each in waiting.values() if each.pipeline)
-        left_ms = (due - time.monotonic()) * 1000
+        left_ms = (due - clock.monotonic()) * 1000
         for socket, _ in poll.poll(max(0.0, left_ms)):
             exchange = waiting[socket]
             assert exchange.pipeline is not None
@@ -306,7 +306,7 @@ def _events(pipeline: Pipeline) -> int:
 
 
 def _expire(waiting: dict[int, Exchange], poll: "select.poll") -> None:
-    now = time.monotonic()
+    now = clock.monotonic()
     for socket, exchange in list(waiting.items()):
         if exchange.pipeline is not None and exchange.pipeline.due <= now:
             poll.unregister(socket)

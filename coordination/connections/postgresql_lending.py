@@ -1,9 +1,9 @@
 """Whether a pool in front of PostgreSQL, as PgBouncer, lends its connections by transaction."""
 
-import time
 from contextlib import closing
 from dataclasses import replace
 
+from coordination import clock
 from coordination.connections import database
 from coordination.connections.database import Statement, StatementRefused
 from coordination.connections.postgresql_wire import Wire, WireLost, target_of
@@ -20,7 +20,7 @@ def lends_by_transaction(alias: str) -> bool:
 
     False as well where a second one cannot be had.
     """
-    target, until = replace(target_of(alias), prepares=False), time.monotonic() + DEADLINE_S
+    target, until = replace(target_of(alias), prepares=False), clock.monotonic() + DEADLINE_S
     try:
         with closing(Wire(target, until)) as one, closing(Wire(target, until)) as other:
             pairs = [(one.run(BACKEND, (), until), other.run(BACKEND, (), until)) for _ in range(3)]

@@ -11,7 +11,6 @@ import math
 import os
 import secrets
 import threading
-import time
 import weakref
 from collections.abc import Callable
 from typing import Any
@@ -19,6 +18,7 @@ from typing import Any
 from django.db.backends.base.base import NO_DB_ALIAS
 from django.db.backends.signals import connection_created
 
+from coordination import clock
 from coordination.connections.database_errors import StatementRefused
 from coordination.connections.postgresql_pool import Pool
 from coordination.connections.postgresql_wire import Wire, WireLost
@@ -141,10 +141,10 @@ class Listener:
         self._stopping.wait(pause_s)
 
     def _connect_and_listen(self) -> None:
-        wire = self._wire = self._pool.open(time.monotonic() + CONNECT_S)
+        wire = self._wire = self._pool.open(clock.monotonic() + CONNECT_S)
         try:
             command = f"LISTEN {self._channel}".encode()
-            wire.run(command, (), time.monotonic() + ECHO_DEADLINE_S)
+            wire.run(command, (), clock.monotonic() + ECHO_DEADLINE_S)
             self._missed()
             self._listen(wire)
         finally:
@@ -153,9 +153,9 @@ class Listener:
 
     def _listen(self, wire: Wire) -> None:
         """Until nobody has wanted it for a while. Raises WireLost, Deaf, CoordinationError."""
-        wanted_at, asked_at, echoed = time.monotonic(), -math.inf, True
+        wanted_at, asked_at, echoed = clock.monotonic(), -math.inf, True
         while not self._stopping.is_set():
-            now = time.monotonic()
+            now = clock.monotonic()
             if self._wanted():
                 wanted_at = now
             elif now - wanted_at > IDLE_S:

@@ -1,7 +1,6 @@
 """A few PostgreSQL connections of this process to one alias, none of them Django's."""
 
 import os
-import time
 import weakref
 from collections.abc import Sequence
 from typing import Any
@@ -10,6 +9,7 @@ from django.db import connections
 from django.db.backends.base.base import NO_DB_ALIAS
 from django.db.backends.signals import connection_created
 
+from coordination import clock
 from coordination.connections.database_errors import READ_ONLY, StatementRefused
 from coordination.connections.idle import Idle
 from coordination.connections.permits import Permits
@@ -54,7 +54,7 @@ class Pool(Idle[Wire, "Sent"]):
         Raises StoreUnavailable when it was not applied, OutcomeUnknown when it was sent and not
         answered in time, StatementRefused with an error that the statement itself raised (CL...).
         """
-        until = time.monotonic() + deadline_ms / 1000
+        until = clock.monotonic() + deadline_ms / 1000
         query, values = sql.encode(), [_packed(value) for value in params]
         for _ in range(TRIES):
             try:
@@ -101,11 +101,11 @@ class Pool(Idle[Wire, "Sent"]):
         if self._pid != os.getpid():
             self.forget()
         free = self._free
-        if not free.acquire(timeout=max(0.0, until - time.monotonic())):
+        if not free.acquire(timeout=max(0.0, until - clock.monotonic())):
             raise self._not_sent(f"all {OPEN_MAX} connections are in use")
         try:
             wire = self._take(until)
-            sent_at = time.monotonic()
+            sent_at = clock.monotonic()
             try:
                 rows = wire.run(query, values, until)
             except StatementRefused as refused:
@@ -132,7 +132,7 @@ class Pool(Idle[Wire, "Sent"]):
     def open(self, until: float) -> Wire:
         """A connection of the caller's own, not counted. Raises WireLost."""
         target = self._aim()
-        wire = Wire(target, min(until, time.monotonic() + self._connect_s))
+        wire = Wire(target, min(until, clock.monotonic() + self._connect_s))
         if wire.place != target.places[0]:  # after a failover: the next need not try the others
             self._target = target.first(wire.place)
         return wire
@@ -158,7 +158,7 @@ class Pool(Idle[Wire, "Sent"]):
         return super().take_idle()
 
     def _give_back(self, wire: Wire) -> None:
-        now = wire.used_at = time.monotonic()
+        now = wire.used_at = clock.monotonic()
         self._idle.append(wire)
         while self._idle and self._idle[0].used_at < now - IDLE_S:
             try:
@@ -211,7 +211,7 @@ class Sent:
     """A statement that was sent, and its rows to come. One thread uses it."""
 
     def __init__(self, wire: Wire, pool: Pool, free: Permits) -> None:
-        self.at = time.monotonic()
+        self.at = clock.monotonic()
         self._pid = os.getpid()
         self.wire = wire
         self._pool = pool

@@ -7,7 +7,6 @@ that is stopped, and a lock must not be part of the caller's transaction.
 import itertools
 import os
 import select
-import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
@@ -18,6 +17,7 @@ from psycopg import pq
 from psycopg.conninfo import make_conninfo
 from psycopg.pq import ConnStatus, DiagnosticField, ExecStatus, PollingStatus, TransactionStatus
 
+from coordination import clock
 from coordination.connections.database_errors import CONNECTION_FAILURES, StatementRefused
 from coordination.connections.pipeline import FORGOTTEN
 
@@ -87,7 +87,7 @@ class Wire:
 
     def __init__(self, target: Target, until: float) -> None:
         """Connect. Raises WireLost when that is not done at `until`, monotonic seconds."""
-        self.used_at = time.monotonic()
+        self.used_at = clock.monotonic()
         self._prepares = target.prepares
         self._prepared: dict[bytes, bytes] = {}
         self._numbers = itertools.count()
@@ -195,7 +195,7 @@ class Wire:
         """Connect to the first server that lets us in; each has its share of the time."""
         failures = []
         for tried, place in enumerate(target.places):
-            now = time.monotonic()
+            now = clock.monotonic()
             share_s = max(0.0, until - now) / (len(target.places) - tried)
             try:
                 # Only the name of a host is looked up without heed of the time: by the C library.
@@ -290,7 +290,7 @@ def _rows(result: pq.abc.PGresult) -> list[Row]:
 
 
 def _left_ms(until: float) -> float:
-    return max(0.0, until - time.monotonic()) * 1000
+    return max(0.0, until - clock.monotonic()) * 1000
 
 
 def _words(error: Exception) -> str:

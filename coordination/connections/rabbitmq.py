@@ -18,13 +18,13 @@ import logging
 import os
 import select
 import threading
-import time
 import weakref
 from collections import deque
 from collections.abc import Callable, Mapping
 from enum import Enum
 from typing import Any, NamedTuple, TypeVar
 
+from coordination import clock
 from coordination.connections.rabbitmq_address import address_of
 from coordination.connections.rabbitmq_answers import Answer, Call, Steps
 from coordination.connections.rabbitmq_channel import Arrived, Channel, Envelope, Verdict
@@ -258,7 +258,7 @@ class RabbitMQStore:
         while True:
             self._listen(bell[0])
             self._begin_handed()
-            now = time.monotonic()
+            now = clock.monotonic()
             for key, (at, action) in list(self._timers.items()):
                 if at <= now:
                     del self._timers[key]
@@ -284,8 +284,8 @@ class RabbitMQStore:
         for wire in self._wires.values():
             poll.register(wire.number, select.POLLIN | (wire.waits_to_write and select.POLLOUT))
         ends = [at for at, _ in list(self._timers.values())]
-        until = min(ends, default=time.monotonic() + TICK_S)
-        wait_s = max(0.0, min(TICK_S, until - time.monotonic()))
+        until = min(ends, default=clock.monotonic() + TICK_S)
+        wait_s = max(0.0, min(TICK_S, until - clock.monotonic()))
         ready = dict(poll.poll(wait_s * 1000))
         if bell in ready:
             with contextlib.suppress(BlockingIOError):

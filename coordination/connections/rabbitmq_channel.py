@@ -7,7 +7,6 @@ connection, with no deadline.
 from __future__ import annotations
 
 import itertools
-import time
 from collections.abc import Callable, Mapping, Sequence
 from enum import Enum
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -17,6 +16,7 @@ from amqp import spec
 from amqp.basic_message import Message
 from amqp.serialization import dumps, loads
 
+from coordination import clock
 from coordination.connections.rabbitmq_answers import Answer
 from coordination.connections.rabbitmq_errors import RabbitMQLost, RabbitMQRefused
 
@@ -310,7 +310,7 @@ class Channel:
         batch.verdicts[index] = verdict
         batch.left -= 1
         if verdict is Verdict.REFUSED and self.refused_at is None:
-            self.refused_at = time.monotonic()
+            self.refused_at = clock.monotonic()
         if batch.left == 0:
             batch.answer.give(batch.verdicts)
         self._close_if_over()

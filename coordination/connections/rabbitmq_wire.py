@@ -11,13 +11,13 @@ import contextlib
 import os
 import socket
 import ssl
-import time
 from struct import unpack_from
 from typing import Any
 
 import amqp
 from amqp.method_framing import frame_writer
 
+from coordination import clock
 from coordination.connections.rabbitmq_address import Address
 from coordination.connections.rabbitmq_answers import Steps
 from coordination.connections.rabbitmq_channel import Channel
@@ -109,7 +109,7 @@ class Wire:
         """
         present = self._confirming
         refused_at = None if present is None else present.refused_at
-        if present and refused_at and time.monotonic() > refused_at + REFUSED_S:
+        if present and refused_at and clock.monotonic() > refused_at + REFUSED_S:
             present.retire()
             present = None
         if present is None or present.retired or not present.open:

@@ -8,10 +8,10 @@ A Redis in cluster mode is found to be one behind the first call.
 """
 
 import hashlib
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
+from coordination import clock
 from coordination.connections.redis_cluster import Cluster, is_elsewhere
 from coordination.connections.redis_errors import (
     READONLY,
@@ -186,7 +186,7 @@ class RedisStore:
         return f"<RedisStore {self.alias} at {self.address}>"
 
     def _until(self, deadline_ms: int | None) -> float:
-        return time.monotonic() + (self.deadline_ms if deadline_ms is None else deadline_ms) / 1000
+        return clock.monotonic() + (self.deadline_ms if deadline_ms is None else deadline_ms) / 1000
 
     def _only(self, replies: Sequence[Any]) -> Any:
         (reply,) = replies

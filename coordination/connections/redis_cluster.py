@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from coordination import clock
 from coordination.connections.redis_errors import RedisReplyError, translate_reply
 from coordination.connections.redis_server import Command, Server
 from coordination.connections.redis_slots import (
@@ -218,7 +219,7 @@ class Cluster:
     def _receive(self, part: Part, replies: Replies, until: float) -> None:
         server, is_asking = part.route
         # Another server may have used up the deadline while these replies came.
-        until = max(until, time.monotonic() + READ_S)
+        until = max(until, clock.monotonic() + READ_S)
         try:
             found = self._read(server, part.wire, part.commands, until)
         except OutcomeUnknown as error:
@@ -238,7 +239,7 @@ def is_elsewhere(reply: Any) -> bool:
 
 
 def _map_of(server: Server, until: float) -> SlotMap:
-    (reply,) = server.exchange((_WHO_SERVES,), min(until, time.monotonic() + ASK_S))
+    (reply,) = server.exchange((_WHO_SERVES,), min(until, clock.monotonic() + ASK_S))
     if isinstance(reply, RedisReplyError):
         raise translate_reply(reply, server.alias)
     if not reply:
@@ -258,7 +259,7 @@ def _put(replies: Replies, indexes: Sequence[int], found: Sequence[Any]) -> None
 def _pause(attempts: int, until: float) -> bool:
     """Wait a little; False, at once, where that would be too long."""
     wait_s = pause_ms(attempts, base_ms=AGAIN_MS, cap_ms=AGAIN_MS_MAX) / 1000
-    if time.monotonic() + wait_s >= until:
+    if clock.monotonic() + wait_s >= until:
         return False
     time.sleep(wait_s)
     return True

@@ -1,10 +1,10 @@
 """Commands to a Redis under way on a connection of their own, which nobody has to wait for."""
 
-import time
 import weakref
 from collections.abc import Callable
 from typing import Any
 
+from coordination import clock
 from coordination.connections.redis_errors import RedisReplyError, translate_reply
 from coordination.connections.redis_pool import Pool
 from coordination.connections.redis_wire import Wire, WireLost
@@ -24,7 +24,7 @@ class Sent:
         told: Callable[[WireLost], CoordinationError],
     ) -> None:
         """`number` of commands; `told` is the error of a connection that was lost."""
-        self.at = time.monotonic()
+        self.at = clock.monotonic()
         # The pool keeps those that nobody waits for, and would keep itself by them.
         self._pool = weakref.ref(pool)
         self._wire = wire
@@ -105,7 +105,7 @@ class Begun:
     def reply(self, patience_s: float) -> Any:
         """The reply, an error reply too, if it came within `patience_s` seconds; else None."""
         try:
-            reply = self._wire.next(time.monotonic() + patience_s)
+            reply = self._wire.next(clock.monotonic() + patience_s)
         except WireLost:
             reply = None
         except BaseException:

@@ -3,9 +3,9 @@
 Source: "Guidelines for Redis clients with support for Redis Sentinel", redis.io.
 """
 
-import time
 from collections.abc import Mapping
 
+from coordination import clock
 from coordination.connections.redis_address import Watched, address_of, moved_to, watched
 from coordination.connections.redis_errors import RedisReplyError
 from coordination.connections.redis_pool import Pool
@@ -27,7 +27,7 @@ class Sentinels:
         reasons = []
         for pool in tuple(self._pools):
             try:
-                found = self._ask(pool, min(until, time.monotonic() + PATIENCE_S))
+                found = self._ask(pool, min(until, clock.monotonic() + PATIENCE_S))
             except (WireLost, RedisReplyError) as error:
                 reasons.append(f"{pool.address}: {error}")
                 continue

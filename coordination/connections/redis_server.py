@@ -1,11 +1,11 @@
 """Exchanges with one server of Redis: each within a deadline, and nothing sent twice."""
 
-import time
 from collections.abc import Sequence
 from typing import Any
 
 import hiredis
 
+from coordination import clock
 from coordination.connections.redis_errors import READONLY, RedisReplyError, translate_reply
 from coordination.connections.redis_exchange import Sent
 from coordination.connections.redis_pool import Pool
@@ -70,7 +70,7 @@ class Server:
 
     def receive(self, wire: Wire, commands: Sequence[Command], until: float) -> list[Any]:
         """The replies to what `send` sent. Raises OutcomeUnknown."""
-        waits_since = time.monotonic()
+        waits_since = clock.monotonic()
         try:
             replies = [wire.read(until) for _ in commands]
         except WireLost as lost:

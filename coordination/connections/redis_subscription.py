@@ -1,7 +1,6 @@
 """A connection to Redis that listens."""
 
-import time
-
+from coordination import clock
 from coordination.connections.redis_wire import Wire, WireLost
 
 
@@ -17,7 +16,7 @@ class Subscription:
         if self._cut:
             return None
         try:
-            reply = self._wire.next(time.monotonic() + seconds)
+            reply = self._wire.next(clock.monotonic() + seconds)
         except WireLost:
             self._cut = True
             return None

@@ -5,7 +5,6 @@ import select
 import socket
 import ssl
 import struct
-import time
 from itertools import chain
 from typing import Any
 
@@ -13,6 +12,7 @@ import hiredis
 from redis.connection import AbstractConnection
 from redis.exceptions import TimeoutError as RedisTimeoutError
 
+from coordination import clock
 from coordination.connections.redis_errors import RedisReplyError
 
 _READ_BYTES = 65_536
@@ -89,7 +89,7 @@ class Wire:
         """
         reply = self._reader.gets()
         while reply is _PENDING:
-            left_s = until - time.monotonic()
+            left_s = until - clock.monotonic()
             if not self._poll.poll(max(0.0, left_s) * 1000):
                 return None
             self._receive(until + 1)  # it is there; that the time is up just now is no matter
@@ -207,7 +207,7 @@ def _await(poll: select.poll, until: float) -> None:
 
 def left(until: float) -> float:
     """Seconds from now. Raises TimeoutError when it is over."""
-    remaining = until - time.monotonic()
+    remaining = until - clock.monotonic()
     if remaining <= 0:
         raise TimeoutError
     return remaining

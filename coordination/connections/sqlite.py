@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from coordination import clock
 from coordination.connections.mounts import network_filesystem
 from coordination.exceptions import NotSupportedByStore, OutcomeUnknown, StoreUnavailable
 
@@ -80,9 +81,9 @@ class Sidecar:
         # would crash when a connection is used, or closed, in the middle of its own work.
         if self._mutex._is_owned():  # type: ignore[attr-defined]
             raise self._unavailable("this thread is in the middle of another call")
-        until = time.monotonic() + deadline_ms / 1000
+        until = clock.monotonic() + deadline_ms / 1000
         try:
-            if not self._mutex.acquire(timeout=max(0.0, until - time.monotonic())):
+            if not self._mutex.acquire(timeout=max(0.0, until - clock.monotonic())):
                 raise self._unavailable("another thread is still at it")
             try:
                 connection = self._begun(until, "BEGIN" if reads else "BEGIN IMMEDIATE")
@@ -230,7 +231,7 @@ def _patiently(attempt: Callable[[], object], until: float) -> None:
             attempt()
         except sqlite3.OperationalError as error:
             # SQLite's own busy handler sleeps up to 100 ms, and whoever comes new gets in first.
-            if error.sqlite_errorcode & 0xFF not in _BUSY or time.monotonic() >= until:
+            if error.sqlite_errorcode & 0xFF not in _BUSY or clock.monotonic() >= until:
                 raise
         else:
             return

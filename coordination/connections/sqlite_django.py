@@ -7,7 +7,6 @@ take turns: with SQLite alone who has waited longest sleeps longest before he lo
 
 import os
 import sqlite3
-import time
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -17,6 +16,7 @@ from typing import Any
 import django.db
 from django.db import connections
 
+from coordination import clock
 from coordination.connections import database
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 
@@ -90,11 +90,11 @@ class DjangoFile:
     @contextmanager
     def _turn(self, deadline_ms: int) -> Iterator[int]:
         """Wait for other threads; gives what is left of the deadline."""
-        turn, until = _turns[self._using], time.monotonic() + deadline_ms / 1000
+        turn, until = _turns[self._using], clock.monotonic() + deadline_ms / 1000
         if not turn.acquire(timeout=deadline_ms / 1000):
             raise self._unavailable(TimeoutError("other threads write for too long"))
         try:
-            yield max(0, round((until - time.monotonic()) * 1000))
+            yield max(0, round((until - clock.monotonic()) * 1000))
         finally:
             turn.release()
 

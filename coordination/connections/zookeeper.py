@@ -11,7 +11,6 @@ import logging
 import os
 import sys
 import threading
-import time
 import weakref
 from collections.abc import Callable, Mapping
 from enum import StrEnum
@@ -23,6 +22,7 @@ from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.hosts import collect_hosts
 from kazoo.protocol.states import KazooState, KeeperState
 
+from coordination import clock
 from coordination.connections.zookeeper_errors import (
     NOT_ANSWERED,
     ReplyLost,
@@ -32,6 +32,7 @@ from coordination.connections.zookeeper_errors import (
 from coordination.connections.zookeeper_exchange import Awaited, Pending, Sent
 from coordination.connections.zookeeper_requests import Commit, Request, encoded, reply_of
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
+from coordination.kernel.reprs import short_repr
 
 logger = logging.getLogger(__name__)
 
@@ -84,7 +85,7 @@ class ZooKeeperStore:
             collect_hosts(self.address)
         except ValueError as error:
             raise InvalidArgument(
-                f"ZooKeeper store {alias!r}: {location!r:.80}: {error}", store=alias
+                f"ZooKeeper store {alias!r}: {short_repr(location)}: {error}", store=alias
             ) from None
         self._connect_ms: int = limits.get("connect_ms", CONNECT_MS)
         self._heard: list[Heard] = []
@@ -126,9 +127,11 @@ class ZooKeeperStore:
         """
         if sys.is_finalizing():
             raise self._not_connected()  # replies come to a thread, and there is none any more
-        until = time.monotonic() + (self.deadline_ms if deadline_ms is None else deadline_ms) / 1000
+        until = (
+            clock.monotonic() + (self.deadline_ms if deadline_ms is None else deadline_ms) / 1000
+        )
         life = self._alive(until, opens=opens)
-        sent_at = time.monotonic()
+        sent_at = clock.monotonic()
         pending = [Awaited() for _ in requests]
         for request, each in zip(requests, pending, strict=True):
             life.send(request, each)
@@ -154,7 +157,7 @@ class ZooKeeperStore:
         if life is None or life.over or not life.connected.is_set():
             return None
         life.look_back()
-        at = time.monotonic()
+        at = clock.monotonic()
         pending = [Pending(ring) for _ in requests]
         for request, each in zip(requests, pending, strict=True):
             life.send(request, each)
@@ -198,11 +201,11 @@ class ZooKeeperStore:
         if former is not None and former is not life:
             former.retire()
             self._tell(Session.LOST)
-        until = min(until, time.monotonic() + self._connect_ms / 1000)
+        until = min(until, clock.monotonic() + self._connect_ms / 1000)
         # Not by its own `wait`, for which see `Awaited`: every thread of the process would hang.
         pause = threading.Event()
         while not life.connected.is_set():
-            left_s = until - time.monotonic()
+            left_s = until - clock.monotonic()
             if left_s <= 0:
                 raise self._not_connected()
             pause.wait(min(left_s, LOOK_S))
@@ -217,7 +220,7 @@ class ZooKeeperStore:
 
     def _reply(self, request: Request, pending: Any, until: float) -> Any:
         try:
-            raw = pending.get(timeout=max(0.0, until - time.monotonic()))
+            raw = pending.get(timeout=max(0.0, until - clock.monotonic()))
         except NOT_ANSWERED:
             raise
         except AuthFailedError as error:
@@ -284,7 +287,7 @@ class _Life:
             # CLOSED is also the state before the first attempt to connect.
             return self._down_since is not None
         down_since = self._down_since
-        return down_since is not None and time.monotonic() - down_since > self._session_s
+        return down_since is not None and clock.monotonic() - down_since > self._session_s
 
     def send(self, request: Request, pending: Pending) -> None:
         """Send it; `pending` is told of the reply."""
@@ -308,7 +311,7 @@ class _Life:
         at, pending = self.left_behind
         if pending.ready():
             self._unanswered_since = None
-        elif time.monotonic() - at > SILENT_S:
+        elif clock.monotonic() - at > SILENT_S:
             self.unanswered(at)
 
     def check_silence(self) -> None:
@@ -319,7 +322,7 @@ class _Life:
         time between pings), so the holder learns before the server ends its session.
         """
         since = self._unanswered_since
-        if since is not None and time.monotonic() - since > self._session_s / 3:
+        if since is not None and clock.monotonic() - since > self._session_s / 3:
             self._unanswered_since = None
             with contextlib.suppress(OSError, AttributeError):
                 # Its thread reads the end and connects again, with the same session.
@@ -355,7 +358,7 @@ class _Life:
             self._down_since = None
             self._unanswered_since = None
         elif self._down_since is None:
-            self._down_since = time.monotonic()
+            self._down_since = clock.monotonic()
         store = self._store()
         if store is not None and not self._retired:
             store._tell(_SESSIONS[state])
@@ -379,9 +382,9 @@ def _close_all() -> None:
     """Close the sessions, so that what this process holds is free at once and not after them."""
     lives = [life for store in list(_stores) if (life := store._life) is not None]
     ends = [life.retire() for life in lives]
-    until = time.monotonic() + END_S
+    until = clock.monotonic() + END_S
     for end in ends:
-        end.join(max(0.0, until - time.monotonic()))
+        end.join(max(0.0, until - clock.monotonic()))
 
 
 os.register_at_fork(after_in_child=_forked)

@@ -9,9 +9,9 @@
 Whoever is killed between leaves a quorum that decides without it, and may begin again.
 """
 
-import time
 from collections.abc import Callable
 
+from coordination import clock
 from coordination.consensus.asking import Asked, reasons
 from coordination.consensus.founding import new_incarnation
 from coordination.consensus.naming import VIEW_NAME
@@ -82,7 +82,7 @@ def admit(
 
 def describe(registers: PaxosRegisters, *, deadline_ms: int) -> list[tuple[str, bool, str]]:
     """Of each acceptor its alias, whether it counts, and what is to be said of it."""
-    until = time.monotonic() + deadline_ms / 1000
+    until = clock.monotonic() + deadline_ms / 1000
     seats: dict[str, Seat | CoordinationError] = {
         answer.alias: answer.said for answer in Asked(registers.acceptors, _seat, until=until)
     }
@@ -120,7 +120,7 @@ def _acceptor(registers: PaxosRegisters, alias: str) -> Acceptor:
 
 def _current(registers: PaxosRegisters, deadline_ms: int) -> View:
     """The latest view, that of an interrupted change included."""
-    until = time.monotonic() + deadline_ms / 1000
+    until = clock.monotonic() + deadline_ms / 1000
     view = registers.views.refreshed(until=until)
     while True:
         # It may have been chosen and installed nowhere.
@@ -156,7 +156,7 @@ def _install(registers: PaxosRegisters, view: View, deadline_ms: int) -> None:
         has = seat.view is not None and seat.view.version >= view.version
         return has and seat.incarnation == incarnation and not seat.fault
 
-    until = time.monotonic() + deadline_ms / 1000
+    until = clock.monotonic() + deadline_ms / 1000
     done, faults = 0, dict[str, str]()
     for answer in Asked(registers.acceptors, installed, until=until):
         if answer.said is True:

@@ -6,7 +6,6 @@ connecting does, is done in a thread.
 """
 
 import select
-import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -14,6 +13,7 @@ from queue import Empty, SimpleQueue
 from types import TracebackType
 from typing import Generic, Self, TypeVar
 
+from coordination import clock
 from coordination.consensus.bell import Bell
 from coordination.consensus.store import Acceptor, Begun
 from coordination.consensus.types import Reply
@@ -66,7 +66,7 @@ class Asked(Generic[T]):
     def __iter__(self) -> Iterator[Answer[T]]:
         while self._in_threads:
             try:
-                answer = self._heard.get(timeout=max(0.0, self.until - time.monotonic()))
+                answer = self._heard.get(timeout=max(0.0, self.until - clock.monotonic()))
             except Empty:
                 return
             self._in_threads -= 1
@@ -120,7 +120,7 @@ class Sent(Asked[list[Reply]]):
 
     def __iter__(self) -> Iterator[Answer[list[Reply]]]:
         while self._under_way or self._in_threads:
-            is_late = self.until <= time.monotonic()
+            is_late = self.until <= clock.monotonic()
             came = self._wait()
             for alias, (acceptor, begun) in list(self._under_way.items()):
                 if begun.fileno() in came and begun.advance():
@@ -147,7 +147,7 @@ class Sent(Asked[list[Reply]]):
             if (number := begun.fileno()) >= 0:
                 wanted = select.POLLIN | (select.POLLOUT if begun.is_unsent else 0)
                 poll.register(number, wanted)
-        left_ms = max(0.0, self.until - time.monotonic()) * 1000
+        left_ms = max(0.0, self.until - clock.monotonic()) * 1000
         came = {number for number, _ in poll.poll(left_ms)}
         if bell in came:
             came.add(-1)
@@ -187,7 +187,7 @@ def _tell(
     call: Callable[[Acceptor, int], T],
     until: float,
 ) -> None:
-    left_ms = int((until - time.monotonic()) * 1000)
+    left_ms = int((until - clock.monotonic()) * 1000)
     said: T | CoordinationError
     try:
         if left_ms <= 0:

@@ -6,8 +6,8 @@ found at once, or one who wakes up late, can give no acceptor back a name that i
 """
 
 import secrets
-import time
 
+from coordination import clock
 from coordination.consensus.store import Acceptor
 from coordination.consensus.stores.paxos import PaxosRegisters
 from coordination.consensus.types import Member, Seat, View
@@ -26,10 +26,10 @@ def found(registers: PaxosRegisters, *, deadline_ms: int) -> View:
     StoreUnavailable and OutcomeUnknown: say it again.
     """
     acceptors = sorted(registers.acceptors, key=lambda each: each.alias)
-    until = time.monotonic() + deadline_ms / 1000
+    until = clock.monotonic() + deadline_ms / 1000
 
     def left_ms() -> int:
-        return max(1, int((until - time.monotonic()) * 1000))
+        return max(1, int((until - clock.monotonic()) * 1000))
 
     view = _open_view(_seats(acceptors, left_ms()))
     if view is None:

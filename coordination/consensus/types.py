@@ -9,6 +9,7 @@ from typing import Self
 
 from coordination.exceptions import InvalidArgument, RegisterForgotten
 from coordination.kernel.names import validate_name
+from coordination.kernel.reprs import short_repr
 
 KEPT = 2**31 - 1
 """The period of registers that are never forgotten."""
@@ -60,7 +61,7 @@ class Register:
         if not isinstance(self.period, int) or not 0 <= self.period <= KEPT:
             raise InvalidArgument(
                 f"period of register {self.name!r} must be an int from 0 to {KEPT}, "
-                f"not {self.period!r:.80}.",
+                f"not {short_repr(self.period)}.",
                 name=self.name,
             )
         if self.opening is not None:
@@ -89,7 +90,7 @@ def validate_value(value: object, *, register: Register) -> str:
     if not isinstance(value, str) or not value or "\x00" in value:
         raise InvalidArgument(
             f"the value of register {register.name!r} must be a str that is not empty and without "
-            f"NUL, not {value!r:.80}.",
+            f"NUL, not {short_repr(value)}.",
             name=register.name,
         )
     try:

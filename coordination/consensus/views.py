@@ -3,9 +3,9 @@
 Nothing unsafe comes of an old view: each acceptor refuses what goes by another than its own.
 """
 
-import time
 from collections.abc import Sequence
 
+from coordination import clock
 from coordination.consensus.asking import Asked, reasons
 from coordination.consensus.store import Acceptor
 from coordination.consensus.types import Seat, View
@@ -64,7 +64,7 @@ class Views:
                 if found.version >= self._later:
                     break
                 # Whoever knows the later one may be frozen, and the others still decide.
-                asked.until = min(asked.until, time.monotonic() + GRACE_S)
+                asked.until = min(asked.until, clock.monotonic() + GRACE_S)
         if found is None or found.version == 0:
             self._refuse(faults, founding=found is not None)
         assert found is not None

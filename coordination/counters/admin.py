@@ -13,6 +13,7 @@ from coordination.counters.operations import Shown
 from coordination.counters.records import CounterRecord
 from coordination.exceptions import InvalidArgument
 from coordination.intervening.admin import Answer, InterventionAdmin, StandingFilter, deed
+from coordination.kernel.reprs import short_repr
 
 SHOWN = "shown:"
 """Before a key: value and op id that its deed will carry."""
@@ -54,7 +55,9 @@ def _amount(text: str) -> int:
     try:
         return int(text)
     except ValueError:
-        raise InvalidArgument(f"The amount must be a whole number, not {text!r:.40}.") from None
+        raise InvalidArgument(
+            f"The amount must be a whole number, not {short_repr(text, 40)}."
+        ) from None
 
 
 def _shown(request: HttpRequest, record: CounterRecord) -> tuple[Shown, str]:

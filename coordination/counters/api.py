@@ -27,6 +27,7 @@ from coordination.exceptions import (
 )
 from coordination.intervening.reasons import require_actor, require_reason
 from coordination.kernel import names
+from coordination.kernel.reprs import short_repr
 
 
 class Counter:
@@ -212,7 +213,7 @@ class Counter:
     def _refuse(self, change: Change, answer: Answer) -> None:
         if answer.said != change.said:
             raise InvalidArgument(
-                f"op_id {change.id!r:.80} was used before for another change of counter "
+                f"op_id {short_repr(change.id)} was used before for another change of counter "
                 f"{self.name!r}: {answer.said}, not {change.said}. Nothing was written.",
                 name=self.name,
                 store=self.store,

@@ -6,6 +6,7 @@ from coordination.counters.types import SHARDS_MAX, Rules
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
 from coordination.kernel import names
 from coordination.kernel.arguments import INTEGER_MAX
+from coordination.kernel.reprs import short_repr
 
 BATCH_MAX = 1_000
 """More in one call would pass the deadline of a store that writes each to a table."""
@@ -72,4 +73,4 @@ def shown(value: object) -> str:
     if isinstance(value, int) and value.bit_length() > 200:
         # Python refuses to write out thousands of digits.
         return f"an int of {value.bit_length()} bits"
-    return f"{value!r:.80}"
+    return f"{short_repr(value)}"

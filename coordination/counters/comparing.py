@@ -8,11 +8,11 @@ recorded meanwhile. One round over all counters takes as many seconds as there a
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from coordination import clock
 from coordination.counters.foreign import CellName, CounterStates
 from coordination.counters.judging import Watch, compare
 from coordination.counters.types import Reading
@@ -70,7 +70,7 @@ class Comparing:
 
         Raises what `database.run` raises.
         """
-        now = time.monotonic()
+        now = clock.monotonic()
         if now < self._due_at:
             return Compared()
         self._due_at = now + self._every_s
@@ -121,7 +121,7 @@ class Comparing:
                 states = store.states(list(asked))
             except CoordinationError as error:
                 logger.info("counters of %s were not compared: %s", alias, error)
-                self._not_before[alias] = time.monotonic() + RETRY_S
+                self._not_before[alias] = clock.monotonic() + RETRY_S
                 silent.add(alias)
             else:
                 found |= {key: states.get(cell, _NEVER) for cell, key in asked.items()}

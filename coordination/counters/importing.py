@@ -10,11 +10,10 @@ from __future__ import annotations
 
 import heapq
 import logging
-import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from coordination import conf, failpoints
+from coordination import clock, conf, failpoints
 from coordination.counters.foreign import CellName, CounterEventSource, Page
 from coordination.counters.import_journal import CounterImportJournal
 from coordination.counters.projection import RESYNCED, key_of
@@ -201,7 +200,7 @@ def _resync(alias: str, name: str, state: Reading, era: int) -> Row:
     return Row(
         kind=RESYNCED,
         name=key_of(alias, name),
-        at=moment(time.time_ns() // 1_000),
+        at=moment(clock.time_ns() // 1_000),
         node="",
         actor="",
         data={

@@ -4,6 +4,7 @@ from typing import Any
 
 from coordination.counters.api import Counter, counter
 from coordination.exceptions import InvalidArgument
+from coordination.kernel.reprs import short_repr
 
 OPTIONS = ("initial", "minimum", "maximum", "shards", "using")
 
@@ -48,5 +49,5 @@ def _counter(name: str, options: dict[str, Any]) -> Counter:
 def _known(op_id: Any) -> str:
     # Without one, a message that is delivered twice would count twice.
     if not isinstance(op_id, str):
-        raise InvalidArgument(f"An op_id is needed to count once, not {op_id!r:.80}.")
+        raise InvalidArgument(f"An op_id is needed to count once, not {short_repr(op_id)}.")
     return op_id

@@ -15,6 +15,7 @@ from coordination.counters.types import Counted, Span
 from coordination.exceptions import InvalidArgument
 from coordination.kernel import durations
 from coordination.kernel.arguments import INTEGER_MAX
+from coordination.kernel.reprs import short_repr
 
 STEPS = 60
 """Of a sliding window."""
@@ -55,7 +56,8 @@ class Window:
         counted = self._windows.count(self._span, amount, limit=limit, id_=id_, op_id=given)
         if counted.said != f"{amount}/{limit}":
             raise InvalidArgument(
-                f"op_id {id_!r:.80} was used before for another call on {self.name!r}: amount and "
+                f"op_id {short_repr(id_)} was used before for another call on {self.name!r}: "
+                "amount and "
                 f"limit {counted.said}. Nothing was counted.",
                 name=self.name,
                 store=self.store,
@@ -119,9 +121,13 @@ def limit_of(name: str, *, limit: Any, per: Any, sliding: bool, store: str) -> R
 def _span(name: str, per: object, sliding: object) -> Span:
     per_ms = durations.to_ms(per, what="per")
     if per_ms > PER_MS_MAX:
-        raise InvalidArgument(f"per must be a year at most, not {per!r:.80} seconds.", name=name)
+        raise InvalidArgument(
+            f"per must be a year at most, not {short_repr(per)} seconds.", name=name
+        )
     if not isinstance(sliding, bool):
-        raise InvalidArgument(f"sliding must be True or False, not {sliding!r:.80}.", name=name)
+        raise InvalidArgument(
+            f"sliding must be True or False, not {short_repr(sliding)}.", name=name
+        )
     if sliding:
         # Rounded up: one that were shorter than asked for would let too many pass.
         return Span(name, -(-per_ms * 1_000 // STEPS), STEPS)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import logging
 import threading
-import time
 from collections.abc import Callable
 from typing import Final, TypeVar
 
 from django.db import InterfaceError, OperationalError, connections
 
+from coordination import clock
 from coordination.connections.deadlines import bounded
 
 T = TypeVar("T")
@@ -24,14 +24,14 @@ AWAY = (OperationalError, InterfaceError)
 
 def persistently(write: Callable[[], T], *, using: str) -> T:
     """`write()`, again and again for PATIENCE_S while the database is away; then raises that."""
-    until, told = time.monotonic() + PATIENCE_S, False
+    until, told = clock.monotonic() + PATIENCE_S, False
     while True:
         try:
             with bounded(using):
                 return write()
         except AWAY as error:
             connections[using].close()
-            if time.monotonic() > until:
+            if clock.monotonic() > until:
                 raise
             if not told:
                 logger.warning("results of tasks wait for database %r: %s", using, error)

@@ -15,6 +15,7 @@ from django.db.models.functions import Greatest
 from coordination.exceptions import ConflictError, StaleToken
 from coordination.fencing.tokens import Fence, Way
 from coordination.guarded_models import Assignment, table_of
+from coordination.kernel.reprs import short_repr
 
 FIELD = "fence_token"
 TRIES = 3
@@ -104,4 +105,4 @@ def gone(model: type[models.Model], using: str, pk: Any) -> ConflictError:
 
 
 def _row(model: type[models.Model], pk: Any) -> str:
-    return f"{model._meta.label} {pk!r:.80}"
+    return f"{model._meta.label} {short_repr(pk)}"

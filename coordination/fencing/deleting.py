@@ -16,6 +16,7 @@ from coordination.fencing.comparing import FIELD, claim
 from coordination.fencing.telling import telling
 from coordination.fencing.tokens import UNFENCED, Token, fence_of
 from coordination.guarded_models import table_of
+from coordination.kernel.reprs import short_repr
 
 
 class _Deletion:
@@ -68,7 +69,8 @@ def _before(sender: type[models.Model], instance: models.Model, using: str, **_:
     deletion = _current.get()
     if deletion is None:
         raise InvalidArgument(
-            f"{sender._meta.label} {instance.pk!r:.80} is fenced and would be deleted without a "
+            f"{sender._meta.label} {short_repr(instance.pk)} is fenced and would be deleted "
+            "without a "
             "token: pass token= to its delete(), call .fenced(grant).delete() on the queryset, or "
             "delete what it hangs on within `with cascading(grant):`."
         )

@@ -4,6 +4,7 @@ from enum import Enum
 from typing import Final, Literal, Protocol
 
 from coordination.exceptions import InvalidArgument
+from coordination.kernel.reprs import short_repr
 
 TOKEN_MAX = 2**53 - 1
 REMEDY = "pass the grant of the lock that guards it, or UNFENCED to write without a comparison"
@@ -54,12 +55,12 @@ def fence_of(token: Token | None, *, what: str) -> int | Literal[Way.UNFENCED]:
         return _number(token, what)
     if not hasattr(token, "ensure_held") or not hasattr(token, "token"):
         hint = "one of its .tokens" if hasattr(token, "tokens") else "a grant, its token"
-        raise InvalidArgument(f"{what} takes {hint} or UNFENCED, not {token!r:.80}.")
+        raise InvalidArgument(f"{what} takes {hint} or UNFENCED, not {short_repr(token)}.")
     token.ensure_held()
     return _number(token.token, what)
 
 
 def _number(token: int, what: str) -> int:
     if isinstance(token, bool) or not 0 < token <= TOKEN_MAX:
-        raise InvalidArgument(f"{what} takes a token from 1 to 2^53-1, not {token!r:.80}.")
+        raise InvalidArgument(f"{what} takes a token from 1 to 2^53-1, not {short_repr(token)}.")
     return token

@@ -15,6 +15,7 @@ from coordination import conf
 from coordination.exceptions import UnknownParticipant
 from coordination.kernel.gids import branch_gid, is_gid, node_of, parse_branch_gid
 from coordination.kernel.http_signatures import Request
+from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings import HttpCaller
 from coordination.transactions import finishing, runner, traces
 from coordination.transactions.branches import tcc, witness
@@ -148,20 +149,20 @@ def _read(body: bytes) -> Call:
     if not isinstance(told, dict):
         raise Senseless("the body is no JSON object")
     if told.get("version") != VERSION:
-        raise Senseless(f"version must be {VERSION}, not {told.get('version')!r:.20}")
+        raise Senseless(f"version must be {VERSION}, not {short_repr(told.get('version'), 20)}")
     phase = told.get("phase")
     if phase not in (PREPARE, COMMIT, CANCEL):
-        raise Senseless(f"phase must be prepare, commit or cancel, not {phase!r:.20}")
+        raise Senseless(f"phase must be prepare, commit or cancel, not {short_repr(phase, 20)}")
     gid, branch = told.get("gid"), told.get("branch")
     parsed = parse_branch_gid(branch) if isinstance(branch, str) else None
     if not is_gid(gid) or parsed is None or parsed[0] != gid:
-        raise Senseless(f"branch {branch!r:.80} is none of a transaction {gid!r:.80}")
+        raise Senseless(f"branch {short_repr(branch)} is none of a transaction {short_repr(gid)}")
     name, args = told.get("participant"), told.get("args")
     if not isinstance(name, str) or not isinstance(args, dict):
         raise Senseless("participant must be a string and args an object")
     remaining_ms = told.get("remaining_ms") if phase == PREPARE else 0
     if not isinstance(remaining_ms, int):
-        raise Senseless(f"remaining_ms must be a whole number, not {remaining_ms!r:.20}")
+        raise Senseless(f"remaining_ms must be a whole number, not {short_repr(remaining_ms, 20)}")
     work = Work(
         gid=parsed[0],
         seq=parsed[1],

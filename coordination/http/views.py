@@ -2,7 +2,6 @@
 
 import json
 import logging
-import time
 
 from django.contrib.auth.decorators import login_not_required
 from django.db import transaction
@@ -10,13 +9,14 @@ from django.http import HttpRequest, HttpResponse
 from django.views.decorators.csrf import csrf_exempt
 from django.views.decorators.http import require_POST
 
-from coordination import conf
+from coordination import clock, conf
 from coordination.connections import tracing
 from coordination.exceptions import BadSignature
 from coordination.http import calls
 from coordination.http.calls import Reply
 from coordination.kernel import http_signatures
 from coordination.kernel.http_signatures import Request
+from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings import HttpCaller
 
 logger = logging.getLogger(__name__)
@@ -53,14 +53,14 @@ def _opened(request: HttpRequest) -> tuple[Request, HttpCaller]:
     sender = http_signatures.sender_of(request.headers)
     caller = conf.current().http_callers.get(sender)
     if caller is None:
-        raise BadSignature(f"{sender!r:.40} is no key of COORDINATION['HTTP_CALLERS'].")
+        raise BadSignature(f"{short_repr(sender, 40)} is no key of COORDINATION['HTTP_CALLERS'].")
     opened = http_signatures.verified(
         request.headers,
         caller.keys,
         method=request.method or "",
         target=request.get_full_path(),
         body=request.body,
-        now_ms=time.time_ns() // 1_000_000,
+        now_ms=clock.time_ns() // 1_000_000,
     )
     return opened, caller
 

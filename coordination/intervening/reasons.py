@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from coordination.exceptions import InvalidArgument
+from coordination.kernel.reprs import short_repr
 
 REASON_LENGTH_MIN: Final = 10
 REASON_LENGTH_MAX: Final = 500
@@ -21,6 +22,7 @@ def require_reason(reason: object) -> None:
     """Raises InvalidArgument without a reason of at least `REASON_LENGTH_MIN` characters."""
     if not isinstance(reason, str) or len(reason.strip()) < REASON_LENGTH_MIN:
         raise InvalidArgument(
-            f"a reason of at least {REASON_LENGTH_MIN} characters is needed, not {reason!r:.80}: "
+            f"a reason of at least {REASON_LENGTH_MIN} characters is needed, not "
+            f"{short_repr(reason)}: "
             "it stays in the history."
         )

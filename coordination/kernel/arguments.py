@@ -10,6 +10,7 @@ import math
 from collections.abc import Mapping
 
 from coordination.exceptions import InvalidArgument
+from coordination.kernel.reprs import short_repr
 
 ARGUMENTS_BYTES_MAX = 64 * 1024
 DEPTH_MAX = 32
@@ -75,7 +76,7 @@ def _check(value: object, where: str, *, depth: int) -> None:
         _check_text(value, where)
     elif isinstance(value, int):
         if abs(value) > INTEGER_MAX:
-            raise InvalidArgument(f"{where} is beyond ±(2^53-1): {value!r:.80}. Pass a str.")
+            raise InvalidArgument(f"{where} is beyond ±(2^53-1): {short_repr(value)}. Pass a str.")
     elif isinstance(value, float):
         if not math.isfinite(value):
             raise InvalidArgument(f"{where} is {value!r}, which JSON cannot carry.")
@@ -94,9 +95,9 @@ def _check(value: object, where: str, *, depth: int) -> None:
 def _check_dict(value: dict[object, object], where: str, *, depth: int) -> None:
     for key, item in value.items():
         if not isinstance(key, str):
-            raise InvalidArgument(f"{where} has the key {key!r:.80}; keys must be str.")
+            raise InvalidArgument(f"{where} has the key {short_repr(key)}; keys must be str.")
         _check_text(key, f"a key of {where}")
-        _check(item, f"{where} at [{key!r:.80}]", depth=depth + 1)
+        _check(item, f"{where} at [{short_repr(key)}]", depth=depth + 1)
 
 
 def _check_text(value: str, where: str) -> None:

@@ -3,6 +3,7 @@
 from datetime import timedelta
 
 from coordination.exceptions import InvalidArgument
+from coordination.kernel.reprs import short_repr
 
 DURATION_MS_MAX = 2**53 - 1
 
@@ -26,11 +27,13 @@ def to_ms(duration: object, *, what: str, zero: bool = False) -> int:
     else:
         raise InvalidArgument(
             f"{what} must be seconds or a timedelta, "
-            f"not {type(duration).__name__}: {duration!r:.40}."
+            f"not {type(duration).__name__}: {short_repr(duration, 40)}."
         )
     # Written so that NaN fails it too, and an int too large for a float is only compared.
     if not abs(seconds) <= DURATION_MS_MAX // 1000:
-        raise InvalidArgument(f"{what} must be a finite number of seconds, not {duration!r:.40}.")
+        raise InvalidArgument(
+            f"{what} must be a finite number of seconds, not {short_repr(duration, 40)}."
+        )
     if seconds < 0 or (seconds == 0 and not zero):
         least = "0 or more" if zero else "more than 0"
         raise InvalidArgument(f"{what} must be {least} seconds, not {duration!r}.")

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from coordination.exceptions import BadSignature
+from coordination.kernel.reprs import short_repr
 
 TEXT_BYTES_MAX = 8 * 1024 * 1024
 SECRET_CHARS_MIN = 32
@@ -99,7 +100,9 @@ def unseal(
     expected = _mac(keys.get(key, ""), sender, key, text)
     right = hmac.compare_digest(expected.encode(), message["mac"].encode(errors="replace"))
     if not right or key not in keys:
-        raise BadSignature(f"a message from {sender!r:.40} is not signed by a key of that node.")
+        raise BadSignature(
+            f"a message from {short_repr(sender, 40)} is not signed by a key of that node."
+        )
     said = json.loads(text)
     envelope = Envelope(
         task=said["task"],
@@ -112,9 +115,9 @@ def unseal(
     )
     fault = _fault(envelope, task=task, receiver=receiver, now_ms=now_ms)
     if said["version"] != _VERSION:
-        fault = f"is of version {said['version']!r:.20}, not {_VERSION}"
+        fault = f"is of version {short_repr(said['version'], 20)}, not {_VERSION}"
     if fault:
-        raise BadSignature(f"message {envelope.nonce!r:.40} from {sender!r} {fault}.")
+        raise BadSignature(f"message {short_repr(envelope.nonce, 40)} from {sender!r} {fault}.")
     return envelope
 
 

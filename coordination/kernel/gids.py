@@ -13,6 +13,7 @@ from functools import lru_cache
 
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.names import NODE_PATTERN
+from coordination.kernel.reprs import short_repr
 
 GID_PATTERN = re.compile(r"[a-z0-9][a-z0-9-]{0,15}-(?:[0-9a-f]{8}-[0-9a-f]{16}|key-[0-9a-f]{32})")
 BRANCH_GID_PATTERN = re.compile(
@@ -60,7 +61,7 @@ def is_gid(text: object) -> bool:
 def node_of(gid: str) -> str:
     """Return the node that began the transaction."""
     if not is_gid(gid):
-        raise InvalidArgument(f"{gid!r:.80} is not a gid.")
+        raise InvalidArgument(f"{short_repr(gid)} is not a gid.")
     return gid.rsplit("-", 2)[0]
 
 
@@ -68,7 +69,7 @@ def node_of(gid: str) -> str:
 def branch_gid(gid: str, seq: int, electorate: Electorate | None = None) -> str:
     """Return the id of one branch: what ``PREPARE TRANSACTION`` is given."""
     if not is_gid(gid) or not 1 <= seq <= SEQ_MAX:
-        raise InvalidArgument(f"no branch gid for gid {gid!r:.80} and seq {seq!r}.")
+        raise InvalidArgument(f"no branch gid for gid {short_repr(gid)} and seq {seq!r}.")
     if electorate is None:
         return f"cc:{gid}:{seq}"
     return f"cc:{gid}:{seq}:{electorate.branches}:{electorate.period}"
@@ -92,4 +93,4 @@ def electorate_of(branch_gid: str) -> Electorate | None:
 
 def _require_node(node: str) -> None:
     if NODE_PATTERN.fullmatch(node) is None:
-        raise InvalidArgument(f"{node!r:.80} is not a node name ({NODE_PATTERN.pattern}).")
+        raise InvalidArgument(f"{short_repr(node)} is not a node name ({NODE_PATTERN.pattern}).")

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 
 from coordination.exceptions import BadSignature
 from coordination.kernel.envelopes import SKEW_MS_MAX, Keys
+from coordination.kernel.reprs import short_repr
 
 FROM, KEY, NONCE = "Concord-From", "Concord-Key", "Concord-Nonce"
 ISSUED, EXPIRES, SIGNATURE = "Concord-Issued", "Concord-Expires", "Concord-Signature"
@@ -100,7 +101,9 @@ def verified(
     given = headers.get(SIGNATURE, "")
     right = hmac.compare_digest(expected.encode(), given.encode(errors="replace"))
     if not right or request.key not in keys:
-        raise BadSignature(f"a request from {request.sender!r:.40} is not signed by a key of it.")
+        raise BadSignature(
+            f"a request from {short_repr(request.sender, 40)} is not signed by a key of it."
+        )
     if now_ms > request.expires_ms:
         late_s = (now_ms - request.expires_ms) / 1000
         raise BadSignature(f"a request from {request.sender!r} expired {late_s:.0f} s ago.")
@@ -126,7 +129,7 @@ def is_answer(secret: str, given: str, *, request: str, status: int, body: bytes
 def _matching(headers: Mapping[str, str], name: str, pattern: re.Pattern[str]) -> str:
     value = headers.get(name, "")
     if pattern.fullmatch(value) is None:
-        raise BadSignature(f"the header {name} is {value!r:.40}.")
+        raise BadSignature(f"the header {name} is {short_repr(value, 40)}.")
     return value
 
 

@@ -4,6 +4,7 @@ import re
 from functools import lru_cache
 
 from coordination.exceptions import InvalidName
+from coordination.kernel.reprs import short_repr
 
 NAME_BYTES_MAX = 200
 
@@ -23,7 +24,7 @@ def validate_name(name: object, *, what: str = "name") -> str:
         InvalidName: it does not; the message names the value and the rule.
     """
     if not isinstance(name, str):
-        raise InvalidName(f"{what} must be a str, not {type(name).__name__}: {name!r:.80}.")
+        raise InvalidName(f"{what} must be a str, not {type(name).__name__}: {short_repr(name)}.")
     fault = _fault(name)
     if fault is not None:
         raise InvalidName(f"{what} {name[:80]!r} {fault}.", name=name[:NAME_BYTES_MAX])

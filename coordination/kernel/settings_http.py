@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from urllib.parse import urlsplit
 
+from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings import HttpCaller, HttpService
 from coordination.kernel.settings_rules import (
     SettingsFault,
@@ -44,7 +45,7 @@ def http_callers(raw: object, root: str, *, own: str) -> Mapping[str, HttpCaller
 
 def _pattern(value: object, where: str) -> str:
     if not isinstance(value, str) or not value:
-        raise SettingsFault(f"{where}: a pattern of names is a str, not {value!r:.80}.")
+        raise SettingsFault(f"{where}: a pattern of names is a str, not {short_repr(value)}.")
     return value
 
 
@@ -75,7 +76,7 @@ def _keys(options: Mapping[str, object], where: str) -> Mapping[str, str]:
         if _KEY_ID.fullmatch(key) is None:
             raise SettingsFault(
                 f"{where}: the id of a key goes into a header: 1 to 100 of ASCII's printable "
-                f"characters without spaces, not {key!r:.40}."
+                f"characters without spaces, not {short_repr(key, 40)}."
             )
     return found
 

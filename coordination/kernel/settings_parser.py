@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 
+from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings import (
     DATABASE,
     RABBITMQ,
@@ -112,7 +113,9 @@ def _metrics_token(top: Mapping[str, object]) -> str | None:
 def _stores(raw: object) -> Mapping[str, StoreSettings]:
     where = f"{_ROOT}['STORES']"
     if not isinstance(raw, Mapping) or not raw:
-        raise SettingsFault(f"{where} must be a dict with at least one store, not {raw!r:.80}.")
+        raise SettingsFault(
+            f"{where} must be a dict with at least one store, not {short_repr(raw)}."
+        )
     return MappingProxyType({alias: _store(alias, raw[alias], where) for alias in raw})
 
 
@@ -128,7 +131,7 @@ def _store(alias: object, raw: object, parent: str) -> StoreSettings:
     if backend in _OPTIONS:
         options = _options(options, f"{where}['OPTIONS']", _OPTIONS[backend])
     elif not isinstance(options, Mapping):
-        raise SettingsFault(f"{where}['OPTIONS'] must be a dict, not {options!r:.80}.")
+        raise SettingsFault(f"{where}['OPTIONS'] must be a dict, not {short_repr(options)}.")
     is_database = backend == DATABASE
     if "USING" in table and not is_database:
         raise SettingsFault(f"{where}['USING'] is for the database backend; use 'LOCATION'.")

@@ -11,6 +11,7 @@ from coordination.kernel.durations import to_ms
 from coordination.kernel.envelopes import SECRET_CHARS_MIN
 from coordination.kernel.names import NODE_PATTERN
 from coordination.kernel.nearest import unknown_message
+from coordination.kernel.reprs import short_repr
 
 
 class SettingsFault(ValueError):
@@ -24,7 +25,9 @@ def keys(raw: object, where: str) -> Mapping[str, str]:
         raise SettingsFault(f"{where} must be a dict of at least one key: its id and its secret.")
     for key, value in raw.items():
         if not isinstance(key, str) or not key.isprintable() or not key:
-            raise SettingsFault(f"{where}: the id of a key is printable text, not {key!r:.40}.")
+            raise SettingsFault(
+                f"{where}: the id of a key is printable text, not {short_repr(key, 40)}."
+            )
         secret(value, f"{where}[{key!r}]")
     return MappingProxyType(dict(raw))
 
@@ -39,7 +42,7 @@ def secret(value: object, where: str) -> str:
 def table(raw: object, where: str, known: Sequence[str]) -> Mapping[str, object]:
     """A dict whose every key is one of `known`."""
     if not isinstance(raw, Mapping):
-        raise SettingsFault(f"{where} must be a dict, not {raw!r:.80}.")
+        raise SettingsFault(f"{where} must be a dict, not {short_repr(raw)}.")
     for key in raw:
         require_known("key", key, known, where)
     return raw
@@ -55,7 +58,7 @@ def text(table: Mapping[str, object], key: str, default: str | None, where: str)
     """A text that is not empty; without a `default` it has to be there."""
     value = table.get(key, default)
     if not isinstance(value, str) or not value:
-        needed = "is needed" if key not in table else f"must be a str, not {value!r:.80}"
+        needed = "is needed" if key not in table else f"must be a str, not {short_repr(value)}"
         raise SettingsFault(f"{where}[{key!r}] {needed}.")
     return value
 
@@ -63,19 +66,19 @@ def text(table: Mapping[str, object], key: str, default: str | None, where: str)
 def texts(raw: object, where: str) -> tuple[str, ...]:
     """A list of texts, none of them empty."""
     if not isinstance(raw, list | tuple) or not all(isinstance(item, str) and item for item in raw):
-        raise SettingsFault(f"{where} must be a list of str, not {raw!r:.80}.")
+        raise SettingsFault(f"{where} must be a list of str, not {short_repr(raw)}.")
     return tuple(raw)
 
 
 def tuples(raw: object, where: str, size: int) -> list[tuple[str, tuple[str, ...]]]:
     """Tuples of so many texts, each with its own path."""
     if not isinstance(raw, list | tuple):
-        raise SettingsFault(f"{where} must be a list of tuples, not {raw!r:.80}.")
+        raise SettingsFault(f"{where} must be a list of tuples, not {short_repr(raw)}.")
     found = []
     for index, item in enumerate(raw):
         texts = isinstance(item, list | tuple) and all(isinstance(part, str) for part in item)
         if not texts or len(item) != size:
-            raise SettingsFault(f"{where}[{index}] must be {size} str, not {item!r:.80}.")
+            raise SettingsFault(f"{where}[{index}] must be {size} str, not {short_repr(item)}.")
         found.append((f"{where}[{index}]", tuple(item)))
     return found
 
@@ -85,7 +88,7 @@ def node(value: object, where: str) -> str:
     if not isinstance(value, str) or NODE_PATTERN.fullmatch(value) is None:
         raise SettingsFault(
             f"{where}: a node is 1 to 16 of a-z, 0-9 and '-', not starting with '-'; "
-            f"not {value!r:.80}."
+            f"not {short_repr(value)}."
         )
     return value
 
@@ -104,7 +107,9 @@ def count(table: Mapping[str, object], key: str, default: int, where: str) -> in
     """A whole number of at least 1."""
     value = table.get(key, default)
     if not isinstance(value, int) or isinstance(value, bool) or value < 1:
-        raise SettingsFault(f"{where}[{key!r}] must be an int of at least 1, not {value!r:.80}.")
+        raise SettingsFault(
+            f"{where}[{key!r}] must be an int of at least 1, not {short_repr(value)}."
+        )
     return value
 
 
@@ -112,7 +117,7 @@ def flag(table: Mapping[str, object], key: str, *, default: bool, where: str) ->
     """True or False."""
     value = table.get(key, default)
     if not isinstance(value, bool):
-        raise SettingsFault(f"{where}[{key!r}] must be True or False, not {value!r:.80}.")
+        raise SettingsFault(f"{where}[{key!r}] must be True or False, not {short_repr(value)}.")
     return value
 
 

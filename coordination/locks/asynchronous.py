@@ -6,11 +6,11 @@ thread.
 
 import logging
 import math
-import time
 from collections.abc import Callable
 from functools import partial
 from typing import TypeVar
 
+from coordination import clock
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
 from coordination.locks.store import LockStore
 from coordination.locks.taken import Taken
@@ -43,9 +43,9 @@ async def in_thread(call: Callable[[], T], *, store: LockStore) -> T:
 
 async def take(store: LockStore, request: Request, *, wait_s: float | None) -> Taken | None:
     """As `waiting.take`; a task that is cancelled leaves no grant behind."""
-    until = math.inf if wait_s is None else time.monotonic() + wait_s
+    until = math.inf if wait_s is None else clock.monotonic() + wait_s
     try:
-        sent_at = time.monotonic()
+        sent_at = clock.monotonic()
         stay_ms = STAY_MS if wait_s != 0 else 0
         answer = current(await _ask(store, request, stay_ms=stay_ms), request, store)
         if isinstance(answer, Held):
@@ -67,10 +67,10 @@ async def _wait(
 ) -> Taken | None:
     outage = Outage(request.resource, until=until)
     with store.bell(request) as bell, process_watch.over(request, bell) as watched:
-        while time.monotonic() < until:
+        while clock.monotonic() < until:
             ends_s = answer.look_again_ms / 1000 + LOOK_LATER_S
-            await bell.heard(max(0.0, min(until - time.monotonic(), ends_s, LOOK_S)))
-            sent_at = time.monotonic()
+            await bell.heard(max(0.0, min(until - clock.monotonic(), ends_s, LOOK_S)))
+            sent_at = clock.monotonic()
             try:
                 told = await _ask(store, request, stay_ms=STAY_MS)
             except (StoreUnavailable, OutcomeUnknown) as error:

@@ -16,6 +16,7 @@ from celery.local import Proxy
 
 from coordination.exceptions import InvalidArgument, LockTimeout
 from coordination.kernel.callables import signature
+from coordination.kernel.reprs import short_repr
 from coordination.locks.api import Lock, lock
 from coordination.locks.grant import Grant
 from coordination.locks.options import options_of
@@ -81,7 +82,7 @@ def locked(
     if not isinstance(name, str):  # also the function itself, under a bare `@locked`
         raise InvalidArgument(
             'locked takes the name of a lock, as in @locked("order:{order_id}"), not '
-            f"{name!r:.80}."
+            f"{short_repr(name)}."
         )
     choice = _on_busy(on_busy)
     options_of(Resource(Kind.LOCK, "checked"), options)
@@ -179,7 +180,9 @@ def _on_busy(choice: str) -> OnBusy:
         return OnBusy(choice)
     except ValueError:
         known = ", ".join(repr(each.value) for each in OnBusy)
-        raise InvalidArgument(f"on_busy must be one of {known}, not {choice!r:.40}.") from None
+        raise InvalidArgument(
+            f"on_busy must be one of {known}, not {short_repr(choice, 40)}."
+        ) from None
 
 
 def _arguments_of(name: str, takes: inspect.Signature) -> list[str]:

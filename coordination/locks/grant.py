@@ -8,13 +8,13 @@ import logging
 import math
 import os
 import threading
-import time
 import weakref
 from collections.abc import Callable, Iterable
 from dataclasses import replace
 from datetime import datetime
 from typing import TYPE_CHECKING
 
+from coordination import clock
 from coordination.exceptions import CoordinationError, LockLost, NotOwner
 from coordination.kernel.moments import moment
 from coordination.locks import asynchronous
@@ -118,9 +118,9 @@ class Grant:
     @property
     def lost(self) -> str | None:
         """Why it is no longer held, or None. Asks nobody."""
-        if self._gone is None and not self._given_back and time.monotonic() >= self.trusted_until:
+        if self._gone is None and not self._given_back and clock.monotonic() >= self.trusted_until:
             self.hear(patience_s=0)
-            if time.monotonic() >= self.trusted_until:
+            if clock.monotonic() >= self.trusted_until:
                 self.lose("its lease ended before it was renewed")
         return self._gone
 
@@ -142,7 +142,7 @@ class Grant:
 
     def _renew(self) -> None:
         self.ensure_held()
-        sent_at = time.monotonic()
+        sent_at = clock.monotonic()
         (held,) = self._store.renew([self.request])
         if isinstance(held, CoordinationError):
             raise held
@@ -156,7 +156,7 @@ class Grant:
 
         Raises as `renew`, where the store has to be asked.
         """
-        until = _end_of(max_hold_ms, since=time.monotonic())
+        until = _end_of(max_hold_ms, since=clock.monotonic())
         self._hold_until = max(self._hold_until, until)
         # One that is renewed in time has as much left as any that is.
         lasts = self._renewals is not None and renewals is not None
@@ -272,7 +272,7 @@ class Grant:
     @property
     def may_be_renewed(self) -> bool:
         """Whether it is held, and not yet for as long as its owner allowed."""
-        return self.lost is None and time.monotonic() < self._hold_until
+        return self.lost is None and clock.monotonic() < self._hold_until
 
     def _not_ours(self, why: str) -> NotOwner:
         return NotOwner(f"{self.resource} {why}.", name=self.name, store=self.store)
@@ -300,7 +300,7 @@ _losses: "weakref.WeakKeyDictionary[LockStore, tuple[float, str]]" = weakref.Wea
 
 def lose_all(store: LockStore, reason: str) -> None:
     """No grant of this store that was asked for so far may be relied on any more."""
-    _losses[store] = (time.monotonic(), reason)
+    _losses[store] = (clock.monotonic(), reason)
     for grant in _all_grants():
         if grant._store is store:
             grant.lose(reason)

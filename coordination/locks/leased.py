@@ -2,12 +2,11 @@
 
 import asyncio
 import threading
-import time
 from collections.abc import Callable
 from types import TracebackType
 from typing import Any
 
-from coordination import registry
+from coordination import clock, registry
 from coordination.exceptions import CoordinationError, InvalidArgument, LockTimeout, NotOwner
 from coordination.locks import asynchronous, waiting
 from coordination.locks.asking import request_for
@@ -66,7 +65,7 @@ class Leased:
                 if had is not None:
                     self.grant = had
                     return had
-            asked_at = time.monotonic()
+            asked_at = clock.monotonic()
             request = request_for(self.resource, self._options)
             renewed = self._options.renew
             taken = waiting.take(
@@ -84,7 +83,7 @@ class Leased:
         wait_s = seconds(wait, default=self._options.wait_s)
         self._begin()
         try:
-            asked_at = time.monotonic()
+            asked_at = clock.monotonic()
             request = request_for(self.resource, self._options)
             taken = await asynchronous.take(self._locks, request, wait_s=wait_s)
             self.grant = self._granted(request, taken, asked_at=asked_at)
@@ -173,7 +172,7 @@ class Leased:
             request,
             taken,
             store=self._locks,
-            waited=time.monotonic() - asked_at,
+            waited=clock.monotonic() - asked_at,
             max_hold_ms=self._options.max_hold_ms,
             renewals=process_renewals if self._options.renew else None,
         )

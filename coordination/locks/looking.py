@@ -8,10 +8,10 @@ forgot, the resource is told anew from a snapshot.
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Iterable
 from itertools import groupby
 
+from coordination import clock
 from coordination.connections import database
 from coordination.connections.database import Statement
 from coordination.exceptions import CoordinationError
@@ -82,7 +82,7 @@ class Lookout:
                 logger.debug("%s was not asked about %d leases: %s", alias, len(requests), error)
 
     def _tell_anew(self, found: Iterable[Found]) -> None:
-        now = time.monotonic()
+        now = clock.monotonic()
         self._looked = {each: at for each, at in self._looked.items() if now - at < AGAIN_S}
         fresh = [each for each in found if each not in self._looked]
         self._looked |= dict.fromkeys(fresh, now)

@@ -1,12 +1,12 @@
 """`multilock`: several locks together, taken in the order of their names so that none deadlocks."""
 
 import asyncio
-import time
 from collections.abc import Mapping
 from contextlib import suppress
 from types import MappingProxyType, TracebackType
 from typing import Any
 
+from coordination import clock
 from coordination.exceptions import CoordinationError, InvalidArgument, LockTimeout, NotOwner
 from coordination.locks.api import Lock
 from coordination.locks.grant import Grant
@@ -205,11 +205,11 @@ async def _agive_up(grants: list[Grant]) -> None:
 
 
 def _until(wait_s: float | None) -> float | None:
-    return None if wait_s is None else time.monotonic() + wait_s
+    return None if wait_s is None else clock.monotonic() + wait_s
 
 
 def _left(until: float | None) -> float | None:
-    return None if until is None else max(0.0, until - time.monotonic())
+    return None if until is None else max(0.0, until - clock.monotonic())
 
 
 def multilock(*names: str, **options: Any) -> MultiLock:

@@ -13,6 +13,7 @@ from coordination import registry
 from coordination.exceptions import InvalidArgument, NotOwner, OutcomeUnknown, StoreUnavailable
 from coordination.intervening.failures import NOTHING_DONE
 from coordination.intervening.reasons import require_actor, require_reason
+from coordination.kernel.reprs import short_repr
 from coordination.locks.api import lock
 from coordination.locks.options import resource_of
 from coordination.locks.stores import lock_store
@@ -104,4 +105,4 @@ def _kind(kind: str) -> Kind:
     try:
         return Kind(kind)
     except ValueError:
-        raise InvalidArgument(f"there is no kind {kind!r:.40}.") from None
+        raise InvalidArgument(f"there is no kind {short_repr(kind, 40)}.") from None

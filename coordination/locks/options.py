@@ -9,6 +9,7 @@ from coordination import conf
 from coordination.exceptions import InvalidArgument
 from coordination.kernel import durations, names, nearest
 from coordination.kernel.arguments import json_arguments
+from coordination.kernel.reprs import short_repr
 from coordination.locks.types import Kind, Mode, Resource
 
 METADATA_BYTES_MAX = 4_096
@@ -106,14 +107,16 @@ def seconds(wait: object, *, default: float | None) -> float | None:
 def count(number: object, *, what: str) -> int:
     """How many permits or parties. Raises InvalidArgument."""
     if not isinstance(number, int) or isinstance(number, bool) or not 1 <= number <= COUNT_MAX:
-        raise InvalidArgument(f"{what} must be an int from 1 to {COUNT_MAX}, not {number!r:.40}.")
+        raise InvalidArgument(
+            f"{what} must be an int from 1 to {COUNT_MAX}, not {short_repr(number, 40)}."
+        )
     return int(number)  # of an enum's member, which not every client can send
 
 
 def words(text: object, *, what: str) -> str:
     """What an operator says of an intervention. Raises InvalidArgument when it says nothing."""
     if not isinstance(text, str) or not text.strip():
-        raise InvalidArgument(f"{what} must be a text that says it, not {text!r:.80}.")
+        raise InvalidArgument(f"{what} must be a text that says it, not {short_repr(text)}.")
     return text[:500]
 
 
@@ -122,19 +125,19 @@ def kind_of(kind: object) -> Kind:
     for each in Kind:
         if kind == each:
             return each
-    raise InvalidArgument(f"kind must be one of {', '.join(Kind)}, not {kind!r:.40}.")
+    raise InvalidArgument(f"kind must be one of {', '.join(Kind)}, not {short_repr(kind, 40)}.")
 
 
 def _flag(given: Mapping[str, Any], option: str, *, default: bool) -> bool:
     flag = given.get(option, default)
     if not isinstance(flag, bool):  # the text "false" would be true
-        raise InvalidArgument(f"{option} must be True or False, not {flag!r:.40}.")
+        raise InvalidArgument(f"{option} must be True or False, not {short_repr(flag, 40)}.")
     return flag
 
 
 def _metadata(metadata: object, *, what: str) -> str:
     if not isinstance(metadata, Mapping):
-        raise InvalidArgument(f"{what} must be a dict, not {metadata!r:.80}.")
+        raise InvalidArgument(f"{what} must be a dict, not {short_repr(metadata)}.")
     return json_arguments(metadata, what=what, bytes_max=METADATA_BYTES_MAX)
 
 

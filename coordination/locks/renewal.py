@@ -8,10 +8,10 @@ import logging
 import os
 import sys
 import threading
-import time
 from collections.abc import Iterable
 from weakref import WeakKeyDictionary
 
+from coordination import clock
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.locks.grant import SHARE, Grant
 from coordination.locks.store import LockStore
@@ -62,7 +62,7 @@ class Renewals:
         self._begin_in_child()
         with self._mutex:
             self._leaving.add(grant)
-            self._due[grant] = due = time.monotonic()
+            self._due[grant] = due = clock.monotonic()
             self._wake(due)
 
     def forget(self, grant: Grant) -> None:
@@ -106,7 +106,7 @@ class Renewals:
         idle = False
         with self._mutex:
             while True:
-                now = time.monotonic()
+                now = clock.monotonic()
                 due = [grant for grant, at in list(self._due.items()) if at <= now]
                 if due:
                     for grant in due:
@@ -144,7 +144,7 @@ class Renewals:
             self._renew_in(store, grants)
 
     def _renew_in(self, store: LockStore, grants: list[Grant]) -> None:
-        sent_at = time.monotonic()
+        sent_at = clock.monotonic()
         # A server that does not answer must not hold up the leases on the others for long.
         with self._mutex:
             shortest_s = min(grant.lease_s for grant in [*self._due, *grants])
@@ -192,7 +192,7 @@ class Renewals:
     def _leave_soon(self, grant: Grant) -> None:
         with self._mutex:
             self._leaving.add(grant)
-            self._due[grant] = time.monotonic() + GIVE_BACK_AGAIN_S
+            self._due[grant] = clock.monotonic() + GIVE_BACK_AGAIN_S
 
 
 process_renewals = Renewals()

@@ -9,6 +9,7 @@ from coordination import conf, registry, signatures
 from coordination.exceptions import InvalidArgument, NotOwner
 from coordination.kernel import durations, names
 from coordination.kernel.moments import moment
+from coordination.kernel.reprs import short_repr
 from coordination.locks.asking import request_for
 from coordination.locks.continuations.queueing import queue
 from coordination.locks.continuations.types import Form
@@ -113,7 +114,7 @@ def release(
     """
     request, store = _known(name, grant, using)
     if store.release(request) is Released.LOST:
-        raise NotOwner(f"{request.resource} is not held by grant {grant!r:.80}.", name=name)
+        raise NotOwner(f"{request.resource} is not held by grant {short_repr(grant)}.", name=name)
     return {}
 
 
@@ -135,7 +136,7 @@ def renew(
         return {"token": held.token, "expires_at": moment(held.until_us).isoformat()}
     if held is not None:
         raise held
-    raise NotOwner(f"{request.resource} is not held by grant {grant!r:.80}.", name=name)
+    raise NotOwner(f"{request.resource} is not held by grant {short_repr(grant)}.", name=name)
 
 
 def info(name: str, *, using: str | None = None) -> dict[str, Any]:

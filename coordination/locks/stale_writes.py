@@ -7,13 +7,12 @@ evidence and nothing decides from it: what cannot be told within `DEADLINE_MS` i
 
 import logging
 import os
-import time
 from dataclasses import dataclass
 from functools import cache
 
 from django.db import connections
 
-from coordination import conf
+from coordination import clock, conf
 from coordination.connections.postgresql_pool import Pool
 
 logger = logging.getLogger(__name__)
@@ -122,7 +121,7 @@ def _pool(using: str) -> Pool:
 
 
 def _now() -> float:
-    return time.monotonic()
+    return clock.monotonic()
 
 
 _restraint = Restraint()

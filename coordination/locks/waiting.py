@@ -8,11 +8,11 @@ it has time; who comes meanwhile is told at once.
 import logging
 import math
 import sys
-import time
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 
+from coordination import clock
 from coordination.connections import tracing
 from coordination.connections.tracing import Span
 from coordination.exceptions import (
@@ -66,8 +66,8 @@ def take(
     """
     if sys.is_finalizing():
         wait_s = 0  # no thread is there to wake it, and to start one would never end
-    until = math.inf if wait_s is None else time.monotonic() + wait_s
-    sent_at = time.monotonic()
+    until = math.inf if wait_s is None else clock.monotonic() + wait_s
+    sent_at = clock.monotonic()
     try:
         answer = current(ask(store, request, stay_ms=STAY_MS if wait_s != 0 else 0), request, store)
         if isinstance(answer, Held):
@@ -96,7 +96,7 @@ class Outage:
 
     def bear(self, error: CoordinationError, answer: Waiting) -> Waiting:
         """The last answer, to ask again soon; raises the error when there is no time for that."""
-        now = time.monotonic()
+        now = clock.monotonic()
         if self._over_at is None:
             self._over_at = min(self._until, now + AWAY_S)
             logger.warning("%s is waited for, its store is away: %s", self._resource, error)
@@ -172,12 +172,12 @@ def _wait(
     outage = Outage(request.resource, until=until)
     # What was handed over before it hung there rings it, too.
     with store.bell(request) as bell, process_watch.over(request, bell) as watched:
-        while time.monotonic() < until and not given_up():
+        while clock.monotonic() < until and not given_up():
             ends_s = asked.answer.look_again_ms / 1000 + LOOK_LATER_S
-            bell.wait(max(0.0, min(until - time.monotonic(), ends_s, LOOK_S)))
+            bell.wait(max(0.0, min(until - clock.monotonic(), ends_s, LOOK_S)))
             if renewed and not outage.lasts and (taken := bell.claim(asked)) is not None:
                 return taken
-            sent_at = time.monotonic()
+            sent_at = clock.monotonic()
             try:
                 told = ask(store, request, stay_ms=STAY_MS)
             except (StoreUnavailable, OutcomeUnknown) as error:

@@ -9,12 +9,12 @@ so all of it was true between the two.
 import logging
 import os
 import threading
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 
+from coordination import clock
 from coordination.exceptions import CoordinationError
 from coordination.identity import identity
 from coordination.locks import grant  # not a name of it: whoever imports it first comes here
@@ -37,7 +37,7 @@ class Watched:
     """One waiter of this process."""
 
     bell: Bell
-    since: float = field(default_factory=time.monotonic)
+    since: float = field(default_factory=clock.monotonic)
     deadlocked: Deadlocked | None = None
     """The cycle of which it is the victim."""
 
@@ -91,7 +91,7 @@ class Watch:
             while idle < 5:
                 self._changed.wait(LOOK_S)
                 oldest = min((each.since for each in self._watched.values()), default=None)
-                if oldest is not None and time.monotonic() - oldest >= AGE_S:
+                if oldest is not None and clock.monotonic() - oldest >= AGE_S:
                     return True
                 idle = 0 if self._watched else idle + 1
             self._thread = None
@@ -107,12 +107,12 @@ class Watch:
     def _look(self) -> list[Deadlocked]:
         seen: list[LockInfo] = []
         for alias in sorted(aliases_in_use()):
-            if self._down.get(alias, 0) > time.monotonic():
+            if self._down.get(alias, 0) > clock.monotonic():
                 continue
             try:
                 seen += lock_store(alias).contended()
             except CoordinationError as error:
-                self._down[alias] = time.monotonic() + DOWN_S
+                self._down[alias] = clock.monotonic() + DOWN_S
                 logger.debug("Store %r is left out of the search for deadlocks: %s", alias, error)
         return deadlocks(
             waits(map(self._without_remains, seen)), older_than=timedelta(seconds=AGE_S)

@@ -5,12 +5,11 @@ import math
 import os
 import secrets
 import threading
-import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from types import MappingProxyType
 
-from coordination import registry
+from coordination import clock, registry
 from coordination.exceptions import ConflictError, CoordinationError, InvalidArgument
 from coordination.kernel.arguments import json_arguments
 from coordination.kernel.names import validate_name
@@ -120,9 +119,9 @@ class Membership:
         json_arguments(told, what=f"member {member!r}", bytes_max=DATA_BYTES_MAX)
         if self._pid != os.getpid():
             self._begin()
-        until, pause = time.monotonic() + self._lease_s + SPARE_S, threading.Event()
+        until, pause = clock.monotonic() + self._lease_s + SPARE_S, threading.Event()
         while not self._joined(member, weight, told):
-            if time.monotonic() > until:
+            if clock.monotonic() > until:
                 raise ConflictError(
                     f"Another process is member {member!r} of ring {self.name!r}.",
                     name=self.name,
@@ -152,7 +151,7 @@ class Membership:
         return (
             self._pid == os.getpid()
             and sent_at > self._members.doubted_at
-            and time.monotonic() < until
+            and clock.monotonic() < until
         )
 
     def watch(self, callback: Callable[[Ring], None]) -> None:
@@ -220,7 +219,7 @@ class Membership:
             del self._left[0]
         if self._me is None:
             process_beats.let_go(self)
-        sent_at = time.monotonic()
+        sent_at = clock.monotonic()
         heard = self._members.beat(
             self.name, self._me, known=self._ring.epoch, deadline_ms=self._deadline_ms
         )

@@ -9,6 +9,7 @@ from zlib import crc32
 from coordination.exceptions import InvalidArgument, NoMembers
 from coordination.kernel.names import validate_name
 from coordination.kernel.nearest import unknown_message
+from coordination.kernel.reprs import short_repr
 from coordination.membership.placing import SLOTS, place, rank
 
 WEIGHT_MAX = 100
@@ -73,7 +74,7 @@ class Ring:
         Raises NoMembers, InvalidArgument.
         """
         if type(n) is not int or n < 1:
-            raise InvalidArgument(f"n must be a whole number from 1, not {n!r:.40}.")
+            raise InvalidArgument(f"n must be a whole number from 1, not {short_repr(n, 40)}.")
         owner = self.owner_of_slot(slot)
         others = [name for name in self.members if name != owner]
         others.sort(key=lambda name: rank(name, self.members[name], slot))
@@ -121,11 +122,13 @@ def check_weight(weight: object, *, member: str) -> None:
     if type(weight) is not int or not 1 <= weight <= WEIGHT_MAX:
         raise InvalidArgument(
             f"The weight of member {member!r} must be a whole number from 1 to {WEIGHT_MAX}, "
-            f"not {weight!r:.40}."
+            f"not {short_repr(weight, 40)}."
         )
 
 
 def _checked(slot: int) -> int:
     if type(slot) is not int or not 0 <= slot < SLOTS:
-        raise InvalidArgument(f"A slot is a whole number from 0 to {SLOTS - 1}, not {slot!r:.40}.")
+        raise InvalidArgument(
+            f"A slot is a whole number from 0 to {SLOTS - 1}, not {short_repr(slot, 40)}."
+        )
     return slot

@@ -7,12 +7,12 @@ events' `object`.
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
+from coordination import clock
 from coordination.connections import database
 from coordination.connections.database import Statement
 from coordination.observing.fences import run_fenced
@@ -150,7 +150,7 @@ class ImportJournal:
 
         It is written down once a second, which is enough for all who read it.
         """
-        now = time.monotonic()
+        now = clock.monotonic()
         if now - self._seen_at.get(alias, 0.0) < SEEN_EVERY_S:
             return
         self._seen_at[alias] = now

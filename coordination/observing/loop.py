@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -12,6 +11,7 @@ from threading import Event as Flag
 import django.db
 from django.db import connections
 
+from coordination import clock
 from coordination.connections.database import StatementRefused
 from coordination.exceptions import CoordinationError
 from coordination.observing.fences import Fenced
@@ -53,12 +53,12 @@ def run(
     while not stop.is_set():
         try:
             if step() > 0:
-                busy_until = time.monotonic() + 1
-            if stand_by is not None and time.monotonic() >= due:
+                busy_until = clock.monotonic() + 1
+            if stand_by is not None and clock.monotonic() >= due:
                 stand_by()
-                due = time.monotonic() + stand_by_every_s
+                due = clock.monotonic() + stand_by_every_s
             failures = 0
-            pause_s = pace.busy_s if time.monotonic() < busy_until else pace.idle_s
+            pause_s = pace.busy_s if clock.monotonic() < busy_until else pace.idle_s
         except Fenced:
             pause_s = STAND_BY_S
         except Exception as error:

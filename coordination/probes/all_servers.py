@@ -2,13 +2,12 @@
 
 import queue
 import threading
-import time
 from collections.abc import Callable, Mapping
 
 from django.conf import settings as django_settings
 from django.db import connections
 
-from coordination import conf
+from coordination import clock, conf
 from coordination.connections import database
 from coordination.connections.redis_address import is_redis
 from coordination.probes import Probe, broker, observer, remote, sweeper, transactions
@@ -34,11 +33,11 @@ def ask(questions: Mapping[str, Question], *, deadline_ms: int) -> list[Probe]:
         # Daemons: one stuck in a frozen server must not keep the process from ending.
         arguments = (name, question, answers)
         threading.Thread(target=_answer, args=arguments, name=name, daemon=True).start()
-    until = time.monotonic() + deadline_ms / 1000
+    until = clock.monotonic() + deadline_ms / 1000
     found: dict[str, Probe] = {}
     while len(found) < len(questions):
         try:
-            name, probe = answers.get(timeout=max(0.001, until - time.monotonic()))
+            name, probe = answers.get(timeout=max(0.001, until - clock.monotonic()))
         except queue.Empty:
             break
         found[name] = probe

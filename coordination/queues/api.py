@@ -8,6 +8,7 @@ from typing import Any
 
 from coordination import conf, registry
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
+from coordination.kernel.reprs import short_repr
 from coordination.queues import asynchronous, operation_ids, options, settling
 from coordination.queues.consuming import consume
 from coordination.queues.contents import content_of
@@ -187,7 +188,9 @@ class Queue:
         self.require(Capability.PEEK)
         options.count(limit, what="limit", most=BATCH_MAX)
         if state not in set(State):
-            raise InvalidArgument(f"state must be one of {', '.join(State)}, not {state!r:.40}.")
+            raise InvalidArgument(
+                f"state must be one of {', '.join(State)}, not {short_repr(state, 40)}."
+            )
         return self.store.peek(self.declared, state=State(state), limit=limit)
 
     def move(

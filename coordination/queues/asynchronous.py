@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import math
 import threading
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -13,6 +12,7 @@ from typing import TypeVar
 
 from asgiref.sync import sync_to_async
 
+from coordination import clock
 from coordination.exceptions import CoordinationError
 from coordination.queues import settling
 from coordination.queues.store import QueueStore
@@ -71,11 +71,11 @@ async def take(
         batch, look_again_s = await asking.once(stay=wait_s != 0)
         if batch.taken or wait_s == 0:
             return batch
-        until = math.inf if wait_s is None else time.monotonic() + wait_s
+        until = math.inf if wait_s is None else clock.monotonic() + wait_s
         with store.bell(declared, op) as bell:
-            while not batch.taken and (left_s := until - time.monotonic()) > 0:
+            while not batch.taken and (left_s := until - clock.monotonic()) > 0:
                 await bell.heard(min(left_s, look_again_s, LOOK_S))
-                batch, look_again_s = await asking.once(stay=time.monotonic() < until)
+                batch, look_again_s = await asking.once(stay=clock.monotonic() < until)
     except asyncio.CancelledError:
         asking.cancel()
         raise

@@ -7,12 +7,11 @@ message at all make it UNPROVEN, and so does time (see `Verdict`).
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
-from coordination import failpoints
+from coordination import clock, failpoints
 from coordination.exceptions import CoordinationError
 from coordination.kernel.events import Event
 from coordination.kernel.findings import Finding
@@ -131,7 +130,7 @@ class QueueAuditor:
         each.failed = ""
         each.to_count = set(names) - each.counted.keys()
         each.counted = {name: each.counted[name] for name in names if name in each.counted}
-        return each.rounds.due(names, time.monotonic(), most=QUEUES_MAX)
+        return each.rounds.due(names, clock.monotonic(), most=QUEUES_MAX)
 
     def _count(
         self, each: _Round, name: str, watch: Watch, judged: _Judged, *, complete: bool
@@ -139,7 +138,7 @@ class QueueAuditor:
         """Count one queue, and judge what it comes to."""
         if each.failed:
             return
-        begun = time.monotonic()
+        begun = clock.monotonic()
         try:
             census = each.counter.count(name)
             if judging.rolled_back(watch, census) or self._unseen(watch, census, complete):
@@ -150,7 +149,7 @@ class QueueAuditor:
         except CoordinationError as error:
             each.failed = f"queues of {each.counter.alias} cannot be counted: {error}"
             return
-        now = time.monotonic()
+        now = clock.monotonic()
         each.rounds.looked(name, now, took_s=now - begun, seen=(census.totals, census.held))
         each.counted[name] = census.counted
         each.to_count.discard(name)
@@ -180,7 +179,7 @@ class QueueAuditor:
 
     def _lasts(self, what: str, state: int, seconds: float) -> bool:
         """Whether it has been in this state for so long."""
-        now = time.monotonic()
+        now = clock.monotonic()
         known, since = self._since.get(what, (None, now))
         if known != state:
             self._since[what] = state, now

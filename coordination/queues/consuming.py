@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import logging
 import math
-import time
 from collections import deque
 from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from coordination import clock
 from coordination.exceptions import CoordinationError
 from coordination.queues import declared, operation_ids, settling
 from coordination.queues.delivery import Delivery
@@ -29,7 +29,7 @@ def consume(queue: Queue, *, count: int, wait_s: float | None) -> Iterator[Deliv
     idle_until = _after(wait_s)
     try:
         while True:
-            op, left_s = operation_ids.new(), max(0.0, idle_until - time.monotonic())
+            op, left_s = operation_ids.new(), max(0.0, idle_until - clock.monotonic())
             # Somebody may redeclare the queue while this waits.
             found = take(
                 store, queue.declared, op=op, count=count, wait_s=min(left_s, declared.FRESH_S)
@@ -41,7 +41,7 @@ def consume(queue: Queue, *, count: int, wait_s: float | None) -> Iterator[Deliv
             until = found.trusted_until
             waiting.extend(Delivery(queue, each, trusted_until=until) for each in found.taken)
             # Those whose lease ends before their turn may be somebody else's by then.
-            while waiting and time.monotonic() < until:
+            while waiting and clock.monotonic() < until:
                 yield waiting.popleft()
             # Nobody began them, so that no attempt is to be counted if they are not.
             release(queue, waiting)
@@ -52,7 +52,7 @@ def consume(queue: Queue, *, count: int, wait_s: float | None) -> Iterator[Deliv
 
 
 def _after(wait_s: float | None) -> float:
-    return math.inf if wait_s is None else time.monotonic() + wait_s
+    return math.inf if wait_s is None else clock.monotonic() + wait_s
 
 
 def release(queue: Queue, deliveries: deque[Delivery]) -> None:

@@ -3,12 +3,11 @@ and then, since somebody may have redeclared the queue elsewhere.
 """
 
 import logging
-import time
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from coordination import conf
+from coordination import clock, conf
 from coordination.exceptions import (
     CoordinationError,
     InvalidArgument,
@@ -34,7 +33,7 @@ class _Known:
     """What one queue was when it was asked for last."""
 
     found: Declaration
-    asked_at: float = field(default_factory=time.monotonic)
+    asked_at: float = field(default_factory=clock.monotonic)
     agreed: set[Given] = field(default_factory=set)
     """What was given here and held true once: a redeclaration ends no process that runs."""
 
@@ -52,7 +51,7 @@ def declared(store: QueueStore, name: str, given: Mapping[str, Any]) -> Declarat
     """
     known = _known.get((store.alias, name))
     if known is not None and _agrees(known, given):
-        if time.monotonic() - known.asked_at > FRESH_S:
+        if clock.monotonic() - known.asked_at > FRESH_S:
             _look_again(store, known)
         return known.found
     try:
@@ -84,7 +83,7 @@ def _agrees(known: _Known, given: Mapping[str, Any]) -> bool:
 
 def _look_again(store: QueueStore, known: _Known) -> None:
     """Ask what it is by now; a store that does not answer is asked again later."""
-    known.asked_at, name = time.monotonic(), known.found.name
+    known.asked_at, name = clock.monotonic(), known.found.name
     try:
         known.found = _stands(store, known.found)
     except CoordinationError as error:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import logging
 import threading
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
+from coordination import clock
 from coordination.exceptions import CoordinationError, StaleReceipt
 from coordination.queues import settling
 from coordination.queues.delivery import Delivery
@@ -85,7 +85,7 @@ class LeaseKeeper:
 def renew(queue: Queue, deliveries: Sequence[Delivery]) -> None:
     """Let their leases begin anew; those that are somebody else's by now are `lost`."""
     lease_ms = queue.declared.visibility_ms
-    asked_at = time.monotonic()
+    asked_at = clock.monotonic()
     stale: tuple[str, ...] = ()
     try:
         receipts = [each.receipt for each in deliveries]
@@ -108,5 +108,5 @@ def relied_on(queue: Queue, deliveries: Sequence[Delivery]) -> list[Delivery]:
     except CoordinationError as error:
         logger.warning("%s: %s messages may be somebody else's: %s", queue, len(deliveries), error)
         for each in deliveries:
-            each.trusted_until = time.monotonic()
+            each.trusted_until = clock.monotonic()
     return [each for each in deliveries if not each.lost]

@@ -8,6 +8,7 @@ import re
 
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.backoff import backoff_ms
+from coordination.kernel.reprs import short_repr
 from coordination.queues.types import Declaration, Settlement, Verb
 
 ERROR_LENGTH_MAX = 500
@@ -69,5 +70,5 @@ def attempts_of(receipt: str) -> int:
     """How often the message had been taken, this time included. Raises InvalidArgument."""
     found = _RECEIPT.fullmatch(receipt) if isinstance(receipt, str) else None
     if found is None:
-        raise InvalidArgument(f"This is no receipt: {receipt!r:.80}.")
+        raise InvalidArgument(f"This is no receipt: {short_repr(receipt)}.")
     return int(found[1])

@@ -12,6 +12,7 @@ from coordination.exceptions import InvalidArgument, NotSupportedByStore
 from coordination.kernel import durations, names, nearest
 from coordination.kernel.arguments import CHARACTER_BYTES_MAX, json_arguments, json_value
 from coordination.kernel.moments import to_us
+from coordination.kernel.reprs import short_repr
 from coordination.queues.types import BATCH_BYTES_MAX, BATCH_MAX, PRIORITY_MAX, Capability, Outgoing
 
 HEADERS_BYTES_MAX = 16 * 1024
@@ -51,7 +52,7 @@ def several(messages: Iterable[Any]) -> list[Any]:
     """Those of `publish_many`. Raises InvalidArgument for a single one, and for too many."""
     if isinstance(messages, str | bytes | Mapping):  # each of its parts would be a message
         raise InvalidArgument(
-            f"publish_many takes a list of messages, not {messages!r:.80}: publish it by "
+            f"publish_many takes a list of messages, not {short_repr(messages)}: publish it by "
             "publish(), or in a list."
         )
     written = list(messages)
@@ -137,7 +138,7 @@ def _headers(headers: object, *, queue: str) -> str:
     if headers is None:
         return "{}"
     if not isinstance(headers, Mapping) or not all(isinstance(key, str) for key in headers):
-        raise InvalidArgument(f"headers must be a dict with str keys, not {headers!r:.80}.")
+        raise InvalidArgument(f"headers must be a dict with str keys, not {short_repr(headers)}.")
     what = f"headers of a message for queue {queue!r}"
     return json_arguments(headers, what=what, bytes_max=HEADERS_BYTES_MAX)
 
@@ -146,7 +147,8 @@ def _priority(priority: object) -> int:
     whole = isinstance(priority, int) and not isinstance(priority, bool)
     if not isinstance(priority, int) or not whole or not 0 <= priority <= PRIORITY_MAX:
         raise InvalidArgument(
-            f"priority must be an int from 0 to {PRIORITY_MAX}, the highest; not {priority!r:.40}."
+            f"priority must be an int from 0 to {PRIORITY_MAX}, the highest; not "
+            f"{short_repr(priority, 40)}."
         )
     return int(priority)  # of an enum's member, which not every client can send
 
@@ -167,7 +169,7 @@ def _due_us(eta: object) -> int:
     if eta is None:
         return 0
     if not isinstance(eta, datetime) or eta.tzinfo is None:
-        raise InvalidArgument(f"eta must be a datetime with a time zone, not {eta!r:.80}.")
+        raise InvalidArgument(f"eta must be a datetime with a time zone, not {short_repr(eta)}.")
     _near((eta - datetime.now(UTC)) // timedelta(milliseconds=1), what="eta")
     return max(0, to_us(eta))
 

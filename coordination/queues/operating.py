@@ -11,6 +11,7 @@ from coordination.exceptions import (
     QueueFull,
 )
 from coordination.identity import identity
+from coordination.kernel.reprs import short_repr
 from coordination.queues import operation_ids
 from coordination.queues.options import count
 from coordination.queues.store import QueueStore
@@ -79,7 +80,7 @@ def picked(
 ) -> int:
     """One message to another queue, or away; returns how many: 0 if it is not there, or taken."""
     if not isinstance(message, str) or not message or message.split() != [message]:
-        raise InvalidArgument(f"only must be the id of a message, not {message!r:.80}.")
+        raise InvalidArgument(f"only must be the id of a message, not {short_repr(message)}.")
     op = operation_ids.new()
     return repeated(
         lambda deadline_ms: int(
@@ -100,5 +101,5 @@ def said(actor: Any, reason: Any) -> Mapping[str, str]:
     """Who does it, and why. Raises InvalidArgument."""
     for what, words in (("actor", actor), ("reason", reason)):
         if not isinstance(words, str):
-            raise InvalidArgument(f"{what} must be a str, not {words!r:.80}.")
+            raise InvalidArgument(f"{what} must be a str, not {short_repr(words)}.")
     return {"actor": (actor or identity())[:WORDS_MAX], "reason": reason[:WORDS_MAX]}

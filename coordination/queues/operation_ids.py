@@ -5,6 +5,7 @@ import secrets
 from collections.abc import Sequence
 
 from coordination.exceptions import InvalidArgument
+from coordination.kernel.reprs import short_repr
 
 
 def new() -> str:
@@ -20,12 +21,14 @@ def of(verb: str, op_id: object, *, queue: str, store: str, of_what: Sequence[st
     others.
     """
     if not isinstance(op_id, str) or not op_id:
-        raise InvalidArgument(f"op_id must be a str that says something, not {op_id!r:.80}.")
+        raise InvalidArgument(f"op_id must be a str that says something, not {short_repr(op_id)}.")
     try:
         words = f"{verb}\n{queue}\n{store}\n{op_id}".encode()
         digest = hashlib.blake2b(words, digest_size=12)
     except UnicodeEncodeError:
-        raise InvalidArgument(f"op_id must be text that UTF-8 has, not {op_id!r:.80}.") from None
+        raise InvalidArgument(
+            f"op_id must be text that UTF-8 has, not {short_repr(op_id)}."
+        ) from None
     for each in of_what:
         digest.update(f"\n{each}".encode())
     return digest.hexdigest()

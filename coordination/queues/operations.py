@@ -13,6 +13,7 @@ from typing import Any, Final
 from coordination import conf
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
 from coordination.intervening.reasons import require_actor, require_reason
+from coordination.kernel.reprs import short_repr
 from coordination.queues.api import Queue, queue
 from coordination.queues.options import count
 from coordination.queues.sweeps import carrying
@@ -183,14 +184,16 @@ def standing(op: str) -> QueueSweep:
     using = conf.current().transactions.using
     row = QueueSweep.objects.using(using).filter(op=op).first()
     if row is None:
-        raise InvalidArgument(f"there is no order {op!r:.80}.")
+        raise InvalidArgument(f"there is no order {short_repr(op)}.")
     return row
 
 
 def _require_sense(wanted: Order) -> None:
     """What can be told before anything is kept or sent."""
     if not _OP.match(wanted.op):
-        raise InvalidArgument(f"op must be 8 to 64 letters and digits, not {wanted.op!r:.80}.")
+        raise InvalidArgument(
+            f"op must be 8 to 64 letters and digits, not {short_repr(wanted.op)}."
+        )
     count(wanted.at_most, what="at_most")
     found = wanted.place.queue
     if wanted.verb is Verb.MOVE:

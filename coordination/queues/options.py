@@ -6,6 +6,7 @@ from typing import Any
 from coordination import conf
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
 from coordination.kernel import durations, names, nearest
+from coordination.kernel.reprs import short_repr
 from coordination.queues.declaring import DEAD_LETTER_SUFFIX
 from coordination.queues.types import BATCH_MAX, Capability
 
@@ -75,7 +76,9 @@ def lease_ms(seconds: object, *, what: str) -> int:
 def count(number: object, *, what: str, most: int = COUNT_MAX) -> int:
     """A count from 1. Raises InvalidArgument."""
     if not isinstance(number, int) or isinstance(number, bool) or not 1 <= number <= most:
-        raise InvalidArgument(f"{what} must be an int from 1 to {most}, not {number!r:.40}.")
+        raise InvalidArgument(
+            f"{what} must be an int from 1 to {most}, not {short_repr(number, 40)}."
+        )
     return int(number)  # of an enum's member, which not every client can send
 
 

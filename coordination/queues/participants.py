@@ -14,6 +14,7 @@ from coordination.connections.database import ConnectionLost
 from coordination.exceptions import InvalidArgument, QueueFull, QueuePaused, StoreUnavailable
 from coordination.failpoints import hit
 from coordination.kernel.nearest import unknown_message
+from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings import DATABASE
 from coordination.queues import declared as declarations
 from coordination.queues import declaring, options
@@ -133,7 +134,7 @@ def seen(queue: str, store: str, declared: dict[str, Any], messages: list[dict[s
 def _told(written: object, found: Queue) -> dict[str, Any]:
     """A message, checked, as the store will be told of it; without what is as by default."""
     if not isinstance(written, Mapping) or "body" not in written:
-        raise InvalidArgument(f"a message is a dict with a body, not {written!r:.80}.")
+        raise InvalidArgument(f"a message is a dict with a body, not {short_repr(written)}.")
     said = {word: written[word] for word in written if word != "body"}
     if isinstance(said.get("eta"), str):
         said["eta"] = _moment(said["eta"])
@@ -148,7 +149,9 @@ def _moment(eta: str) -> datetime:
     try:
         return datetime.fromisoformat(eta)
     except ValueError:
-        raise InvalidArgument(f"eta must be a time as ISO 8601 has it, not {eta!r:.80}.") from None
+        raise InvalidArgument(
+            f"eta must be a time as ISO 8601 has it, not {short_repr(eta)}."
+        ) from None
 
 
 def _batch(

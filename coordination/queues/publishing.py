@@ -5,6 +5,7 @@ from typing import Any
 
 from coordination.connections import blocks
 from coordination.exceptions import InvalidArgument
+from coordination.kernel.reprs import short_repr
 from coordination.queues.message import refuse_heavy
 from coordination.queues.outbox.writing import write
 from coordination.queues.sending import send
@@ -47,7 +48,7 @@ def _block(within: str | None, store: QueueStore) -> str | None:
     opened = blocks.entered()
     if within is not None:
         if within not in opened:
-            raise InvalidArgument(f"within={within!r:.80}: no atomic() of it is open here.")
+            raise InvalidArgument(f"within={short_repr(within)}: no atomic() of it is open here.")
         return within
     if store.database in opened:
         return store.database

@@ -7,6 +7,7 @@ from typing import Any
 from coordination import conf
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
 from coordination.kernel.nearest import unknown_message
+from coordination.kernel.reprs import short_repr
 from coordination.queues import operation_ids, settling
 from coordination.queues.api import Queue, queue
 from coordination.queues.delivery import Delivery
@@ -64,7 +65,7 @@ def nack(
     """These attempts failed; `reject`: no attempt will help. Raises CoordinationError."""
     _refuse(others, NACKING)
     if not isinstance(reject, bool):  # "false" would be a yes
-        raise InvalidArgument(f"reject must be true or false, not {reject!r:.40}.")
+        raise InvalidArgument(f"reject must be true or false, not {short_repr(reject, 40)}.")
     settled = _portable(queue(name, using=using))
     given = _receipts(receipts)
     if reject:
@@ -115,7 +116,7 @@ def _receipts(given: Any) -> list[str]:
     if isinstance(given, str):
         given = [given]
     if not isinstance(given, list | tuple) or not all(isinstance(each, str) for each in given):
-        raise InvalidArgument(f"receipts must be a list of str, not {given!r:.80}.")
+        raise InvalidArgument(f"receipts must be a list of str, not {short_repr(given)}.")
     return settling.receipts_of(list(given))
 
 
@@ -123,7 +124,7 @@ def _moment(text: str) -> datetime:
     try:
         return datetime.fromisoformat(text)
     except ValueError:
-        raise InvalidArgument(f"eta must be a time in ISO 8601, not {text!r:.80}.") from None
+        raise InvalidArgument(f"eta must be a time in ISO 8601, not {short_repr(text)}.") from None
 
 
 def _told(delivery: Delivery) -> dict[str, Any]:

@@ -10,7 +10,6 @@ from __future__ import annotations
 import itertools
 import logging
 import threading
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from queue import SimpleQueue
@@ -18,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from django.db import connections
 
+from coordination import clock
 from coordination.connections.renewing import close_old_connections
 from coordination.exceptions import (
     CoordinationError,
@@ -203,7 +203,7 @@ class Runner:
                 logger.warning("%r was done by a taker that had lost it: %s", delivery, error)
                 return
             except (StoreUnavailable, OutcomeUnknown) as error:
-                if self._stop.is_set() and time.monotonic() > lease_ends:
+                if self._stop.is_set() and clock.monotonic() > lease_ends:
                     raise
                 if failures == 0:  # an outage may be long, and there are many of these
                     logger.warning("%r is not settled yet: %s", delivery, error)

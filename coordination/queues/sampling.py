@@ -9,14 +9,13 @@ from __future__ import annotations
 
 import json
 import logging
-import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from datetime import timedelta
 from functools import partial
 from typing import Any, Final
 
-from coordination import conf
+from coordination import clock, conf
 from coordination.connections import database
 from coordination.connections.database import Statement
 from coordination.exceptions import CoordinationError, NotSupportedByStore
@@ -143,7 +142,7 @@ class Sampler:
         samples: list[Stats] = []
         try:
             store = queue_store(asked.alias)
-            due = asked.rounds.due(store.names(), time.monotonic(), most=SAMPLES_MAX)
+            due = asked.rounds.due(store.names(), clock.monotonic(), most=SAMPLES_MAX)
             # Extended one by one, so that what was seen before an outage is kept.
             samples.extend(_looked(asked, store, name) for name in due)
             asked.pause.reset()
@@ -173,7 +172,7 @@ def _has_queues(alias: str) -> bool:
 
 
 def _looked(asked: _Asked, store: QueueStore, name: str) -> Stats:
-    begun = time.monotonic()
+    begun = clock.monotonic()
     try:
         # A store that is named a queue knows what it is: this only reads it.
         known = asked.declared.get(name) or store.declare(name, {})
@@ -183,10 +182,10 @@ def _looked(asked: _Asked, store: QueueStore, name: str) -> Stats:
             stats = store.stats(stats.declaration)
     except CoordinationError:
         # It may be down alone: next time the others come first.
-        asked.rounds.looked(name, time.monotonic(), took_s=0, seen=None)
+        asked.rounds.looked(name, clock.monotonic(), took_s=0, seen=None)
         raise
     asked.declared[name] = stats.declaration or known
-    now = time.monotonic()
+    now = clock.monotonic()
     seen = (stats.totals, stats.ready, stats.delayed, stats.in_flight, stats.dead)
     asked.rounds.looked(name, now, took_s=now - begun, seen=seen)
     return stats

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from coordination import conf
 from coordination.exceptions import InvalidArgument, StaleReceipt
+from coordination.kernel.reprs import short_repr
 from coordination.queues import machine, operation_ids
 from coordination.queues.delivery import Delivery
 from coordination.queues.message import delayed_ms
@@ -141,7 +142,7 @@ def extend(
 
 def refusal(declared: Declaration, stale: Sequence[str], *, store: QueueStore) -> StaleReceipt:
     """The error that names stale receipts."""
-    what = f"receipt {stale[0]!r:.80} is" if len(stale) == 1 else f"{len(stale)} receipts are"
+    what = f"receipt {short_repr(stale[0])} is" if len(stale) == 1 else f"{len(stale)} receipts are"
     return StaleReceipt(
         f"Queue {declared.name!r}: {what} stale: the lease ended, or the message was settled. "
         "Somebody else may have it.",

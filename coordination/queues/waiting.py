@@ -4,10 +4,10 @@ A wake-up may be lost, so whoever waits also looks again by himself.
 """
 
 import math
-import time
 from contextlib import suppress
 from typing import NamedTuple
 
+from coordination import clock
 from coordination.exceptions import CoordinationError
 from coordination.queues.store import QueueStore
 from coordination.queues.types import Declaration, Found, Taken
@@ -36,12 +36,12 @@ def take(
     batch, look_again_s = ask(store, declared, op=op, count=count, stay=wait_s != 0)
     if batch.taken or wait_s == 0:
         return batch
-    until = math.inf if wait_s is None else time.monotonic() + wait_s
+    until = math.inf if wait_s is None else clock.monotonic() + wait_s
     with store.bell(declared, op) as bell:
-        while not batch.taken and (left_s := until - time.monotonic()) > 0:
+        while not batch.taken and (left_s := until - clock.monotonic()) > 0:
             bell.wait(min(left_s, look_again_s, LOOK_S))
             # The last look tells the store that nobody waits any more.
-            stay = time.monotonic() < until
+            stay = clock.monotonic() < until
             batch, look_again_s = ask(store, declared, op=op, count=count, stay=stay)
     return batch
 
@@ -67,12 +67,12 @@ def ask(
             deadline_ms=deadline_ms,
         )
 
-    until = time.monotonic() + store.deadline_ms / 1000
+    until = clock.monotonic() + store.deadline_ms / 1000
     left_ms = store.deadline_ms
     while True:
         # Of two calls the first may have been applied: its lease began then.
-        trusted_until = time.monotonic() + declared.visibility_ms / 1000
+        trusted_until = clock.monotonic() + declared.visibility_ms / 1000
         found = repeated(reserve, deadline_ms=left_ms)
-        left_ms = int((until - time.monotonic()) * 1000)
+        left_ms = int((until - clock.monotonic()) * 1000)
         if found.taken or found.look_again_ms or left_ms <= 0:
             return Batch(found.taken, trusted_until), found.look_again_ms / 1000

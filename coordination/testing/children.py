@@ -12,6 +12,8 @@ from typing import Any
 
 from django.db import connections
 
+from coordination import clock
+
 CHILD_S = 60
 POLL_S = 0.01
 
@@ -43,12 +45,12 @@ class Child:
             )
 
     def _ended(self) -> tuple[int, str]:
-        until = time.monotonic() + CHILD_S
+        until = clock.monotonic() + CHILD_S
         while True:
             pid, status = os.waitpid(self.pid, os.WNOHANG)
             if pid != 0:
                 break
-            if time.monotonic() > until:
+            if clock.monotonic() > until:
                 os.kill(self.pid, signal.SIGKILL)
                 until = float("inf")
             time.sleep(POLL_S)

@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
-from coordination import conf
+from coordination import clock, conf
 from coordination.kernel.gids import make_gid
 from coordination.transactions import finishing, plan, runner
 from coordination.transactions.branches.answer import NOT_NOW
@@ -50,12 +50,12 @@ class Branch:
 
     def _insist(self, step: Callable[[Work], T]) -> T:
         """Ask again as long as the answer is "not now", as workers and sweeper would."""
-        until = time.monotonic() + self.patience_s
+        until = clock.monotonic() + self.patience_s
         while True:
             try:
                 return step(self.work)
             except NOT_NOW as error:
-                if time.monotonic() > until:
+                if clock.monotonic() > until:
                     raise AssertionError(
                         f"{self.work.participant} gave no answer for {self.patience_s:g} s: "
                         f"{type(error).__name__}: {error}"
@@ -79,7 +79,9 @@ class Driver:
         """A new branch, nothing done yet."""
         enlisted = self.enlisted(args)
         work = Work(
-            gid=make_gid(conf.current().node, int(time.time()), secrets.token_bytes(8)),
+            gid=make_gid(
+                conf.current().node, clock.time_ns() // 1_000_000_000, secrets.token_bytes(8)
+            ),
             seq=1,
             participant=enlisted.participant,
             using=enlisted.using,

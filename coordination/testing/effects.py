@@ -3,6 +3,8 @@
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from coordination.kernel.reprs import short_repr
+
 Change = Any
 """A number, or numbers in the shape of what was observed."""
 
@@ -21,7 +23,8 @@ def change(before: Any, after: Any) -> Change:
     if _is_row(before) and _is_row(after) and len(before) == len(after):
         return [change(*pair) for pair in zip(before, after, strict=True)]
     raise Incomparable(
-        f"observe() returned {before!r:.60}, then {after!r:.60}: how much that is cannot be told. "
+        f"observe() returned {short_repr(before, 60)}, then {short_repr(after, 60)}: how much that "
+        "is cannot be told. "
         "Return numbers, or give effect=, a function from the value before to the one after."
     )
 

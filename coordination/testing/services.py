@@ -1,10 +1,9 @@
 """Requests to a service that nobody signed for it: each has to be refused, and change nothing."""
 
-import time
 from collections.abc import Iterator
 from dataclasses import replace
 
-from coordination import conf
+from coordination import clock, conf
 from coordination.connections import http
 from coordination.connections.http import Unanswered
 from coordination.kernel.http_signatures import SIGNATURE, Request
@@ -38,7 +37,7 @@ def forged(work: Work) -> Iterator[tuple[str, int]]:
         ("a request from an hour ahead", right.body, early.headers(secret)),
         ("a request signed for another path", right.body, _elsewhere(right).headers(secret)),
     ):
-        until = time.monotonic() + ANSWER_S
+        until = clock.monotonic() + ANSWER_S
         try:
             yield what, http.post(service.url, body, sent, until=until, ca=service.ca).status
         except Unanswered:

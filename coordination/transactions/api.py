@@ -1,7 +1,6 @@
 """`distributed_transaction`: what users call to begin, follow and cancel a transaction."""
 
 import secrets
-import time
 from collections.abc import Iterable
 from datetime import timedelta
 from types import TracebackType
@@ -9,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self
 
 from celery import Signature, Task
 
-from coordination import conf
+from coordination import clock, conf
 from coordination.exceptions import InvalidArgument
 from coordination.kernel import durations, gids, names
 from coordination.threads import refuse_in_event_loop
@@ -70,7 +69,7 @@ class DistributedTransaction:
         self._open = True
         self._sent = False
         self.gid = (
-            gids.make_gid(self._node, int(time.time()), secrets.token_bytes(8))
+            gids.make_gid(self._node, clock.time_ns() // 1_000_000_000, secrets.token_bytes(8))
             if self._key is None
             else gids.keyed_gid(self._node, self.name, self._key)
         )
@@ -237,7 +236,7 @@ class DistributedTransaction:
         wait_s = waiting_of(until, wait)
         if not self._sent and self._key is None:
             raise self._following.not_begun()
-        return time.monotonic() + wait_s
+        return clock.monotonic() + wait_s
 
     def _submit_and_wait(self) -> None:
         due, following = due_after(self._deadline_ms), self._following

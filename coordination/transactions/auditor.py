@@ -7,13 +7,13 @@ on evidence: a database that does not answer makes it UNPROVEN, and so does time
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from django.db import connections
 
+from coordination import clock
 from coordination.connections import database
 from coordination.connections.database import Statement
 from coordination.kernel.gids import parse_branch_gid
@@ -148,13 +148,13 @@ class Auditor:
 
     def _resting(self) -> set[str]:
         """Databases that did not answer and are not to be asked again yet."""
-        now = time.monotonic()
+        now = clock.monotonic()
         return {using for using, (_reason, again_at) in self._dead.items() if now < again_at}
 
     def _remember_dead(self, examination: Examination) -> None:
         for using in examination.asked:
             self._dead.pop(using, None)
-        again_at = time.monotonic() + DEAD_RETRY_S
+        again_at = clock.monotonic() + DEAD_RETRY_S
         self._dead |= {using: (why, again_at) for using, why in examination.dead.items()}
 
     def _doubts(self, prepared: Sequence[Prepared]) -> list[Doubt]:

@@ -9,13 +9,12 @@ thread watches: it casts votes that have waited, and passes on to other workers 
 
 import logging
 import threading
-import time
 from collections import deque
 from collections.abc import Iterator, Sequence
 
 from django.db import connections
 
-from coordination import conf
+from coordination import clock, conf
 from coordination.connections.database import StatementRefused
 from coordination.transactions import dispatch, runner, together
 from coordination.transactions.branches.answer import NOT_NOW
@@ -51,7 +50,7 @@ class Batch:
         try:
             for run in _taken(self._waiting):
                 self._prepare(run)
-                if len(self._prepared) >= self.pace.most or time.monotonic() >= self._vote_due:
+                if len(self._prepared) >= self.pace.most or clock.monotonic() >= self._vote_due:
                     self._vote()
         finally:
             self._ended.set()
@@ -66,7 +65,7 @@ class Batch:
             logger.info("branches of %s not now: %s", run.gid, error)
             return
         if not self._prepared:
-            self._vote_due = time.monotonic() + VOTES_WAIT_S
+            self._vote_due = clock.monotonic() + VOTES_WAIT_S
         self._prepared.append(run)
 
     def _vote(self) -> None:
@@ -93,13 +92,13 @@ class Batch:
 
     def _watch(self) -> None:
         """See to the others when a body holds them up."""
-        due = time.monotonic() + HOLD_S
+        due = clock.monotonic() + HOLD_S
         try:
             while not self._ended.wait(WATCH_S):
-                if self._prepared and time.monotonic() >= self._vote_due + VOTES_WAIT_S:
+                if self._prepared and clock.monotonic() >= self._vote_due + VOTES_WAIT_S:
                     self._vote()
                     Batch.pace = self.pace.disturbed()
-                if time.monotonic() >= due:
+                if clock.monotonic() >= due:
                     self._pass_on()
         finally:
             connections.close_all()

@@ -13,13 +13,12 @@ from __future__ import annotations
 
 import random
 import threading
-import time
 from collections import OrderedDict
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from coordination import conf
+from coordination import clock, conf
 from coordination.connections import database
 from coordination.connections.database import UNREACHABLE, Statement, StatementRefused
 from coordination.exceptions import UnknownParticipant
@@ -252,7 +251,7 @@ def _refused(name: str, breaker: Breaker, why: str, now_ms: int) -> Refused:
 
 
 def _now_ms() -> int:
-    return time.monotonic_ns() // 1_000_000
+    return int(clock.monotonic() * 1000)
 
 
 _process = Breakers()

@@ -1,7 +1,6 @@
 """What a participant's body is handed: who it works for, how long, and how it answers."""
 
 import asyncio
-import time
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -9,7 +8,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from celery import Signature, Task
 
-from coordination import signatures
+from coordination import clock, signatures
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.callables import require_done
 
@@ -38,14 +37,14 @@ class Context:
     """What transactions begun in the body have enlisted: branches of this transaction."""
     joined: tuple[int, ...] | None = None
     """Of these, once they are durable, those to be run in this process, by seq."""
-    started: float = field(default_factory=time.monotonic)
+    started: float = field(default_factory=clock.monotonic)
 
     @property
     def remaining(self) -> float | None:
         """Seconds until the transaction's deadline; None once it is decided."""
         if self.remaining_ms is None:
             return None
-        return max(0.0, self.remaining_ms / 1000 - (time.monotonic() - self.started))
+        return max(0.0, self.remaining_ms / 1000 - (clock.monotonic() - self.started))
 
     def call(self, body: Callable[..., Any], args: Mapping[str, Any]) -> None:
         """Run a participant's code, which can be told from all other code meanwhile."""

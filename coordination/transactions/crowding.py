@@ -7,9 +7,9 @@ once fewer wait.
 """
 
 import threading
-import time
 from dataclasses import dataclass, field
 
+from coordination import clock
 from coordination.workers.backlog import backlog
 
 WAITING_MAX = 100
@@ -30,10 +30,10 @@ class Crowding:
         """Whether more wait in it than `WAITING_MAX`; not where the broker does not tell."""
         with self._mutex:
             until, long = self._looked.get(queue, (0.0, False))
-            if time.monotonic() >= until:
+            if clock.monotonic() >= until:
                 waiting = backlog([queue]) or {}
                 long = waiting.get(queue, 0) > WAITING_MAX
-                self._looked[queue] = time.monotonic() + LOOK_S, long
+                self._looked[queue] = clock.monotonic() + LOOK_S, long
             return long
 
 

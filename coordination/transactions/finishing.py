@@ -4,12 +4,12 @@ A branch whose end is not certain is left unrecorded; the sweeper has it tried a
 """
 
 import logging
-import time
 from collections.abc import Iterator, Sequence
 from functools import partial
 
 from django.db import connections
 
+from coordination import clock
 from coordination.connections import database
 from coordination.connections.database import Exchange
 from coordination.exceptions import UnknownParticipant
@@ -44,7 +44,7 @@ def conclude(works: Sequence[Work], outcome: Outcome) -> list[Result]:
 def _end_together(works: Sequence[Work], outcome: Outcome) -> Iterator[tuple[Work, Result]]:
     """End branches, all that one statement ends at once; one that cannot be ended is noted."""
     asked = [work for work in works if _may_be_asked(work)]
-    sent_ns = time.time_ns()
+    sent_ns = clock.time_ns()
     started = [(work, _start(work, outcome)) for work in asked if work.mode is not Mode.HTTP]
     database.wait(*(ending for _, ending in started if ending is not None))
     for work, ending in started:

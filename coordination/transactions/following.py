@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 
+from coordination import clock
 from coordination.connections import database
 from coordination.exceptions import (
     CoordinationError,
@@ -29,7 +30,7 @@ GRACE_MS = 5_000
 
 def due_after(deadline_ms: int) -> float:
     """Until when one waits for what begins now with that deadline, in monotonic seconds."""
-    return time.monotonic() + (deadline_ms + GRACE_MS) / 1000
+    return clock.monotonic() + (deadline_ms + GRACE_MS) / 1000
 
 
 @dataclass(slots=True, kw_only=True)
@@ -66,9 +67,9 @@ class Following:
             submit()
             if not self.addressed:
                 return self.decided(due)
-            began_at = time.monotonic()
+            began_at = clock.monotonic()
             decision = self.known() or expectation.wait(until=due, poll=self.poll)
-            gathering.heard(time.monotonic() - began_at)
+            gathering.heard(clock.monotonic() - began_at)
             return decision
 
     async def aanswered(self, submit: Callable[[], object], due: float) -> Decision | None:
@@ -77,9 +78,9 @@ class Following:
             await in_thread(submit)
             if not self.addressed:
                 return await self.adecided(due)
-            began_at = time.monotonic()
+            began_at = clock.monotonic()
             decision = self.known() or await expectation.listen(until=due, poll=self.apoll)
-            gathering.heard(time.monotonic() - began_at)
+            gathering.heard(clock.monotonic() - began_at)
             return decision
 
     def result(self, until: str, due: float) -> str:
@@ -143,7 +144,7 @@ class Following:
     def _looks(self, due: float) -> Iterator[float]:
         """How long to wait after each look, of which the last is made when it is due."""
         pause_ms, pause_ms_max = APPLIED_POLL_MS
-        while (left_s := due - time.monotonic()) > 0:
+        while (left_s := due - clock.monotonic()) > 0:
             yield min(pause_ms / 1000, left_s)
             pause_ms = min(2 * pause_ms, pause_ms_max)
         yield 0

@@ -13,6 +13,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Generic, TypeVar
 
+from coordination import clock
 from coordination.connections import database
 from coordination.connections.database import UNREACHABLE, StatementRefused
 from coordination.failpoints import hit
@@ -98,10 +99,10 @@ class Gathering(Generic[Item]):
         taken: list[_Place[Item]] = []
         done = False
         try:
-            early_s = self._turn_at + self.turns.turn_ms / 1000 - time.monotonic()
+            early_s = self._turn_at + self.turns.turn_ms / 1000 - clock.monotonic()
             if early_s > 0:  # a sleep of 0 s gives the processor away, for long where that is busy
                 time.sleep(early_s)
-            self._turn_at = time.monotonic()
+            self._turn_at = clock.monotonic()
             with self._lock:
                 while self._waiting and len(taken) < self._most:
                     taken.append(self._waiting.popleft())

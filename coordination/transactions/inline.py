@@ -4,10 +4,10 @@ If the process dies anywhere in here, the sweeper lets workers of this node fini
 """
 
 import logging
-import time
 from contextlib import suppress
 from functools import partial
 
+from coordination import clock
 from coordination.connections import database
 from coordination.connections.database import ConnectionLost, Exchange
 from coordination.exceptions import CoordinationError, StoreUnavailable
@@ -148,7 +148,7 @@ def _step(beginning: Beginning) -> Standing | None:
     """Take a saga as far as it lives here. An action is seen at once, so the rows come first."""
     new = beginning.new
     beginning.confirm()
-    begun_at = time.monotonic()
+    begun_at = clock.monotonic()
     inline = {
         branch.seq: partial(_work, new, branch, since=begun_at)
         for branch in new.branches
@@ -180,7 +180,7 @@ def _progress(beginning: Beginning) -> Together:
 
 def _work(new: NewTransaction, branch: NewBranch, *, since: float | None = None) -> Work:
     """A branch for its first attempt; `since`: when its rows were seen, by the monotonic clock."""
-    passed_ms = 0 if since is None else int((time.monotonic() - since) * 1000)
+    passed_ms = 0 if since is None else int((clock.monotonic() - since) * 1000)
     return Work(
         gid=new.gid,
         seq=branch.seq,

@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
-from coordination import conf, registry
+from coordination import clock, conf, registry
 from coordination.connections.redis import RedisStore
 from coordination.exceptions import CoordinationError
 from coordination.transactions.types import Outcome
@@ -73,10 +73,10 @@ class Expectation:
             poll: reads the row; runs in this thread, at least once before giving up.
         """
         while True:
-            left_s = max(0.0, until - time.monotonic())
+            left_s = max(0.0, until - clock.monotonic())
             self._heard.wait(min(left_s, self._mailbox.poll_s))
             found = self._decision or poll()
-            if found is not None or time.monotonic() >= until:
+            if found is not None or clock.monotonic() >= until:
                 return found
 
     async def listen(
@@ -90,11 +90,11 @@ class Expectation:
         heard = asyncio.Event()
         self._listener = asyncio.get_running_loop(), heard
         while self._decision is None:  # it may have come before there was a listener
-            left_s = max(0.0, until - time.monotonic())
+            left_s = max(0.0, until - clock.monotonic())
             with suppress(TimeoutError):
                 await asyncio.wait_for(heard.wait(), min(left_s, pause_s, self._mailbox.poll_s))
             found = self._decision or await poll()
-            if found is not None or time.monotonic() >= until:
+            if found is not None or clock.monotonic() >= until:
                 return found
             pause_s *= 2
         return self._decision
@@ -151,8 +151,8 @@ class Mailbox:
         """
         with self.expect(gid) as expectation:
             found, pause_s = poll(), FIRST_POLL_MS / 1000
-            while found is None and pause_s < self.poll_s and time.monotonic() < until:
-                look = min(until, time.monotonic() + pause_s)
+            while found is None and pause_s < self.poll_s and clock.monotonic() < until:
+                look = min(until, clock.monotonic() + pause_s)
                 found, pause_s = expectation.wait(until=look, poll=poll), 2 * pause_s
             return found or expectation.wait(until=until, poll=poll)
 
@@ -162,7 +162,7 @@ class Mailbox:
         """Async twin of `wait`, which holds no thread."""
         with self.expect(gid) as expectation:
             found = await poll()
-            if found is not None or time.monotonic() >= until:
+            if found is not None or clock.monotonic() >= until:
                 return found
             return await expectation.listen(until=until, poll=poll, pause_s=FIRST_POLL_MS / 1000)
 
@@ -178,7 +178,7 @@ class Mailbox:
             elif address:
                 told = {"gid": gid, "outcome": decision.outcome.value, "reason": decision.reason}
                 posts.setdefault(address, []).append(told)
-        if posts and self._store is not None and time.monotonic() >= self._delivers_from:
+        if posts and self._store is not None and clock.monotonic() >= self._delivers_from:
             self._push(self._store, posts)
 
     def _push(self, store: RedisStore, posts: Mapping[str, Sequence[Mapping[str, str]]]) -> None:
@@ -189,7 +189,7 @@ class Mailbox:
         try:
             store.pipeline(calls, deadline_ms=DELIVERY_MS_MAX)
         except CoordinationError as error:
-            self._delivers_from = time.monotonic() + DELIVERY_PAUSE_MS / 1000
+            self._delivers_from = clock.monotonic() + DELIVERY_PAUSE_MS / 1000
             logger.warning("Decisions are not delivered, waiters read the rows: %s", error)
 
     def _start_reader(self, store: RedisStore) -> threading.Thread:

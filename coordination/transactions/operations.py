@@ -10,6 +10,7 @@ from coordination.connections.database import Statement
 from coordination.exceptions import CoordinationError, InvalidArgument, StoreUnavailable
 from coordination.intervening.reasons import require_actor, require_reason
 from coordination.kernel.gids import is_gid
+from coordination.kernel.reprs import short_repr
 from coordination.transactions import breakers, kept, orphans, remains, runner
 from coordination.transactions.branches.answer import InDoubt
 from coordination.transactions.coordinator import store
@@ -102,7 +103,9 @@ def resolve(gid: str, *, outcome: str, actor: str, reason: str) -> Resolution:
     words = f"resolved by {actor}: {reason}"
     standing = runner.decide(gid, wish, reason=words, force=True, by=actor) if is_gid(gid) else None
     if standing is None:
-        raise InvalidArgument(f"no transaction {gid!r:.80} is known: never begun, or forgotten.")
+        raise InvalidArgument(
+            f"no transaction {short_repr(gid)} is known: never begun, or forgotten."
+        )
     if standing.outcome is None:
         raise InvalidArgument(
             f"{gid} cannot be committed: {standing.pending} votes are missing. It can be aborted.",
@@ -125,7 +128,7 @@ def acknowledge(gid: str, *, actor: str, reason: str) -> int:
     require_reason(reason)
     standing = store().standing(gid) if is_gid(gid) else None
     if standing is None or not standing.ended:
-        raise InvalidArgument(f"{gid!r:.80} is no transaction that has ended here.")
+        raise InvalidArgument(f"{short_repr(gid)} is no transaction that has ended here.")
     told, marked = database.run(
         store().using,
         Statement(ACKNOWLEDGE_BRANCHES, (actor, reason, gid)),
@@ -262,4 +265,4 @@ def _outcome(value: object) -> Outcome:
         return Outcome(value)  # type: ignore[arg-type]
     except ValueError:
         rule = "outcome must be 'committed' or 'aborted'"
-        raise InvalidArgument(f"{rule}, not {value!r:.40}.") from None
+        raise InvalidArgument(f"{rule}, not {short_repr(value, 40)}.") from None

@@ -12,6 +12,7 @@ from coordination.consensus.naming import PAXOS
 from coordination.consensus.stores import registers_of
 from coordination.exceptions import InvalidArgument
 from coordination.kernel import durations, nearest
+from coordination.kernel.reprs import short_repr
 from coordination.transactions.types import ROW, Protocol
 
 ANSWER: dict[str, Any] = {}
@@ -47,7 +48,8 @@ def key_of(key: object) -> str | None:
     text = key.encode(errors="replace").decode() if isinstance(key, str) else None
     if text is None or text != key or not 1 <= len(text) <= 200 or "\x00" in text:
         raise InvalidArgument(
-            f"key must be a str of 1 to 200 characters, without NUL or surrogates, not {key!r:.80}."
+            "key must be a str of 1 to 200 characters, without NUL or surrogates, not "
+            f"{short_repr(key)}."
         )
     return key
 
@@ -56,7 +58,7 @@ def wait_of(wait: object) -> bool:
     """Whether to wait. Raises InvalidArgument for seconds, which `lock` takes under this name."""
     if not isinstance(wait, bool):
         raise InvalidArgument(
-            f"wait must be True or False, not {wait!r:.80}: deadline= tells for how long the "
+            f"wait must be True or False, not {short_repr(wait)}: deadline= tells for how long the "
             "transaction may stay undecided."
         )
     return wait
@@ -70,7 +72,7 @@ def then_payload(then: object) -> dict[str, Any] | None:
         then = then.s()
     if not isinstance(then, Signature):
         raise InvalidArgument(
-            f"then takes a Celery signature or task, not {type(then).__name__}: {then!r:.80}."
+            f"then takes a Celery signature or task, not {type(then).__name__}: {short_repr(then)}."
         )
     return signatures.stored(then, ANSWER, what="the signature in then")
 
@@ -86,7 +88,7 @@ def register_of(register: object, protocol: Protocol) -> str:
         if register not in (None, PAXOS):
             raise InvalidArgument(
                 "protocol 'paxos' has a register for each vote in the quorum and none for the "
-                f"outcome: leave register= out, not {register!r:.80}."
+                f"outcome: leave register= out, not {short_repr(register)}."
             )
         register = PAXOS
     elif register is None:

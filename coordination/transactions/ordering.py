@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from coordination.exceptions import InvalidArgument
+from coordination.kernel.reprs import short_repr
 from coordination.transactions.types import Form
 
 
@@ -49,7 +50,7 @@ class Order:
         Raises InvalidArgument for a second pivot and for what is no step of this transaction.
         """
         if not isinstance(pivot, bool):
-            raise InvalidArgument(f"pivot must be True or False, not {pivot!r:.80}.")
+            raise InvalidArgument(f"pivot must be True or False, not {short_repr(pivot)}.")
         numbers = self._numbers(after)
         if pivot and self._pivot is not None:
             raise InvalidArgument(f"a saga has one pivot, and it is step {self._pivot} already.")
@@ -96,12 +97,13 @@ class Order:
             return (len(self._after),) if self._after else ()
         if isinstance(after, Step | str) or not isinstance(after, Iterable):
             raise InvalidArgument(
-                f"after takes a list of what enlist returned, not {after!r:.80}; [] begins at once."
+                f"after takes a list of what enlist returned, not {short_repr(after)}; [] begins "
+                "at once."
             )
         steps = list(after)
         for step in steps:
             if not isinstance(step, Step):
-                raise InvalidArgument(f"after takes what enlist returned, not {step!r:.80}.")
+                raise InvalidArgument(f"after takes what enlist returned, not {short_repr(step)}.")
             if step.gid != self._gid:
-                raise InvalidArgument(f"{step!r:.120} is a step of another transaction.")
+                raise InvalidArgument(f"{short_repr(step, 120)} is a step of another transaction.")
         return tuple(sorted({step.number for step in steps}))

@@ -16,6 +16,7 @@ from coordination.exceptions import CoordinationError, InvalidArgument, UnknownP
 from coordination.kernel.callables import require_plain, signature
 from coordination.kernel.names import NAME_BYTES_MAX, validate_name
 from coordination.kernel.nearest import unknown_message
+from coordination.kernel.reprs import short_repr
 from coordination.transactions.types import Mode
 
 Body = TypeVar("Body", bound=Callable[..., Any])
@@ -180,7 +181,7 @@ class Saga:
         compensate = getattr(cls, "compensate", None)
         if compensate is not None and not callable(compensate):
             raise InvalidArgument(
-                f"Saga {cls.__name__}: compensate must be a method, not {compensate!r:.80}.",
+                f"Saga {cls.__name__}: compensate must be a method, not {short_repr(compensate)}.",
                 name=cls.name,
             )
         one = cls()

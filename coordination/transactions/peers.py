@@ -6,13 +6,13 @@ shares the coordinator's database: its messages say only where to look.
 
 import logging
 import secrets
-import time
 from collections.abc import Mapping
 from typing import Any
 
-from coordination import conf
+from coordination import clock, conf
 from coordination.exceptions import BadSignature
 from coordination.kernel.envelopes import Envelope, seal, sender_of, unseal
+from coordination.kernel.reprs import short_repr
 
 logger = logging.getLogger(__name__)
 
@@ -49,7 +49,7 @@ def opened(task: str, message: object) -> Envelope:
     try:
         sender = sender_of(message)
         if sender not in settings.peers:
-            raise BadSignature(f"{sender!r:.40} is no key of COORDINATION['PEERS'].")
+            raise BadSignature(f"{short_repr(sender, 40)} is no key of COORDINATION['PEERS'].")
         assert isinstance(message, dict)
         return unseal(
             message, settings.peers[sender], task=task, receiver=settings.node, now_ms=_now_ms()
@@ -60,4 +60,4 @@ def opened(task: str, message: object) -> Envelope:
 
 
 def _now_ms() -> int:
-    return time.time_ns() // 1_000_000
+    return clock.time_ns() // 1_000_000

@@ -9,7 +9,7 @@ from datetime import timedelta
 
 from django.db import connections
 
-from coordination import conf
+from coordination import clock, conf
 from coordination.connections import database
 from coordination.connections.database import Statement
 from coordination.exceptions import InvalidArgument, OutcomeUnknown
@@ -50,11 +50,11 @@ def read_fence(*using: str, wait: float | timedelta = 10) -> None:
     for alias in using:
         if alias not in connections:
             raise InvalidArgument(unknown_message("database", alias, connections), store=alias)
-    due = time.monotonic() + durations.to_ms(wait, what="wait", zero=True) / 1000
+    due = clock.monotonic() + durations.to_ms(wait, what="wait", zero=True) / 1000
     aliases, pause_ms = list(using) or None, PAUSE_MS
     left = _open(None, aliases)
     while left:
-        left_s = due - time.monotonic()
+        left_s = due - clock.monotonic()
         if left_s <= 0:
             raise _late(left)
         time.sleep(min(pause_ms / 1000, left_s))

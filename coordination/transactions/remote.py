@@ -7,6 +7,7 @@ from typing import Any
 from coordination.connections.database import StatementRefused
 from coordination.exceptions import BadSignature, InvalidArgument, OutcomeUnknown
 from coordination.kernel.gids import SEQ_MAX, is_gid
+from coordination.kernel.reprs import short_repr
 from coordination.transactions import peers, runner, traces
 from coordination.transactions.branches.answer import InDoubt
 from coordination.transactions.coordinator import identity, store
@@ -32,7 +33,7 @@ def receive(message: object) -> dict[str, Any]:
     told = envelope.arguments
     gid, seq = told.get("gid"), told.get("seq")
     if not is_gid(gid) or type(seq) is not int or not 1 <= seq <= SEQ_MAX:
-        raise InvalidArgument(f"no branch {gid!r:.80}:{seq!r:.20}.")
+        raise InvalidArgument(f"no branch {short_repr(gid)}:{short_repr(seq, 20)}.")
     assert isinstance(gid, str)
     snapshot = next(iter(store().snapshots([gid])), None)
     node = None if snapshot is None else _node(snapshot, seq)
@@ -42,7 +43,7 @@ def receive(message: object) -> dict[str, Any]:
         raise BadSignature(f"branch {gid}:{seq} is not one of node {envelope.sender!r}.")
     facts = told.get("facts")
     if not isinstance(facts, dict):
-        raise InvalidArgument(f"facts must be a dict, not {facts!r:.80}.")
+        raise InvalidArgument(f"facts must be a dict, not {short_repr(facts)}.")
     traces.hear({gid: told.get("traceparent")})
     try:
         standing = _record(snapshot, seq, str(told.get("kind")), facts)
@@ -78,7 +79,7 @@ def _record(snapshot: Snapshot, seq: int, kind: str, facts: Mapping[str, Any]) -
     if kind == "precommitted":
         return store().precommitted(gid, [seq], by=identity())
     if kind != "vote":
-        raise ValueError(f"kind {kind!r:.20}")
+        raise ValueError(f"kind {short_repr(kind, 20)}")
     ballot = Ballot(
         seq=seq,
         vote=Vote(facts["vote"]),

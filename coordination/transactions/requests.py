@@ -6,6 +6,7 @@ from typing import Any
 from coordination import signatures
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.gids import is_gid
+from coordination.kernel.reprs import short_repr
 from coordination.transactions import runner, situations
 from coordination.transactions.api import distributed_transaction
 from coordination.transactions.coordinator import store
@@ -35,7 +36,9 @@ def begin(
         **options: protocol, deadline.
     """
     if key is None and not (isinstance(op_id, str) and op_id):
-        raise InvalidArgument(f"a key or an op_id is needed to begin once, not {op_id!r:.80}.")
+        raise InvalidArgument(
+            f"a key or an op_id is needed to begin once, not {short_repr(op_id)}."
+        )
     if "wait" in options:
         raise InvalidArgument("begin never waits: pass then= to go on after the decision.")
     transaction = distributed_transaction(
@@ -85,7 +88,7 @@ def cancel(
     It ends once, whatever the `op_id`.
     """
     if not isinstance(reason, str):
-        raise InvalidArgument(f"reason must be a str, not {reason!r:.80}.")
+        raise InvalidArgument(f"reason must be a str, not {short_repr(reason)}.")
     standing = runner.decide(gid, Outcome.ABORTED, reason=reason) if is_gid(gid) else None
     if standing is not None and standing.decided_now:
         runner.advance(gid)
@@ -98,7 +101,9 @@ def _named(branch: object) -> str:
         or set(branch) - {"participant", "args", "after", "pivot"}
         or not isinstance(branch.get("args", {}), dict)
     ):
-        raise InvalidArgument(f'a branch is {{"participant", "args": {{}}}}, not {branch!r:.200}.')
+        raise InvalidArgument(
+            f'a branch is {{"participant", "args": {{}}}}, not {short_repr(branch, 200)}.'
+        )
     name: str = branch.get("participant", "")
     return name
 
@@ -117,7 +122,8 @@ def _placed(branch: dict[str, Any], steps: Sequence[Step]) -> dict[str, Any]:
             type(number) is not int or number not in numbers for number in after
         ):
             raise InvalidArgument(
-                f"after is a list of the numbers of branches before it, from 1, not {after!r:.80}."
+                "after is a list of the numbers of branches before it, from 1, not "
+                f"{short_repr(after)}."
             )
         args["after"] = [steps[number - 1] for number in after]
     return args
@@ -125,7 +131,9 @@ def _placed(branch: dict[str, Any], steps: Sequence[Step]) -> dict[str, Any]:
 
 def _known(gid: str, standing: Standing | None) -> Standing:
     if standing is None:
-        raise InvalidArgument(f"no transaction {gid!r:.80} is known: never begun, or forgotten.")
+        raise InvalidArgument(
+            f"no transaction {short_repr(gid)} is known: never begun, or forgotten."
+        )
     return standing
 
 

@@ -7,12 +7,11 @@ is written down for their authors in `docs/http-participants.md`.
 import json
 import logging
 import secrets
-import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from coordination import conf
+from coordination import clock, conf
 from coordination.connections import http, tracing
 from coordination.connections.http import Answer, Unanswered
 from coordination.exceptions import UnknownParticipant
@@ -54,7 +53,7 @@ def ask(participant: str, question: Mapping[str, Any], *, remaining_ms: int | No
     timeout_ms = service.timeout_ms
     if remaining_ms is not None:
         timeout_ms = min(timeout_ms, remaining_ms)
-    until = time.monotonic() + timeout_ms / 1000
+    until = clock.monotonic() + timeout_ms / 1000
     request, secret = signable(service, question)
     headers = request.headers(secret) | {"Content-Type": "application/json"}
     if traceparent := tracing.traceparent():
@@ -70,7 +69,7 @@ def ask(participant: str, question: Mapping[str, Any], *, remaining_ms: int | No
 def signable(service: HttpService, question: Mapping[str, Any]) -> tuple[Request, str]:
     """The request that asks a service, and the secret that signs it."""
     key, secret = next(iter(service.keys.items()))
-    now_ms = time.time_ns() // 1_000_000
+    now_ms = clock.time_ns() // 1_000_000
     request = Request(
         method="POST",
         target=http.target_of(service.url),

@@ -13,6 +13,7 @@ from coordination.connections import database
 from coordination.connections.database import UNREACHABLE, Statement, StatementRefused
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.gids import Electorate, branch_gid, is_gid
+from coordination.kernel.reprs import short_repr
 from coordination.transactions import orphans, peers, radius
 from coordination.transactions.coordinator import store
 from coordination.transactions.explaining import (
@@ -60,7 +61,9 @@ def explained(gid: str) -> Explanation:
     """
     found = read([gid]) if is_gid(gid) else []
     if not found:
-        raise InvalidArgument(f"no transaction {gid!r:.80} is known: never begun, or forgotten.")
+        raise InvalidArgument(
+            f"no transaction {short_repr(gid)} is known: never begun, or forgotten."
+        )
     return _explained(found[0])
 
 

@@ -6,9 +6,9 @@ jittered time; a sweeper that dies delays its share by one lease and nothing els
 
 import logging
 import threading
-import time
 from collections.abc import Callable
 
+from coordination import clock
 from coordination.connections.database import StatementRefused
 from coordination.connections.renewing import close_old_connections
 from coordination.exceptions import CoordinationError
@@ -51,10 +51,10 @@ def run(stop: threading.Event, *, orphans_every_s: float = ORPHANS_EVERY_S) -> N
     failures, orphans_due = 0, 0.0
     while not stop.is_set():
         taken = _tried(sweep_once)
-        if time.monotonic() >= orphans_due:
+        if clock.monotonic() >= orphans_due:
             # Votes that last elsewhere end branches while the coordinator's database is down.
             _tried(orphans.sweep)
-            orphans_due = time.monotonic() + orphans_every_s
+            orphans_due = clock.monotonic() + orphans_every_s
         if taken is None:
             failures += 1
             stop.wait(min(pause_s_max, pause_s * 2**failures))

@@ -5,11 +5,11 @@ work at the same time. If the process dies anywhere in here, the rows are those 
 branch would have left, and whoever asks again gets the answer from them.
 """
 
-import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
+from coordination import clock
 from coordination.connections import database
 from coordination.connections.database import UNREACHABLE, Exchange
 from coordination.kernel.gids import Electorate
@@ -42,12 +42,12 @@ class Together:
     grown: bool = False
     """Whether a body has enlisted others. They have no vote yet, so no last agent can decide."""
 
-    started: float = field(default_factory=time.monotonic)
+    started: float = field(default_factory=clock.monotonic)
 
     @property
     def spent_ms(self) -> int:
         """Since the works were told how much time remains."""
-        return int((time.monotonic() - self.started) * 1000)
+        return int((clock.monotonic() - self.started) * 1000)
 
     def now(self, works: Sequence[Work]) -> list[Work]:
         """The works with the time that is left for them after those before them."""

@@ -13,6 +13,7 @@ from typing import Any
 
 from coordination.exceptions import BadSignature, InvalidArgument
 from coordination.kernel.gids import SEQ_MAX, Electorate, is_gid, node_of
+from coordination.kernel.reprs import short_repr
 from coordination.transactions import dispatch, finishing, peers, runner, together, traces
 from coordination.transactions.batch import Batch
 from coordination.transactions.branches import precommit
@@ -73,7 +74,7 @@ def asked(phase: Phase, message: object) -> str:
 def _attempt(phase: Phase, asked: Mapping[str, Sequence[int]], brief: Brief | None = None) -> str:
     for gid, seqs in asked.items():
         if not is_gid(gid) or not seqs or not all(_is_seq(seq) for seq in seqs):
-            raise InvalidArgument(f"no branches {gid!r:.80}:{seqs!r:.80}.")
+            raise InvalidArgument(f"no branches {short_repr(gid)}:{short_repr(seqs)}.")
     here, remote = _DEEDS[phase]
     try:
         works = _claim(asked, patient=brief is None)

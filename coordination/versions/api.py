@@ -10,6 +10,7 @@ from coordination import registry
 from coordination.exceptions import InvalidArgument
 from coordination.kernel import names
 from coordination.kernel.callables import require_done, require_plain
+from coordination.kernel.reprs import short_repr
 from coordination.pauses import pause_ms
 from coordination.threads import refuse_in_event_loop
 from coordination.versions.attempt import Attempt, Stage
@@ -70,10 +71,12 @@ class OptimisticFunction:
         """
         name = names.validate_name(name, what="optimistic name")
         if isinstance(retries, bool) or not isinstance(retries, int):
-            raise InvalidArgument(f"retries must be a number, not {retries!r:.80}.", name=name)
+            raise InvalidArgument(
+                f"retries must be a number, not {short_repr(retries)}.", name=name
+            )
         if not 0 <= retries <= RETRIES_MAX:
             raise InvalidArgument(
-                f"retries must be from 0 to {RETRIES_MAX}, not {retries!r:.80}.", name=name
+                f"retries must be from 0 to {RETRIES_MAX}, not {short_repr(retries)}.", name=name
             )
         store = registry.route("optimistic", name, using=using)
         return Attempts(name, retries=retries, store=store)
@@ -86,10 +89,10 @@ class OptimisticFunction:
         Raises as the loop does, and whatever `fn` raises.
         """
         if not callable(fn):
-            raise InvalidArgument(f"optimistic.run takes a function first, not {fn!r:.80}.")
+            raise InvalidArgument(f"optimistic.run takes a function first, not {short_repr(fn)}.")
         if iscoroutinefunction(fn):
             raise InvalidArgument(
-                f"an async function is for optimistic.arun, not for run: {fn!r:.80}."
+                f"an async function is for optimistic.arun, not for run: {short_repr(fn)}."
             )
         require_plain(fn, what="fn")
         results: list[T] = []

@@ -10,6 +10,7 @@ from django.db.models.functions import Greatest
 
 from coordination.exceptions import ConflictError, InvalidArgument
 from coordination.guarded_models import Assignment, table_of
+from coordination.kernel.reprs import short_repr
 
 FIELD = "version"
 
@@ -67,13 +68,14 @@ def version_read(row: models.Model) -> int:
     if FIELD not in row.__dict__:
         # Reading it now would find a version whose other fields this object has never seen.
         raise InvalidArgument(
-            f"{row._meta.label} {row.pk!r:.80} was read without its version: leave it out of "
+            f"{row._meta.label} {short_repr(row.pk)} was read without its version: leave it out of "
             "defer(), or name it in only()."
         )
     version = row.__dict__[FIELD]
     if isinstance(version, bool) or not isinstance(version, int) or version < 0:
         raise InvalidArgument(
-            f"{row._meta.label} {row.pk!r:.80} has the version {version!r:.80}: it is the number "
+            f"{row._meta.label} {short_repr(row.pk)} has the version {short_repr(version)}: it is "
+            "the number "
             "that was read, and not to be set."
         )
     return version
@@ -84,7 +86,7 @@ def conflict(model: type[models.Model], using: str, pk: Any, *, version: int) ->
     rows: QuerySet[Any] = QuerySet(model, using=using).filter(pk=pk)
     standing = rows.values_list(FIELD, flat=True).first()
     now = "deleted meanwhile" if standing is None else f"now at version {standing}"
-    row = f"{model._meta.label} {pk!r:.80}"
+    row = f"{model._meta.label} {short_repr(pk)}"
     return ConflictError(
         f"{row} was read at version {version} and is {now}; nothing was written.",
         name=row,

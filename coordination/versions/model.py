@@ -10,6 +10,7 @@ from coordination.connections.blocks import saving
 from coordination.connections.deadlines import writing
 from coordination.exceptions import ConflictError
 from coordination.guarded_models import Assignment, keeps, unguarded_managers
+from coordination.kernel.reprs import short_repr
 from coordination.versions import comparing
 from coordination.versions.queryset import VersionedManager, VersionedQuerySet
 
@@ -112,9 +113,10 @@ class VersionedModel(models.Model):
             if not models.QuerySet(model, using=using).filter(pk=pk_val).exists():
                 return None
             raise ConflictError(
-                f"{model._meta.label} {pk_val!r:.80} exists already and was not read: get it, and "
+                f"{model._meta.label} {short_repr(pk_val)} exists already and was not read: get "
+                "it, and "
                 "save that.",
-                name=f"{model._meta.label} {pk_val!r:.80}",
+                name=f"{model._meta.label} {short_repr(pk_val)}",
                 store=using,
                 reason="it was not read",
             )

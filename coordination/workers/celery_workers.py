@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from celery.signals import worker_ready, worker_shutdown
 
+from coordination import clock
 from coordination.workers.presence import EVERY_S, Presence, host
 from coordination.workers.types import Job, Kind, Report
 
@@ -25,7 +26,7 @@ class _Worker:
 
     def __init__(self, consumer: Any) -> None:
         self._consumer = consumer
-        self._began_at = self._told_at = time.monotonic()
+        self._began_at = self._told_at = clock.monotonic()
         self._taken = 0
         self.presence = Presence(consumer.hostname, self.report)
         self._timer: Any = None
@@ -43,7 +44,7 @@ class _Worker:
         # Not above: the rest of a project need not load the worker.
         from celery.worker import state
 
-        now, taken = time.monotonic(), state.all_total_count[0]
+        now, taken = clock.monotonic(), state.all_total_count[0]
         rate = (taken - self._taken) / max(0.1, now - self._told_at)
         self._taken, self._told_at = taken, now
         active = list(state.active_requests)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import logging
 import os
-import time
 from collections.abc import Callable
 from threading import Event
 from typing import Final
 
+from coordination import clock
 from coordination.exceptions import CoordinationError
 from coordination.identity import identity
 from coordination.pauses import Pause
@@ -54,10 +54,10 @@ class Presence:
 
 def tell_until(told: Event, kind: Kind) -> None:
     """Wait until it is set, and let others know meanwhile that this process is there."""
-    began_at = time.monotonic()
+    began_at = clock.monotonic()
 
     def report() -> Report:
-        up_ms = round((time.monotonic() - began_at) * 1000)
+        up_ms = round((clock.monotonic() - began_at) * 1000)
         return Report(kind=kind, host=host(), pid=os.getpid(), up_ms=up_ms)
 
     presence = Presence(f"{kind}@{identity()}", report)

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from time import monotonic
 from typing import Any, Final, TypeVar
 
+from coordination.clock import monotonic
 from dashboard.clock import now_ms
 from dashboard.feed.asking import ask
 from dashboard.limits import FIGURES_SHARE

@@ -10,9 +10,9 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from time import monotonic
 from typing import Any, Final
 
+from coordination.clock import monotonic
 from dashboard.clock import now_ms
 from dashboard.feed import hub as hubs
 from dashboard.feed.hub import Hub

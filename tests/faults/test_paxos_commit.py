@@ -99,8 +99,8 @@ def test_a_caller_whose_clock_is_weeks_behind_names_no_day_that_is_forgotten(
     options: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     oblivion.forget()
-    now = time.time
-    monkeypatch.setattr(time, "time", lambda: now() - 40 * oblivion.DAY_S)
+    behind_ns = 40 * oblivion.DAY_S * 10**9
+    monkeypatch.setattr("coordination.clock.time_ns", lambda: time.time_ns() - behind_ns)
     with distributed_transaction("late", deadline=10, **options) as tx:
         tx.enlist("test.a.add", cents=-10)
         tx.enlist("test.b.add", cents=10)

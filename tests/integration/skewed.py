@@ -12,6 +12,8 @@ ahead_s = float(sys.argv.pop(1))
 now, now_ns = time.time, time.time_ns
 time.time = lambda: now() + ahead_s
 time.time_ns = lambda: now_ns() + int(ahead_s * 1e9)
+from coordination import clock
+clock.time_ns = time.time_ns
 class Skewed(datetime.datetime):
     @classmethod
     def now(cls, tz=None):

@@ -133,7 +133,7 @@ def test_what_a_slow_body_has_begun_has_what_is_left_of_the_deadline(
 ) -> None:
     passed_s = [0]
     clock = SimpleNamespace(monotonic=lambda: time.monotonic() + passed_s[0])
-    monkeypatch.setattr("coordination.transactions.together.time", clock)
+    monkeypatch.setattr("coordination.transactions.together.clock", clock)
     hooks["order"] = lambda: passed_s.append(passed_s.pop() + 11)
 
     ordered(("test.b.hold", {"cents": 10}))

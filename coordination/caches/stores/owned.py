@@ -20,6 +20,7 @@ from coordination.caches.types import Stored
 from coordination.connections.redis import RedisStore, Script
 from coordination.exceptions import CoordinationError, InvalidArgument, OutcomeUnknown
 from coordination.kernel.names import validate_name
+from coordination.kernel.reprs import short_repr
 
 ANYBODY = "*"
 DRAIN = b"d"
@@ -207,7 +208,7 @@ class OwnedValues(RedisValues):
     def _no_node(self, name: str) -> InvalidArgument:
         there = ", ".join(self.nodes_there()) or "none"
         return InvalidArgument(
-            f"No node {name!r:.100} takes part in this cache; there are: {there}.",
+            f"No node {short_repr(name, 100)} takes part in this cache; there are: {there}.",
             store=self.alias,
         )
 

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import zip_longest
 from typing import Any
 
+from coordination import clock
 from coordination.caches.owning import Line, Ownership
 from coordination.caches.stores.redis import Changing, source
 from coordination.connections.redis import Argument, RedisStore, Script
@@ -30,7 +31,7 @@ class Patience:
     """How long others may take to let go of what they own."""
 
     def __init__(self, deadline_ms: int) -> None:
-        self._until = time.monotonic() + deadline_ms / 1000
+        self._until = clock.monotonic() + deadline_ms / 1000
         self._pauses = 0
 
     def pause(self) -> bool:
@@ -38,7 +39,7 @@ class Patience:
         self._pauses += 1
         wait_ms = pause_ms(self._pauses, base_ms=PAUSE_MS, cap_ms=PAUSE_MS_MAX)
         time.sleep(wait_ms / 1000)
-        return time.monotonic() < self._until
+        return clock.monotonic() < self._until
 
 
 class OwnedScript(Changing):
@@ -105,7 +106,7 @@ class OwnedScript(Changing):
     def _ask(self, calls: Iterable[Call], deadline_ms: int | None) -> list[tuple[bytes, Any]]:
         """Send the calls once; of each the state, as owned.lua declares it, and the reply."""
         owned, node, is_change = self._ownership, self._ownership.node, self._is_change
-        asked_at = time.monotonic()
+        asked_at = clock.monotonic()
         is_node = asked_at < owned.until
         if not is_node and not owned.is_drained:
             owned.seek()

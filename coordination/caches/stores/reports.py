@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import json
 import secrets
-import time
 from collections.abc import Mapping
 from typing import Any, Final
 
+from coordination import clock
 from coordination.caches.stores.redis import RedisValues
 from coordination.caches.telling import question
 
@@ -61,8 +61,8 @@ class Reports:
         self._store.call("EXISTS", self.values.channel)
         asked = int(self._store.call("PUBLISH", self.values.channel, question(id_, key)))
         answers: list[dict[str, Any]] = []
-        end = time.monotonic() + within_s
-        while len(answers) < asked and (left_s := end - time.monotonic()) > 0:
+        end = clock.monotonic() + within_s
+        while len(answers) < asked and (left_s := end - clock.monotonic()) > 0:
             found = self._store.blocking(
                 "BLPOP", self._answers(id_), f"{left_s:.3f}", block_ms=int(left_s * 1000)
             )

@@ -8,11 +8,11 @@ had read the former one would take its promises for the later's.
 """
 
 import json
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from coordination import clock
 from coordination.connections.zookeeper import ZooKeeperStore
 from coordination.connections.zookeeper_errors import ZooKeeperRefused
 from coordination.connections.zookeeper_requests import (
@@ -115,12 +115,12 @@ class Within:
 
     def __init__(self, store: ZooKeeperStore, deadline_ms: int) -> None:
         self._store = store
-        self._until = time.monotonic() + deadline_ms / 1000
+        self._until = clock.monotonic() + deadline_ms / 1000
         self._began = False
 
     def __call__(self, *requests: Any) -> list[Any]:
         """Their replies. Raises as `ZooKeeperStore.ask`."""
-        left_ms = int((self._until - time.monotonic()) * 1000)
+        left_ms = int((self._until - clock.monotonic()) * 1000)
         if left_ms <= 0:
             raise StoreUnavailable(
                 f"ZooKeeper store {self._store.alias!r}: it took too long.",

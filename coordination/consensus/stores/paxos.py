@@ -12,6 +12,7 @@ import secrets
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 
+from coordination import clock
 from coordination.consensus.answers import Answer, Unknown, value_of
 from coordination.consensus.asking import Asked, Sent, reasons
 from coordination.consensus.attempting import Progress
@@ -104,7 +105,7 @@ class PaxosRegisters:
         # In one order everywhere, so that two calls never wait for each other's rows.
         cells.sort(key=lambda each: (each.register.period, each.register.key))
         limit_ms = self.deadline_ms if deadline_ms is None else deadline_ms
-        _Call(self, cells, until=time.monotonic() + limit_ms / 1000).run()
+        _Call(self, cells, until=clock.monotonic() + limit_ms / 1000).run()
         return {each.register: each.answer or Unknown("not asked") for each in cells}
 
     def forget_before(self, period: int, *, deadline_ms: int | None = None) -> None:
@@ -113,7 +114,7 @@ class PaxosRegisters:
         Done once a majority refuses them. The others are told with the next call.
         """
         limit_ms = self.deadline_ms if deadline_ms is None else deadline_ms
-        until = time.monotonic() + limit_ms / 1000
+        until = clock.monotonic() + limit_ms / 1000
         view = self.views.current(until=until)
         done, faults = 0, dict[str, str]()
 
@@ -191,7 +192,7 @@ class _Call:
                 asked.append((each, message))
         if not asked:
             return
-        begun, self._is_cut_short = time.monotonic(), False
+        begun, self._is_cut_short = clock.monotonic(), False
         with self._send(view, [message for _, message in asked]) as sent:
             for alias, replies in self._replies(view, sent):
                 for (each, _), reply in zip(asked, replies, strict=True):
@@ -200,7 +201,7 @@ class _Call:
                     return
                 if any(isinstance(reply, Refused) for reply in replies):
                     # A higher ballot will do, and one that is frozen would be waited for in vain.
-                    now, self._is_cut_short = time.monotonic(), True
+                    now, self._is_cut_short = clock.monotonic(), True
                     sent.until = min(sent.until, now + max(GRACE_S, now - begun))
 
     def _conclude(self, view: View, cells: Sequence[Progress]) -> None:
@@ -276,7 +277,7 @@ class _Call:
         """Let others come to an end; those whose time is up are told so."""
         self._failures += 1
         wait_ms = pause_ms(self._failures, base_ms=BASE_MS, cap_ms=CAP_MS)
-        if time.monotonic() + wait_ms / 1000 >= self._until:
+        if clock.monotonic() + wait_ms / 1000 >= self._until:
             self._fail(cells, self._why())
         else:
             time.sleep(wait_ms / 1000)

@@ -11,6 +11,7 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+from coordination import clock
 from coordination.connections.zookeeper import ZooKeeperStore
 from coordination.connections.zookeeper_errors import ReplyLost, ZooKeeperRefused
 from coordination.connections.zookeeper_requests import Check, Commit, Create, Get, Sync, Write
@@ -53,10 +54,10 @@ class ZooKeeperRegisters:
             if wish is not None:
                 validate_value(wish, register=register)
         limit_ms = self.deadline_ms if deadline_ms is None else deadline_ms
-        until = time.monotonic() + limit_ms / 1000
+        until = clock.monotonic() + limit_ms / 1000
 
         def answer(register: Register, wish: str | None) -> Answer:
-            left_ms = max(1, int((until - time.monotonic()) * 1000))
+            left_ms = max(1, int((until - clock.monotonic()) * 1000))
             return answer_of(register, _Call(self, register, left_ms).run, wish)
 
         return {register: answer(register, wish) for register, wish in wishes.items()}
@@ -107,7 +108,7 @@ class _Call:
         self, registers: ZooKeeperRegisters, register: Register, deadline_ms: int | None
     ) -> None:
         limit = registers.deadline_ms if deadline_ms is None else deadline_ms
-        self._until = time.monotonic() + limit / 1000
+        self._until = clock.monotonic() + limit / 1000
         self._registers = registers
         self._register = register
         self._path = registers._tree.path(register)
@@ -167,4 +168,4 @@ class _Call:
         return max(1, self._left_ms())
 
     def _left_ms(self) -> int:
-        return int((self._until - time.monotonic()) * 1000)
+        return int((self._until - clock.monotonic()) * 1000)

@@ -4,14 +4,13 @@ A script runs alone on the server, so several rows would only cost: a counter wi
 key as well. Keys of one shard of the store share a hash slot.
 """
 
-import time
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache
 from pathlib import Path
 from typing import Any, TypeVar
 
-from coordination import conf
+from coordination import clock, conf
 from coordination.connections.redis import Command, RedisStore, Script
 from coordination.counters.events import fragment, note_of, parse_packed
 from coordination.counters.types import (
@@ -94,7 +93,7 @@ class RedisCell:
 
     def change(self, change: Change) -> Answer:
         """Apply it; or the answer that the first call with its id got."""
-        begun = time.monotonic()
+        begun = clock.monotonic()
         try:
             reply = self._script(change)(*self._told(change))
         except OutcomeUnknown as unknown:
@@ -108,7 +107,7 @@ class RedisCell:
         """Apply several, each by itself and in this order, in one round trip."""
         if any(change.verb is not Verb.ADD for change in changes):
             return [self.change(change) for change in changes]
-        add, begun = self._store.add, time.monotonic()
+        add, begun = self._store.add, clock.monotonic()
         try:
             replies = add.many([self._told(change) for change in changes])
         except OutcomeUnknown as unknown:
@@ -160,7 +159,7 @@ class RedisCell:
 
     def _repeated(self, begun: float, unknown: OutcomeUnknown, call: Callable[[int], T]) -> T:
         """`call` in what is left of the deadline; what is not known then stays so."""
-        left_ms = self._store.deadline_ms - int((time.monotonic() - begun) * 1000)
+        left_ms = self._store.deadline_ms - int((clock.monotonic() - begun) * 1000)
         if left_ms <= 0:
             raise unknown
         try:

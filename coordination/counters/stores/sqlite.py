@@ -7,13 +7,12 @@ in at a time, so a counter with `shards` is one row as well. The decision is Pyt
 
 import json
 import sqlite3
-import time
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 from random import random
 from typing import Any
 
-from coordination import conf
+from coordination import clock, conf
 from coordination.connections.sqlite import DEADLINE_MS
 from coordination.connections.sqlite_django import DjangoFile
 from coordination.counters.events import note_of, past
@@ -172,4 +171,4 @@ def room(raw: sqlite3.Connection, name: str) -> Room:
 
 
 def _now_us() -> int:
-    return time.time_ns() // 1_000
+    return clock.time_ns() // 1_000

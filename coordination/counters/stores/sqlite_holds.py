@@ -5,9 +5,9 @@ be told apart.
 """
 
 import json
-import time
 from collections.abc import Callable
 
+from coordination import clock
 from coordination.counters.events import note_of
 from coordination.counters.holding import exceeded
 from coordination.counters.stores.sqlite import READ, TELL, WRITE, SqliteCounters, room
@@ -74,4 +74,4 @@ class SqliteCounterHolds:
 
 
 def _now_us() -> int:
-    return time.time_ns() // 1_000
+    return clock.time_ns() // 1_000

@@ -11,13 +11,12 @@ whether a commit of unknown outcome was applied is told by the event of its vers
 
 import json
 import threading
-import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
-from coordination import conf
+from coordination import clock, conf
 from coordination.connections.zookeeper import ZooKeeperStore
 from coordination.connections.zookeeper_errors import ReplyLost, ZooKeeperRefused
 from coordination.connections.zookeeper_requests import (
@@ -122,7 +121,7 @@ class ZooKeeperCell:
         """Apply several, each by itself and in this order, one after the other."""
         answers: list[Answer | CoordinationError] = []
         # All within one deadline: what it is over for was not sent.
-        until = time.monotonic() + self._store.deadline_ms / 1000
+        until = clock.monotonic() + self._store.deadline_ms / 1000
         for change in changes:
             try:
                 trial = Trial(self._store, self._rules, self._path, until=until)
@@ -160,7 +159,7 @@ class Trial:
         self._store = store
         self._rules = rules
         self._path = path
-        self._until = until or time.monotonic() + store.deadline_ms / 1000
+        self._until = until or clock.monotonic() + store.deadline_ms / 1000
         self._unsure: dict[int, Answer] = {}
         """Versions whose commit has an unknown outcome, and what it would be answered."""
 
@@ -327,7 +326,7 @@ class Trial:
         threading.Event().wait(max(0, min(wait_ms, self._left_ms())) / 1000)
 
     def _left_ms(self) -> int:
-        return int((self._until - time.monotonic()) * 1000)
+        return int((self._until - clock.monotonic()) * 1000)
 
     def _unknown(self, error: Exception | None) -> OutcomeUnknown:
         return OutcomeUnknown(

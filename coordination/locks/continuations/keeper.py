@@ -8,7 +8,6 @@ import asyncio
 import logging
 import secrets
 import threading
-import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -18,7 +17,7 @@ from typing import Any, ParamSpec, TypeVar
 from django.db import DatabaseError, InterfaceError, connections
 from django.utils import timezone
 
-from coordination import conf
+from coordination import clock, conf
 from coordination.connections.deadlines import bounded
 from coordination.connections.renewing import close_old_connections
 from coordination.exceptions import CoordinationError
@@ -83,12 +82,12 @@ class Keeper:
             if key not in self._kept:
                 keep = _keep_granted if row.state == State.GRANTED else _keep_place
                 self._kept[key] = asyncio.create_task(_logged(keep, row))
-        if time.monotonic() >= self._housekeeping_due:
-            self._housekeeping_due = time.monotonic() + HOUSEKEEPING_S
+        if clock.monotonic() >= self._housekeeping_due:
+            self._housekeeping_due = clock.monotonic() + HOUSEKEEPING_S
             await _in_database(_send_again)
             await _begin_again()
-        if time.monotonic() >= self._prune_due:
-            self._prune_due = time.monotonic() + PRUNE_S
+        if clock.monotonic() >= self._prune_due:
+            self._prune_due = clock.monotonic() + PRUNE_S
             await _in_database(rows.prune)
 
 
@@ -114,13 +113,13 @@ async def _keep_place(row: Continuation) -> None:
 async def _keep_granted(row: Continuation) -> None:
     """Renew its lease until a worker begins, or for so long that none will."""
     store, request = lock_store(row.store), row.request()
-    granted_at = time.monotonic()
+    granted_at = clock.monotonic()
     while await _in_database(_is_granted, row):
         (held,) = await in_thread(lambda: store.renew([request]), store=store)
         if held is None:
             await _in_database(rows.again, row, "its lease ended before a worker came")
             return
-        if time.monotonic() - granted_at > START_S:
+        if clock.monotonic() - granted_at > START_S:
             why = f"no worker took its message within {START_S:g} s"
             if await _in_database(rows.again, row, why):
                 await in_thread(lambda: store.release(request), store=store)

@@ -12,6 +12,7 @@ from django.db.models.functions import Now
 from coordination import conf
 from coordination.connections.deadlines import reaching
 from coordination.exceptions import CoordinationError, InvalidArgument
+from coordination.kernel.reprs import short_repr
 from coordination.locks.continuations import rows, sending
 from coordination.locks.continuations.tables import Continuation
 from coordination.locks.continuations.types import Form, State
@@ -90,7 +91,7 @@ def _refuse_another(row: Continuation, values: dict[str, Any]) -> None:
         if getattr(row, field) != value:
             raise InvalidArgument(
                 f"op_id was used before, for a continuation with another {field}: "
-                f"{getattr(row, field)!r:.80}, not {value!r:.80}."
+                f"{short_repr(getattr(row, field))}, not {short_repr(value)}."
             )
 
 

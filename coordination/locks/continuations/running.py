@@ -7,7 +7,7 @@ from typing import Any
 from celery import Signature, current_app
 from django.db import connections
 
-from coordination import conf
+from coordination import clock, conf
 from coordination.connections.deadlines import reaching
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.locks.continuations import rows
@@ -57,7 +57,7 @@ def run(id_: str, attempt: int) -> str:
 def _renewed(row: Continuation) -> Grant | None:
     """The grant it has, with its lease begun anew; None when it has none any more."""
     store, request = lock_store(row.store), row.request()
-    sent_at = time.monotonic()
+    sent_at = clock.monotonic()
     (held,) = store.renew([request])
     if isinstance(held, CoordinationError):
         raise held
@@ -102,13 +102,13 @@ def _run_here(row: Continuation, grant: Grant) -> str:
 def _record(row: Continuation, state: State, **changes: Any) -> None:
     """Record its end. What was connected before its task may have been cut off since."""
     using, failures = conf.current().transactions.using, 0
-    until = time.monotonic() + RECORD_S
+    until = clock.monotonic() + RECORD_S
     while True:
         try:
             with reaching(using):
                 rows.moved(row, state, **changes)
         except (StoreUnavailable, OutcomeUnknown) as error:
-            if time.monotonic() >= until:
+            if clock.monotonic() >= until:
                 raise
             failures += 1
             logger.info("continuation %s: its end is recorded soon: %s", row.id, error)

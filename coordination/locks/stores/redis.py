@@ -8,7 +8,6 @@ and the one it was handed to has to answer within a moment.
 """
 
 import json
-import time
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
@@ -19,6 +18,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any
 
+from coordination import clock
 from coordination.connections.redis import Command, RedisStore
 from coordination.exceptions import CoordinationError
 from coordination.kernel.moments import moment
@@ -177,7 +177,7 @@ class RedisLocks:
 
     def _claim(self, request: Request, told: bytes, asked: Asked) -> Taken | None:
         """Take up what was handed over, and tell Redis so without waiting for its answer."""
-        sent_at = time.monotonic()
+        sent_at = clock.monotonic()
         lease = handed(told, asked, now=sent_at)
         if lease is None:
             return None
@@ -186,7 +186,7 @@ class RedisLocks:
             begun = self._scripts["renew"].begin(*self._renewal(request), deadline_ms=spare_ms)
         except CoordinationError:
             return None  # whoever asks now is told what is wrong
-        if left_s(lease, now=time.monotonic()) < LEFT_S_MIN:
+        if left_s(lease, now=clock.monotonic()) < LEFT_S_MIN:
             begun.drop()
             return None
         return lease._replace(claim=RedisClaim(begun, sent_at=sent_at))

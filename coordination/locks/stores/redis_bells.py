@@ -16,11 +16,11 @@ import logging
 import os
 import secrets
 import threading
-import time
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
+from coordination import clock
 from coordination.connections.redis import RedisStore, Script
 from coordination.connections.redis_subscription import Subscription
 from coordination.exceptions import CoordinationError
@@ -99,15 +99,15 @@ class RedisBells:
 
     def wait(self, bell: Bell, seconds: float) -> bool:
         """Whether the bell of this thread rang; reads meanwhile, unless somebody does already."""
-        until = time.monotonic() + seconds
+        until = clock.monotonic() + seconds
         try:
             if not self._takes_turn(bell):
                 return Bell.wait(bell, seconds)
-            while not bell.rang and (left_s := until - time.monotonic()) > 0:
+            while not bell.rang and (left_s := until - clock.monotonic()) > 0:
                 self._read(min(left_s, LOOK_S), connect_s=left_s)
         except CoordinationError:
             # Whoever asks after this is told what is wrong.
-            Bell.wait(bell, max(0.0, min(until - time.monotonic(), AGAIN_S)))
+            Bell.wait(bell, max(0.0, min(until - clock.monotonic(), AGAIN_S)))
         except BaseException:
             if self._turn.get(None) is bell:
                 # A message may have been read and not passed on: who listens anew rings for all.
@@ -181,7 +181,7 @@ class RedisBells:
 
     def _read(self, seconds: float, *, connect_s: float | None = None) -> None:
         """Ring for what comes within this time. Raises StoreUnavailable and its like."""
-        now = time.monotonic()
+        now = clock.monotonic()
         if not self._heard or self._heard[0].cut or now - self._read_at > IDLE_S:
             _close(self._heard)
             deadline_ms = None if connect_s is None else max(1, int(connect_s * 1000))
@@ -195,7 +195,7 @@ class RedisBells:
         heard = self._heard[0]
         message = heard.message(seconds)
         if not heard.cut:
-            self._read_at = time.monotonic()
+            self._read_at = clock.monotonic()
         if message is not None:
             id_, _, told = message.partition(b" ")
             self._bells.ring(id_.decode(), told)

@@ -6,14 +6,13 @@ that nobody polls. Fairness comes from the queue: the file itself is held for mo
 """
 
 import sqlite3
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from random import random
 from typing import Any
 
-from coordination import registry
+from coordination import clock, registry
 from coordination.connections.doorbell import Doorbell, ring
 from coordination.connections.sqlite import DEADLINE_MS, Sidecar
 from coordination.exceptions import CoordinationError
@@ -307,7 +306,7 @@ class _Opened:
 
     def __init__(self, db: sqlite3.Connection, *, node: str) -> None:
         self.db = db
-        self.now_us = time.time_ns() // 1_000
+        self.now_us = clock.time_ns() // 1_000
         self.turns: list[Turn] = []
         self._node = node
 

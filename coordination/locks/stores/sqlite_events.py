@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import json
 import sqlite3
-import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from coordination import registry
+from coordination import clock, registry
 from coordination.connections.sqlite import DEADLINE_MS, Sidecar
 from coordination.kernel.moments import moment
 from coordination.kernel.settings import StoreSettings
@@ -85,7 +84,7 @@ class SqliteLockEvents:
         return LockInfo(
             resource=resource,
             store=self.alias,
-            at=moment(time.time_ns() // 1_000),
+            at=moment(clock.time_ns() // 1_000),
             holders=tuple(sorted(holders, key=lambda each: each.token or 0)),
             waiters=tuple(each for each in claims if each.state is State.WAITING),
         )

@@ -9,9 +9,9 @@ is another node.
 
 import json
 import math
-import time
 from typing import Any
 
+from coordination import clock
 from coordination.connections.zookeeper import Session, ZooKeeperStore
 from coordination.connections.zookeeper_errors import ZooKeeperRefused
 from coordination.connections.zookeeper_requests import (
@@ -54,7 +54,7 @@ class ZooKeeperMembers:
     def _heard(self, session: Session) -> None:
         if session is not Session.CONNECTED:
             # The session may end without a word.
-            self.doubted_at = time.monotonic()
+            self.doubted_at = clock.monotonic()
 
 
 class _Turn:
@@ -63,7 +63,7 @@ class _Turn:
     def __init__(self, store: ZooKeeperStore, path: str, *, deadline_ms: int) -> None:
         self._store = store
         self._path = path
-        self._until = time.monotonic() + deadline_ms / 1000
+        self._until = clock.monotonic() + deadline_ms / 1000
 
     def keep(self, me: Member) -> bool:
         """Whether its node is there and lives with this session; it is made if the name is free."""
@@ -119,7 +119,7 @@ class _Turn:
         self._ask(*(Commit((Create(path=path),)) for path in paths))
 
     def _ask(self, *requests: Request) -> list[Any]:
-        left_ms = int((self._until - time.monotonic()) * 1000)
+        left_ms = int((self._until - clock.monotonic()) * 1000)
         if left_ms <= 0:
             raise StoreUnavailable(
                 f"Store {self._store.alias!r}: not done within the deadline.",

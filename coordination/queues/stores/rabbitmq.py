@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import os
 import threading
-import time
 import weakref
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
@@ -21,6 +20,7 @@ from datetime import UTC, datetime
 from types import MappingProxyType
 from typing import Any
 
+from coordination import clock
 from coordination.connections.rabbitmq import RabbitMQStore
 from coordination.exceptions import (
     OutcomeUnknown,
@@ -114,7 +114,7 @@ class RabbitMQQueues(Unable):
         deadline_ms: int | None = None,
     ) -> list[Published]:
         """Put messages into the queue. All are confirmed, or the error says how many."""
-        due = time.monotonic() + (deadline_ms or self.deadline_ms) / 1000
+        due = clock.monotonic() + (deadline_ms or self.deadline_ms) / 1000
         if content:
             said = self._ledger.said(queue.name, op, content, kept_ms, deadline_ms=deadline_ms)
             if said != content:
@@ -140,9 +140,9 @@ class RabbitMQQueues(Unable):
         """Take up to `count` messages, suspects alone."""
         inbox = self._inbox(queue)
         patience_ms = self.deadline_ms if deadline_ms is None else deadline_ms
-        due = time.monotonic() + patience_ms / 1000
-        while time.monotonic() < due:
-            lease_ends = time.monotonic() + queue.visibility_ms / 1000
+        due = clock.monotonic() + patience_ms / 1000
+        while clock.monotonic() < due:
+            lease_ends = clock.monotonic() + queue.visibility_ms / 1000
             held = inbox.take(op, count, stay_s=stay_ms / 1000, deadline_ms=_left_ms(due))
             if not held:
                 break
@@ -173,7 +173,7 @@ class RabbitMQQueues(Unable):
         deadline_ms: int | None = None,
     ) -> list[bool]:
         """Settle taken messages, each by itself; False for a receipt that is stale."""
-        due = time.monotonic() + (deadline_ms or self.deadline_ms) / 1000
+        due = clock.monotonic() + (deadline_ms or self.deadline_ms) / 1000
         marks = [mark_of(each) for each in batch]
         once = list({each.id: each for each in marks}.values())
         good = dict(
@@ -214,7 +214,7 @@ class RabbitMQQueues(Unable):
         deadline_ms: int | None = None,
     ) -> list[bool]:
         """Let leases begin anew; False for a receipt that is stale."""
-        inbox, until = self._inbox(queue), time.monotonic() + lease_ms / 1000
+        inbox, until = self._inbox(queue), clock.monotonic() + lease_ms / 1000
         attempts = [attempt_of(receipt) for receipt in receipts]
         extended = self._ledger.extend(
             queue.name, attempts, lease_ms=lease_ms, deadline_ms=deadline_ms
@@ -333,7 +333,7 @@ class RabbitMQQueues(Unable):
                     deadline_ms=_left_ms(due),
                 )
             elif told.fate is Fate.HELD:
-                inbox.hold_back(each, time.monotonic() + min(told.left_ms / 1000, HELD_S))
+                inbox.hold_back(each, clock.monotonic() + min(told.left_ms / 1000, HELD_S))
             elif told.fate is Fate.DEAD:
                 dead.append((each, VANISHED if told.suspect else told.error))
             else:
@@ -384,7 +384,7 @@ class RabbitMQQueues(Unable):
 
 def _left_ms(due: float) -> int:
     """Until then, and at least one: what has begun is tried to its end."""
-    return max(1, int((due - time.monotonic()) * 1000))
+    return max(1, int((due - clock.monotonic()) * 1000))
 
 
 _all: weakref.WeakSet[RabbitMQQueues] = weakref.WeakSet()

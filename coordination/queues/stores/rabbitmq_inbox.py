@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import secrets
 import threading
-import time
 from collections import deque
 from collections.abc import Iterable, Sequence
 
+from coordination import clock
 from coordination.connections.rabbitmq import (
     Answer,
     Arrived,
@@ -71,7 +71,7 @@ class Inbox:
         Raises StoreUnavailable.
         """
         with self._mutex:
-            self._asked_at = time.monotonic()
+            self._asked_at = clock.monotonic()
             if (claimed := self._claimed.pop(op, None)) is not None:
                 return claimed[1]
             ready = len(self._ready)
@@ -81,7 +81,7 @@ class Inbox:
             found, twins = self._popped(count)
             self._waiters.pop(op, None)
             if stay_s and not found:
-                self._waiters[op] = time.monotonic() + stay_s
+                self._waiters[op] = clock.monotonic() + stay_s
         self.ack(twins)
         return found
 
@@ -113,7 +113,7 @@ class Inbox:
     def claim(self, op: str, held: Sequence[Held]) -> None:
         """Keep them for another call with this op: it may have begun them."""
         with self._mutex:
-            self._claimed[op] = (time.monotonic() + IDLE_S, self._present(held))
+            self._claimed[op] = (clock.monotonic() + IDLE_S, self._present(held))
 
     def put_back(self, held: Sequence[Held]) -> None:
         """They are the next again."""
@@ -178,10 +178,10 @@ class Inbox:
         def send() -> None:
             for each in back:
                 each.channel.give_back(each.message.tag)
-            self._gave_back_at = time.monotonic()
+            self._gave_back_at = clock.monotonic()
 
         if back:
-            self._gave_back_at = time.monotonic()
+            self._gave_back_at = clock.monotonic()
             self._store.tell(send)
 
     # Looking.
@@ -230,14 +230,14 @@ class Inbox:
             return self._channel
         with self._mutex:
             self._channel, self._credit, self._consumers = channel, 0, []
-        self._store.later((self, "idle"), time.monotonic() + IDLE_S, self._idle)
+        self._store.later((self, "idle"), clock.monotonic() + IDLE_S, self._idle)
         channel.delivered = self._arrived
         channel.closed = lambda: self._lost(channel)
         return channel
 
     def settle_down(self) -> None:
         """Wait until what was given back is seen by the server's statistics."""
-        left_s = self._gave_back_at + RETURN_S - time.monotonic()
+        left_s = self._gave_back_at + RETURN_S - clock.monotonic()
         if left_s > 0:
             threading.Event().wait(left_s)
 
@@ -255,7 +255,7 @@ class Inbox:
     # In the thread of the connections.
 
     def _fill(self, count: int, deadline_ms: int) -> None:
-        due = time.monotonic() + deadline_ms / 1000
+        due = clock.monotonic() + deadline_ms / 1000
         if not self._filling.acquire(timeout=deadline_ms / 1000):
             raise StoreUnavailable(
                 f"Queue {self.queue.name!r}: others wait for messages of it, and got no answer.",
@@ -263,7 +263,7 @@ class Inbox:
                 store=self._store.alias,
             )
         try:
-            left_ms = max(1, int((due - time.monotonic()) * 1000))
+            left_ms = max(1, int((due - clock.monotonic()) * 1000))
             topology.ask(
                 self._store,
                 self.queue,
@@ -275,7 +275,7 @@ class Inbox:
             self._filling.release()
 
     def _filled(self, wire: Wire, count: int) -> Steps[None]:
-        until, room = time.monotonic() + FILL_S, FIRST
+        until, room = clock.monotonic() + FILL_S, FIRST
         while True:
             channel = yield from self.consuming(wire)
             yield from self._grant(channel, min(count, room))
@@ -285,13 +285,13 @@ class Inbox:
                 size = sum(len(each.message.body) for each in self._ready)
             if here >= FIRST:
                 room = here * BATCH_BYTES_MAX // max(1, size)
-            if here >= min(count, room) or ready == here or time.monotonic() > until:
+            if here >= min(count, room) or ready == here or clock.monotonic() > until:
                 return
 
     def _grant(self, channel: Channel, count: int) -> Steps[None]:
         """Allow so many deliveries that `count` can be taken, and those who wait get theirs."""
         with self._mutex:
-            now = time.monotonic()
+            now = clock.monotonic()
             self._waiters = {op: until for op, until in self._waiters.items() if until > now}
             claimed = sum(len(held) for _, held in self._claimed.values())
             lacking = count + len(self._taken) + len(self._waiters) + claimed - self._credit
@@ -346,7 +346,7 @@ class Inbox:
             self._bells.ring(op)
 
     def _lapse(self) -> None:
-        now = time.monotonic()
+        now = clock.monotonic()
         with self._mutex:
             ended = [receipt for receipt, (until, _) in self._taken.items() if until <= now]
             back = [self._taken.pop(receipt)[1] for receipt in ended]
@@ -358,7 +358,7 @@ class Inbox:
 
     def _idle(self) -> None:
         """Look now and then, while there is a channel, whether anybody needs it."""
-        now = time.monotonic()
+        now = clock.monotonic()
         with self._mutex:
             over = [op for op, (until, _) in self._claimed.items() if until <= now]
             for op in over:
@@ -389,7 +389,7 @@ class Inbox:
         for each in back:
             each.channel.give_back(each.message.tag)
         if back:
-            self._gave_back_at = time.monotonic()
+            self._gave_back_at = clock.monotonic()
         # Not `yield from`: a list takes no answers.
         for answer in answers:  # noqa: UP028
             yield answer

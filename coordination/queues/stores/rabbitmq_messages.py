@@ -2,13 +2,13 @@
 
 import logging
 import re
-import time
 from collections.abc import Mapping
 from functools import cache
 from hashlib import blake2b
 from secrets import token_hex
 from typing import Any, NamedTuple
 
+from coordination import clock
 from coordination.connections.rabbitmq import Arrived, Channel, Envelope
 from coordination.queues.stores import rabbitmq_topology as topology
 from coordination.queues.types import Declaration, Outgoing, Taken
@@ -129,4 +129,4 @@ def taken(
 
 
 def _now_us() -> int:
-    return time.time_ns() // 1000
+    return clock.time_ns() // 1000

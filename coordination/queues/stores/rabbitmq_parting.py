@@ -7,9 +7,9 @@ has its fate before, so whatever fails here is made good when the message comes 
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Sequence
 
+from coordination import clock
 from coordination.connections.rabbitmq import Verdict
 from coordination.exceptions import CoordinationError
 from coordination.failpoints import hit
@@ -87,7 +87,7 @@ class Parting:
         except CoordinationError as error:
             logger.warning("message %s is put off when it comes again: %s", held.id, error)
             # Not at once: a server that is short of memory would be asked without a pause.
-            inbox.hold(f"later.{copy}", held, time.monotonic() + AGAIN_S)
+            inbox.hold(f"later.{copy}", held, clock.monotonic() + AGAIN_S)
             inbox.watch()
         else:
             hit("rabbitmq.delay.after")
@@ -123,7 +123,7 @@ class Parting:
         logger.warning(
             "%s: %s", held.id, self._publisher.refusal(declaring.letters_of(queue), [verdict])
         )
-        inbox.hold(f"dead.{op}.{held.id}", held, time.monotonic() + BURY_AGAIN_S)
+        inbox.hold(f"dead.{op}.{held.id}", held, clock.monotonic() + BURY_AGAIN_S)
         inbox.watch()
 
     def renew(

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Sequence
 
+from coordination import clock
 from coordination.connections.rabbitmq import (
     ACCESS_REFUSED,
     Channel,
@@ -147,7 +147,7 @@ class Publisher:
         deadline_ms: int | None,
     ) -> list[Verdict]:
         """Publish copies of what was published before: a queue that was deleted is made anew."""
-        due = time.monotonic() + (deadline_ms or self._store.deadline_ms) / 1000
+        due = clock.monotonic() + (deadline_ms or self._store.deadline_ms) / 1000
         said: dict[int, Verdict] = {}
         for _ in range(2):
             lost = [
@@ -160,7 +160,7 @@ class Publisher:
             verdicts: list[Verdict | None] = [None] * len(lost)
             some, left_ms = (
                 [envelopes[number] for number in lost],
-                int((due - time.monotonic()) * 1000),
+                int((due - clock.monotonic()) * 1000),
             )
             self._send(prepared, some, verdicts, queue=queue, deadline_ms=max(1, left_ms))
             said |= {n: each for n, each in zip(lost, verdicts, strict=True) if each is not None}

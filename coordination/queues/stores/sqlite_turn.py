@@ -6,11 +6,11 @@ leases and delays, in microseconds. Stages and columns are those of `tables.py`.
 
 import json
 import sqlite3
-import time
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from coordination import clock
 from coordination.queues.stores.database_records import WORDS
 from coordination.queues.tables import Stage
 
@@ -41,7 +41,7 @@ class Turn:
     name: str
     node: str
     op: str
-    now_us: int = field(default_factory=lambda: time.time_ns() // 1_000)
+    now_us: int = field(default_factory=lambda: clock.time_ns() // 1_000)
     woken: list[tuple[str, str]] = field(default_factory=list)
     """Doorbells to ring after the commit, and for which op."""
 

@@ -9,12 +9,12 @@ forgotten, goes on within the set that the first step froze. Where a store knows
 import logging
 import threading
 from datetime import timedelta
-from time import monotonic
 
 from django.db import DatabaseError, InterfaceError, transaction
 from django.utils import timezone
 
 from coordination import conf
+from coordination.clock import monotonic
 from coordination.connections.deadlines import bounded
 from coordination.connections.renewing import close_old_connections
 from coordination.exceptions import (

@@ -13,6 +13,7 @@ from typing import TypeVar
 from coordination.exceptions import UnknownParticipant
 from coordination.failpoints import hit
 from coordination.kernel.gids import branch_gid
+from coordination.kernel.reprs import short_repr
 from coordination.transactions import services, traces
 from coordination.transactions.branches.answer import Later
 from coordination.transactions.types import Actual, Ballot, Outcome, Result, Vote, Work
@@ -45,7 +46,7 @@ def prepare(work: Work) -> Ballot:
         return Ballot(seq=work.seq, vote=Vote.NO, actual=actual, reason=reason)
     vote = _VOTES.get(said.vote)
     if vote is None:
-        raise Later(f"{work.participant} answered 200 with the vote {said.vote!r:.40}")
+        raise Later(f"{work.participant} answered 200 with the vote {short_repr(said.vote, 40)}")
     actual = Actual.READ_ONLY if vote is Vote.READ_ONLY else None
     return Ballot(seq=work.seq, vote=vote, actual=actual)
 

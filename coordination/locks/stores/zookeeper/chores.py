@@ -3,9 +3,9 @@
 import logging
 import sys
 import threading
-import time
 from collections.abc import Callable
 
+from coordination import clock
 from coordination.exceptions import CoordinationError
 
 logger = logging.getLogger(__name__)
@@ -46,7 +46,7 @@ class Chores:
         with self._mutex:
             if key in self._due:
                 return
-            self._due[key] = (time.monotonic() + delay_s, chore)
+            self._due[key] = (clock.monotonic() + delay_s, chore)
             if self._thread is None:
                 thread = threading.Thread(target=self._run, name="concord-chores", daemon=True)
                 thread.start()
@@ -61,7 +61,7 @@ class Chores:
         """What is due now; None when there has been nothing for a while."""
         with self._mutex:
             while True:
-                now = time.monotonic()
+                now = clock.monotonic()
                 key = min(list(self._due), key=lambda each: self._due[each][0], default=None)
                 if key is not None and self._due[key][0] <= now:
                     return key, self._due.pop(key)[1]

@@ -2,10 +2,10 @@
 
 import random
 import threading
-import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from coordination import clock
 from coordination.connections.zookeeper import ZooKeeperStore
 from coordination.connections.zookeeper_errors import ZooKeeperRefused
 from coordination.connections.zookeeper_requests import Changed, Children, Commit, Delete, Get
@@ -119,7 +119,7 @@ class Shared:
         if mine is None or mine.claim.path != claim.path:
             mine = Mine(resource, claim, self.bells)
         mine.claim, mine.refused = claim, False
-        mine.ends_at = time.monotonic() + claim.record.lasts_ms / 1000
+        mine.ends_at = clock.monotonic() + claim.record.lasts_ms / 1000
         with self._mutex:
             self._mine[claim.record.id] = mine
         return mine
@@ -144,7 +144,7 @@ class Shared:
 
     def ended(self) -> list[Mine]:
         """Claims of ours that ran out a while ago and lie about."""
-        late = time.monotonic() - 1.0
+        late = clock.monotonic() - 1.0
         with self._mutex:
             return [mine for mine in list(self._mine.values()) if mine.ends_at < late]
 
@@ -155,7 +155,7 @@ class Shared:
 
     def overdue(self, path: str, *, after_s: float) -> bool:
         """Whether a claim has been found like this for so long, by this process."""
-        now = time.monotonic()
+        now = clock.monotonic()
         with self._mutex:
             if len(self._overdue) > 1_000:
                 self._overdue.clear()
@@ -165,7 +165,7 @@ class Shared:
 
     def seems_free(self, resource: Resource) -> bool:
         """Whether it is worth while to take it without looking."""
-        return self._busy.get(resource, 0.0) < time.monotonic()
+        return self._busy.get(resource, 0.0) < clock.monotonic()
 
     def note_busy(self, resource: Resource, *, busy: bool) -> None:
         """It was found so."""
@@ -173,7 +173,7 @@ class Shared:
             if busy:
                 if len(self._busy) > 10_000:
                     self._busy.clear()
-                self._busy[resource] = time.monotonic() + BUSY_S
+                self._busy[resource] = clock.monotonic() + BUSY_S
             else:
                 self._busy.pop(resource, None)
 
@@ -182,11 +182,11 @@ class Shared:
     def forget_call_in(self, id_: str, kept_ms: int) -> None:
         """Remove later what is remembered of a call."""
         with self._mutex:
-            self._calls.append((time.monotonic() + kept_ms / 1000, self.tree.call(id_)))
+            self._calls.append((clock.monotonic() + kept_ms / 1000, self.tree.call(id_)))
 
     def forget_calls(self, turn: Turn) -> None:
         """Remove what was remembered for long enough."""
-        now = time.monotonic()
+        now = clock.monotonic()
         with self._mutex:
             due = [path for at, path in self._calls if at <= now]
         self._remove(turn, due)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import json
 import logging
-import time
 from collections.abc import Mapping, Sequence
 
+from coordination import clock
 from coordination.connections.zookeeper_requests import Stat
 from coordination.exceptions import CoordinationError
 from coordination.locks.events import LockEvent
@@ -59,14 +59,14 @@ class ZooKeeperLockEvents:
 
     def _reconcile(self) -> None:
         """Have the end recorded of what went with its session: that is read with the next page."""
-        begun = time.monotonic()
+        begun = clock.monotonic()
         if begun < self._reconcile_at:
             return
         try:
             self._locks.reconcile()
         except CoordinationError as error:
             logger.info("%s: what went unsaid is looked for again soon: %s", self.alias, error)
-        now = time.monotonic()
+        now = clock.monotonic()
         self._reconcile_at = now + max(RECONCILE_S, RECONCILE_SHARE * (now - begun))
 
     def live(self) -> list[Resource]:

@@ -1,9 +1,9 @@
 """One call of a verb: its requests share one deadline, and what it did so far is remembered."""
 
-import time
 from collections.abc import Sequence
 from typing import Any
 
+from coordination.clock import monotonic
 from coordination.connections.zookeeper import ZooKeeperStore
 from coordination.connections.zookeeper_errors import ReplyLost, ZooKeeperRefused
 from coordination.connections.zookeeper_requests import (
@@ -35,7 +35,7 @@ class Turn:
         self._tree = tree
         self.clock = clock
         allowed_ms = store.deadline_ms if deadline_ms is None else deadline_ms
-        self._until = time.monotonic() + allowed_ms / 1000
+        self._until = monotonic() + allowed_ms / 1000
         self._opens = opens
         self._applied = False
 
@@ -45,7 +45,7 @@ class Turn:
         Raises StoreUnavailable or OutcomeUnknown.
         """
         while True:
-            sent_at = time.monotonic()
+            sent_at = monotonic()
             try:
                 replies = self._asked(requests)
             except ReplyLost:
@@ -63,7 +63,7 @@ class Turn:
         return replies
 
     def _asked(self, requests: Sequence[Request]) -> list[Any]:
-        left_ms = int((self._until - time.monotonic()) * 1000)
+        left_ms = int((self._until - monotonic()) * 1000)
         if left_ms <= 0:
             raise StoreUnavailable(
                 f"Store {self._store.alias!r}: not done within the deadline.",

@@ -1,13 +1,21 @@
-"""Calls that wait for a server, from asyncio: in threads of Concord's own, within a deadline."""
+"""Calls in Concord's own threads: with the caller's context, and from asyncio within a deadline.
+
+`bind` and `abind` are the one way to move a call to another thread. The call sees the caller's
+context variables and tenant, and afterwards the thread holds neither, nor a pooled connection.
+"""
 
 import asyncio
 import os
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextvars import Context, copy_context
+from functools import partial
 from typing import Protocol, TypeVar
 
-from asgiref.sync import AsyncToSync
+from asgiref.sync import AsyncToSync, _restore_context
 
+from coordination.connections import tenants
+from coordination.connections.renewing import release_connections
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
 
 GRACE_S = 0.25
@@ -23,11 +31,63 @@ class Dated(Protocol):
     deadline_ms: int
 
 
+def bind(call: Callable[[], T]) -> Callable[[], T]:
+    """Return a function for another thread, which runs `call` once in the caller's context.
+
+    Like a request, it ends by returning that thread's database connections to Django's pool, or
+    closing those older than CONN_MAX_AGE. Never run it in a thread that has `atomic()` open.
+    """
+    return partial(_run_bound, call, copy_context(), tenants.current())
+
+
+async def abind(call: Callable[[], T]) -> Callable[[], T]:
+    """Async twin of `bind`, which also finds the tenant that middleware has selected."""
+    return partial(_run_bound, call, copy_context(), await tenants.acurrent())
+
+
+def bind_worker(serve: Callable[[], T]) -> Callable[[], T]:
+    """As `bind`, for a long-lived thread that runs beside the caller and other such threads.
+
+    It does not share the caller's `asgiref.local.Local` values: they include the clients of
+    Django's caches, of which some are not thread-safe.
+    """
+    context = Context()
+    for variable, value in copy_context().items():
+        if variable.name != "asgiref.local":
+            context.run(variable.set, value)
+    return partial(_run_bound, serve, context, tenants.current())
+
+
+def _run_bound(call: Callable[[], T], context: Context, selected: tenants.Tenants) -> T:
+    release_connections()  # they may have passed CONN_MAX_AGE while the thread was idle
+    try:
+        if not tenants.aliases():
+            return context.run(_run_with_locals, call, context)
+        with tenants.activated(selected):
+            return context.run(_run_with_locals, call, context)
+    finally:
+        release_connections()
+
+
+def _run_with_locals(call: Callable[[], T], context: Context) -> T:
+    # asgiref hides the active language, time zone and other Locals from a thread until told.
+    _restore_context(context)
+    return call()
+
+
 class Threads:
     """The threads of one primitive, by store: one that is frozen holds up nobody but its own."""
 
-    def __init__(self, primitive: str, *, of_each: int) -> None:
-        """None is started yet. `of_each`: how many calls of a store run at once."""
+    def __init__(self, primitive: str, *, of_each: int, needs_tenant: bool = False) -> None:
+        """None is started yet.
+
+        Args:
+            primitive: names the threads.
+            of_each: how many calls of a store run at once.
+            needs_tenant: whether the calls run the project's code. Only then does `run` wait for
+                the thread of the ORM to learn its tenant.
+        """
+        self._needs_tenant = needs_tenant
         self._primitive = primitive
         self._of_each = of_each
         self._executors: dict[str, ThreadPoolExecutor] = {}
@@ -39,7 +99,8 @@ class Threads:
         Raises StoreUnavailable when no thread became free in time, OutcomeUnknown when the call
         did not end, and whatever it raises.
         """
-        running = self.submit(call, store=store)
+        bound = await abind(call) if self._needs_tenant else bind(call)
+        running = self._executor(store.alias).submit(bound)
         try:
             async with asyncio.timeout(calls * store.deadline_ms / 1000 + GRACE_S):
                 return await asyncio.wrap_future(running)
@@ -58,14 +119,16 @@ class Threads:
 
     def submit(self, call: Callable[[], T], *, store: Dated) -> "Future[T]":
         """Let a thread run it; nobody has to wait."""
-        alias = store.alias
+        return self._executor(store.alias).submit(bind(call))
+
+    def _executor(self, alias: str) -> ThreadPoolExecutor:
         if alias not in self._executors:
             name = f"concord-{self._primitive}-{alias}"
             # Two tasks may come here at once only from two event loops.
             self._executors.setdefault(
                 alias, ThreadPoolExecutor(self._of_each, thread_name_prefix=name)
             )
-        return self._executors[alias].submit(call)
+        return self._executors[alias]
 
 
 def has_sync_caller() -> bool:

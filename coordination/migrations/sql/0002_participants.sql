@@ -11,7 +11,7 @@
 -- The advisory lock goes with the transaction even when it is prepared, so whoever has it knows
 -- that no other attempt runs or is prepared. The witness is read after the lock, in a snapshot that
 -- sees what the lock's last holder left.
-CREATE FUNCTION concord_enter(p_branch text, p_mark text, p_limit text) RETURNS text
+CREATE OR REPLACE FUNCTION concord_enter(p_branch text, p_mark text, p_limit text) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
     v_locked boolean := pg_try_advisory_xact_lock(hashtextextended(p_branch, 0));
@@ -34,7 +34,7 @@ END $$;
 --   p_must    whether having written nothing is an error, so that what follows is not run
 --   → whether there is anything to keep: work or p_after (a read-only one gets no witness)
 --   Raises CC003 when the body ended the transaction itself, CC004 for p_must and nothing written.
-CREATE FUNCTION concord_seal(p_branch text, p_mark text, p_after jsonb, p_must boolean)
+CREATE OR REPLACE FUNCTION concord_seal(p_branch text, p_mark text, p_after jsonb, p_must boolean)
 RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
     IF current_setting('concord.branch', true) IS DISTINCT FROM p_mark THEN

@@ -10,7 +10,7 @@
 
 
 -- concord_counter_open: the row of a shard, locked; made if need be, behind that of shard 0.
-CREATE FUNCTION concord_counter_open(p_name text, p_shard integer, p_initial bigint)
+CREATE OR REPLACE FUNCTION concord_counter_open(p_name text, p_shard integer, p_initial bigint)
 RETURNS concord_counter LANGUAGE plpgsql AS $$
 DECLARE
     c concord_counter;
@@ -29,7 +29,7 @@ END $$;
 
 
 -- concord_counter_write: write a row, which is locked, with its event.
-CREATE FUNCTION concord_counter_write(
+CREATE OR REPLACE FUNCTION concord_counter_write(
     INOUT c concord_counter, p_node text, p_kind text, p_call text, p_value bigint, p_note jsonb
 ) LANGUAGE plpgsql AS $$
 DECLARE
@@ -54,7 +54,7 @@ END $$;
 --
 -- p_limits are initial, lowest, highest. 'sharded' is the ending of who did not say that the
 -- counter has several rows.
-CREATE FUNCTION concord_counter_change(
+CREATE OR REPLACE FUNCTION concord_counter_change(
     p_node text, p_name text, p_shards integer, p_limits bigint[], p_wait_ms bigint,
     p_shard integer, p_verb text, p_kind text, p_number bigint, p_expected bigint,
     p_call text, p_said text, p_kept_ms bigint, p_note jsonb DEFAULT '{}',
@@ -114,7 +114,7 @@ END $$;
 
 
 -- concord_counter_change_many: several of one counter, each by itself, in their order.
-CREATE FUNCTION concord_counter_change_many(
+CREATE OR REPLACE FUNCTION concord_counter_change_many(
     p_node text, p_name text, p_shards integer, p_limits bigint[], p_wait_ms bigint, p_changes jsonb
 ) RETURNS TABLE (o_ending text, o_value bigint, o_version bigint, o_said text)
 LANGUAGE plpgsql AS $$
@@ -132,7 +132,7 @@ END $$;
 
 
 -- concord_counter_forget: some of the answers that are old enough.
-CREATE FUNCTION concord_counter_forget() RETURNS void LANGUAGE sql AS $$
+CREATE OR REPLACE FUNCTION concord_counter_forget() RETURNS void LANGUAGE sql AS $$
     DELETE FROM concord_counter_answer a WHERE (a.name, a.call) IN (
         SELECT b.name, b.call FROM concord_counter_answer b
         WHERE b.until_us <= concord_now_us() ORDER BY b.until_us LIMIT 1000
@@ -141,5 +141,5 @@ $$;
 
 
 -- By which the auditor finds an op id that was counted twice.
-CREATE INDEX concord_event_counter_op ON concord_event (name, (data->>'id'))
+CREATE INDEX IF NOT EXISTS concord_event_counter_op ON concord_event (name, (data->>'id'))
     WHERE object = 'counter';

@@ -2,7 +2,7 @@
 --   p_died_in  '' or where it must have died
 --   p_to       where it goes; '': away       p_bound  of that queue; NULL: no bound
 --   → 'undeclared' | 'full' | '1' | '0'
-CREATE FUNCTION concord_queue_pick(
+CREATE OR REPLACE FUNCTION concord_queue_pick(
     p_node text, p_queue text, p_op text, p_kept_ms bigint, p_message text, p_died_in text,
     p_said jsonb, p_to text, p_bound int
 ) RETURNS text LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$

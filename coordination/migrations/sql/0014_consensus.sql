@@ -9,14 +9,14 @@
 -- concord_consensus_host: this cluster and its timeline. A standby that is promoted, or a backup
 -- that is recovered to a point in time, goes on a new timeline; a dump lands in another cluster.
 -- Raises on a standby, which can promise nothing and would be read late.
-CREATE FUNCTION concord_consensus_host() RETURNS text LANGUAGE sql VOLATILE AS $$
+CREATE OR REPLACE FUNCTION concord_consensus_host() RETURNS text LANGUAGE sql VOLATILE AS $$
     SELECT system_identifier || ' ' || substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8)
     FROM pg_control_system()
 $$;
 
 
 -- concord_consensus_unfit: why what is committed now may be forgotten; empty when it lasts.
-CREATE FUNCTION concord_consensus_unfit() RETURNS text LANGUAGE sql VOLATILE AS $$
+CREATE OR REPLACE FUNCTION concord_consensus_unfit() RETURNS text LANGUAGE sql VOLATILE AS $$
     SELECT CASE
         WHEN current_setting('fsync') = 'off' THEN 'its fsync is off'
         WHEN current_setting('full_page_writes') = 'off' THEN 'its full_page_writes is off'
@@ -27,7 +27,7 @@ $$;
 
 
 -- concord_consensus_enter: hold the seats, shared or alone, until the end of the transaction.
-CREATE FUNCTION concord_consensus_enter(p_alone boolean) RETURNS void LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION concord_consensus_enter(p_alone boolean) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     -- 'cons', 'ensu' in ASCII.
     IF p_alone THEN
@@ -39,7 +39,7 @@ END $$;
 
 
 -- concord_acceptor_cell_ask: one message to the acceptor of one register, of which it keeps a row.
-CREATE FUNCTION concord_acceptor_cell_ask(
+CREATE OR REPLACE FUNCTION concord_acceptor_cell_ask(
     p_verb text, p_period integer, p_key text, p_ballot text, p_value text,
     OUT said text, OUT detail text, OUT value text
 ) LANGUAGE plpgsql AS $$
@@ -78,7 +78,7 @@ END $$;
 -- verb is prepare, accept or look; said and the rest are as of `acceptors/redis.lua`.
 --
 -- They come in the order of their registers, so that two calls never wait for each other's rows.
-CREATE FUNCTION concord_acceptor_ask(p_incarnation text, p_version integer, p_messages text)
+CREATE OR REPLACE FUNCTION concord_acceptor_ask(p_incarnation text, p_version integer, p_messages text)
 RETURNS TABLE (said text, detail text, value text) LANGUAGE plpgsql AS $$
 DECLARE
     s concord_consensus_seat;
@@ -116,7 +116,7 @@ END $$;
 
 
 -- concord_acceptor_seat: what the acceptor says of itself.
-CREATE FUNCTION concord_acceptor_seat(
+CREATE OR REPLACE FUNCTION concord_acceptor_seat(
     OUT incarnation text, OUT view text, OUT "floor" integer, OUT fault text
 ) LANGUAGE plpgsql AS $$
 DECLARE
@@ -134,7 +134,7 @@ END $$;
 
 
 -- concord_acceptor_sit: birth, install, floor or bury. True: it was done.
-CREATE FUNCTION concord_acceptor_sit(
+CREATE OR REPLACE FUNCTION concord_acceptor_sit(
     p_verb text, p_incarnation text, p_number integer, p_view text
 ) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
@@ -168,7 +168,7 @@ END $$;
 
 -- concord_register_read: the value of a register of this database alone, or null; or the floor
 -- below which registers are forgotten.
-CREATE FUNCTION concord_register_read(
+CREATE OR REPLACE FUNCTION concord_register_read(
     p_period integer, p_key text, OUT "floor" integer, OUT value text
 ) LANGUAGE plpgsql AS $$
 DECLARE
@@ -182,7 +182,7 @@ END $$;
 
 
 -- concord_register_decide: the value that it holds for ever, `p_value` unless another was first.
-CREATE FUNCTION concord_register_decide(
+CREATE OR REPLACE FUNCTION concord_register_decide(
     p_period integer, p_key text, p_value text, OUT "floor" integer, OUT value text
 ) LANGUAGE plpgsql AS $$
 DECLARE
@@ -204,7 +204,7 @@ END $$;
 
 -- concord_register_many: many registers, each [period, key, value], in one transaction; a value that
 -- is null is only read. They come in the order of their keys.
-CREATE FUNCTION concord_register_many(p_wishes text)
+CREATE OR REPLACE FUNCTION concord_register_many(p_wishes text)
 RETURNS TABLE ("floor" integer, value text) LANGUAGE plpgsql AS $$
 DECLARE
     w jsonb;
@@ -225,7 +225,7 @@ END $$;
 
 
 -- concord_register_forget: refuse and remove the registers of periods below this one.
-CREATE FUNCTION concord_register_forget(p_period integer) RETURNS void LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION concord_register_forget(p_period integer) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM concord_consensus_enter(true);
     INSERT INTO concord_consensus_seat AS c (role, incarnation, host, version, view, floor)

@@ -7,7 +7,7 @@
 --     transaction is unknown or forgotten
 -- Others may say no from now on, so no branch may decide by its own commit any more. The attempt at
 -- the body is counted, so that those after it know that they are not the first.
-CREATE FUNCTION concord_enlist(p_gid text, p_parent int, p_branches jsonb, p_most int, p_by text)
+CREATE OR REPLACE FUNCTION concord_enlist(p_gid text, p_parent int, p_branches jsonb, p_most int, p_by text)
 RETURNS TABLE (answer text, seqs int[]) LANGUAGE plpgsql AS $$
 DECLARE
     v_number int := jsonb_array_length(p_branches);

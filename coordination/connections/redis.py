@@ -48,7 +48,7 @@ class RedisStore:
             location: a ``redis://``, ``rediss://`` or ``unix://`` URL, or one of Sentinels:
                 ``redis+sentinel://HOST,HOST/SERVICE/DATABASE``.
             options: ``connect_ms`` and ``deadline_ms``, the limits of a call that names none;
-                ``protocol``, 3 for RESP3.
+                ``protocol``, 3 for RESP3; ``objects``, options of redis-py that a URL cannot hold.
         """
         limits: Mapping[str, Any] = options or {}
         self.alias = alias
@@ -58,6 +58,7 @@ class RedisStore:
                 location,
                 connect_ms=limits.get("connect_ms", CONNECT_MS),
                 protocol=limits.get("protocol", 2),
+                objects=limits.get("objects"),
             )
         except ValueError as error:
             raise InvalidArgument(f"Redis store {alias!r}: {error}", store=alias) from None

@@ -1,16 +1,19 @@
 """Where a URL of Redis leads."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import SplitResult, parse_qsl, quote, urlencode
 
-from redis.connection import parse_url
+from redis.connection import parse_url, to_bool
 
 from coordination.kernel.settings import REDIS_SCHEMES
+from coordination.kernel.urls import MALFORMED
 
 SENTINEL_PORT = 26_379
+_SENTINEL_PREFIX = "sentinel_"
+_SEPARATOR = re.compile(r"\s*[;,]\s*(?=[a-z+]+://)")
 _PORT = re.compile(r":\d+$")
 _URL = re.compile(r"(?:([^:/?#]+):)?(?://([^/?#]*))?([^?#]*)(?:\?([^#]*))?(?:#(.*))?", re.DOTALL)
 """RFC 3986, appendix B; urllib's own refuses a list of hosts with an IPv6 address in it."""
@@ -68,23 +71,44 @@ def watched(location: str) -> Watched | None:
     parts = _split(location)
     if parts.scheme not in _WATCHED:
         return None
+    if "@" in parts.path + parts.fragment:
+        raise ValueError(MALFORMED)
     service, _, database = parts.path.strip("/").partition("/")
     login, _, hosts = parts.netloc.rpartition("@")
     if not service or not all(hosts.split(",")):
         raise ValueError("The URL must be redis+sentinel://HOST,HOST,…/SERVICE/DATABASE.")
     scheme = _WATCHED[parts.scheme]
-    options = dict(parse_qsl(parts.query))
-    word = options.pop("sentinel_password", "")
-    user = options.pop("sentinel_username", "")
-    theirs = f"{quote(user, safe='')}:{quote(word, safe='')}@" if word else ""
+    given = dict(parse_qsl(parts.query))
+    options = {name: given[name] for name in given if not name.startswith(_SENTINEL_PREFIX)}
     query = f"?{urlencode(options)}" if options else ""
     return Watched(
         service=service,
         location=f"{scheme}://{login}{'@' if login else ''}{service}/{database}{query}",
-        sentinels=tuple(
-            f"{scheme}://{theirs}{host}{'' if _PORT.search(host) else f':{SENTINEL_PORT}'}/{query}"
-            for host in hosts.split(",")
-        ),
+        sentinels=_sentinel_urls(scheme, hosts, given),
+    )
+
+
+def _sentinel_urls(scheme: str, hosts: str, given: Mapping[str, str]) -> tuple[str, ...]:
+    """Return the URL of each Sentinel: the primary's options, overridden by ``sentinel_…``.
+
+    With ``sentinel_ssl``, which turns TLS on or off, they inherit no TLS option of the primary.
+    """
+    own = {
+        name.removeprefix(_SENTINEL_PREFIX): value
+        for name, value in given.items()
+        if name.startswith(_SENTINEL_PREFIX)
+    }
+    skipped: tuple[str, ...] = (_SENTINEL_PREFIX, "db", "credential_provider")
+    if "ssl" in own:
+        scheme = "rediss" if to_bool(own.pop("ssl")) else "redis"  # type: ignore[no-untyped-call]
+        skipped += ("ssl_",)
+    user, password = (quote(own.pop(name, ""), safe="") for name in ("username", "password"))
+    login = f"{user}:{password}@" if user or password else ""
+    options = {name: given[name] for name in given if not name.startswith(skipped)} | own
+    query = f"?{urlencode(options)}" if options else ""
+    return tuple(
+        f"{scheme}://{login}{host}{'' if _PORT.search(host) else f':{SENTINEL_PORT}'}/{query}"
+        for host in hosts.split(",")
     )
 
 
@@ -96,10 +120,13 @@ def is_redis(location: str) -> bool:
 def listed(locations: object) -> Sequence[str]:
     """The URLs of Redis in a setting that has one location or several, maybe of other things."""
     if not isinstance(locations, list | tuple):
-        # As Django does, which knows no Sentinels; their hosts are parted by commas, too.
-        text = str(locations)
-        locations = [text] if _split(text).scheme in _WATCHED else re.split("[;,]", text)
+        locations = split_locations(str(locations))
     return [part for part in map(str, locations) if is_redis(part)]
+
+
+def split_locations(text: str) -> list[str]:
+    """Split a list of URLs, but not at a comma in a password or between the hosts of Sentinels."""
+    return _SEPARATOR.split(text.strip())
 
 
 def _split(location: str) -> SplitResult:

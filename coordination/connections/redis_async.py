@@ -1,18 +1,31 @@
 """One Redis connection for an asyncio loop: the reader behind a web process's sockets."""
 
 import asyncio
+import contextlib
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from redis.asyncio.connection import AbstractConnection, Connection, parse_url
+from redis.asyncio.connection import (
+    AbstractConnection,
+    Connection,
+    SSLConnection,
+    UnixDomainSocketConnection,
+)
 from redis.exceptions import RedisError, ResponseError
 
 from coordination.connections.redis import CONNECT_MS, DEADLINE_MS, Argument
 from coordination.connections.redis_address import address_of
 from coordination.connections.redis_cluster import is_elsewhere
 from coordination.connections.redis_errors import RedisReplyError, translate_reply
+from coordination.connections.redis_options import ConnectionOptions, parse_options
 from coordination.connections.redis_slots import key_of
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
+
+_CLASSES: Mapping[str, type[AbstractConnection]] = {
+    "redis": Connection,
+    "rediss": SSLConnection,
+    "unix": UnixDomainSocketConnection,
+}
 
 
 class AsyncRedisConnection:
@@ -40,6 +53,7 @@ class AsyncRedisConnection:
         self.address = address_of(location)
         self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
         self._connect_s = limits.get("connect_ms", CONNECT_MS) / 1000
+        self._objects = limits.get("objects")
         self._location_of = location_of or (lambda _key: location)
         self._connection: AbstractConnection | None = None
         self._turn = asyncio.Lock()
@@ -82,22 +96,36 @@ class AsyncRedisConnection:
             await connection.disconnect(nowait=True)
 
     async def _connected(self, command: tuple[Argument, ...]) -> AbstractConnection:
-        if self._connection is None:
-            location = await asyncio.to_thread(self._location_of, key_of(command) or "")
-            options: dict[str, Any] = dict(parse_url(location))
-            made: type[AbstractConnection] = options.pop("connection_class", Connection)
-            self._connection = made(
-                **{
-                    **options,
-                    "socket_timeout": None,
-                    "socket_connect_timeout": self._connect_s,
-                    "retry": None,
-                    "protocol": 2,
-                    "driver_info": None,
-                }
-            )
-        await self._connection.connect()  # type: ignore[no-untyped-call]
-        return self._connection
+        if self._connection is not None:
+            return self._connection
+        options, credentials = await asyncio.to_thread(self._resolve, key_of(command) or "")
+        *username, password = credentials or (None,)
+        self._connection = connection = _CLASSES[options.scheme](
+            **options.socket,
+            db=options.database,
+            username=username[0] if username else None,
+            password=password,
+            socket_timeout=None,
+            socket_connect_timeout=self._connect_s,
+            retry=None,
+            protocol=2,
+            driver_info=None,
+        )
+        await connection.connect()  # type: ignore[no-untyped-call]
+        if options.client_name:
+            await connection.send_command("CLIENT", "SETNAME", options.client_name)
+            # The name is only a label: an account that may not set it can still work.
+            with contextlib.suppress(ResponseError):
+                await connection.read_response()
+        return connection
+
+    def _resolve(self, key: Argument) -> tuple[ConnectionOptions, tuple[str, ...]]:
+        """Return the options and the current credentials for the key's server. May block."""
+        options = parse_options(self._location_of(key), self._objects)
+        try:
+            return options, options.credentials()
+        except Exception as error:
+            raise RedisError(f"the credential provider raised {type(error).__name__}") from error
 
     def _lost(
         self, error: Exception, command: tuple[Argument, ...], *, sent: bool

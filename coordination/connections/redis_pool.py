@@ -4,20 +4,28 @@ import os
 import weakref
 from collections.abc import Mapping
 from typing import Any
-from urllib.parse import urlsplit
 
 import hiredis
-from redis.connection import AbstractConnection, Connection, SSLConnection, parse_url
+from redis.connection import (
+    AbstractConnection,
+    Connection,
+    SSLConnection,
+    UnixDomainSocketConnection,
+)
 from redis.exceptions import RedisError
 
 from coordination.connections.idle import Idle, Late, drop_late
 from coordination.connections.redis_address import address_of, moved_to
 from coordination.connections.redis_errors import RedisReplyError
+from coordination.connections.redis_options import ConnectionOptions, parse_options
 from coordination.connections.redis_wire import Wire, WireLost, left, reason
 
 IDLE_MAX = 32
-# Options of redis-py's pools and clients that a shared URL may carry; they do not concern a socket.
-_FOREIGN_OPTIONS = ("max_connections", "timeout", "retry_on_error", "health_check_interval")
+_CLASSES: Mapping[str, type[AbstractConnection]] = {
+    "redis": Connection,
+    "rediss": SSLConnection,
+    "unix": UnixDomainSocketConnection,
+}
 
 
 class Pool(Idle[Wire, Late]):
@@ -25,27 +33,27 @@ class Pool(Idle[Wire, Late]):
 
     late_max = 8
 
-    def __init__(self, location: str, *, connect_ms: int, protocol: int = 2) -> None:
+    def __init__(
+        self,
+        location: str,
+        *,
+        connect_ms: int,
+        protocol: int = 2,
+        objects: Mapping[str, Any] | None = None,
+    ) -> None:
         """Read the URL; nothing is opened. `protocol` is 2 or 3, of Redis's serialization.
 
+        `objects` are the options of redis-py that a URL cannot hold.
+
         Raises:
-            ValueError: redis-py does not understand the URL or an option in it.
+            ValueError: the URL or an option in it is invalid.
         """
+        self._options = parse_options(location, objects)
         self.address = address_of(location)
         self.location = location
         """The URL, with the password."""
-        self._connect_ms, self._protocol = connect_ms, protocol
-        options: dict[str, Any] = parse_url(location)  # type: ignore[no-untyped-call]
-        if not {"db", "path"} & options.keys() and urlsplit(location).path.strip("/"):
-            # redis-py takes the first database then, also where a list of URLs is given.
-            raise ValueError("The path of the URL must be the number of a database.")
-        for name in _FOREIGN_OPTIONS:
-            options.pop(name, None)
-        self._class: type[AbstractConnection] = options.pop("connection_class", Connection)
-        self._greeting = _greeting(
-            options, protocol=protocol, encrypted=issubclass(self._class, SSLConnection)
-        )
-        self._options = options
+        self._connect_ms, self._protocol, self._objects = connect_ms, protocol, objects
+        self._idle_max = min(IDLE_MAX, self._options.max_connections or IDLE_MAX)
         try:
             self._connection(patience_s=1)
         except TypeError as error:
@@ -57,18 +65,20 @@ class Pool(Idle[Wire, Late]):
     @property
     def database(self) -> int:
         """Its number."""
-        return int(self._options.get("db") or 0)
+        return self._options.database
 
     @property
     def host(self) -> str:
         """The server's name or number."""
-        host: str = self._options.get("host", "localhost")
+        host: str = self._options.socket.get("host", "localhost")
         return host
 
     def at(self, host: str, port: int) -> "Pool":
         """That of another server, which is reached in the same way."""
         location = moved_to(self.location, host, port)
-        return Pool(location, connect_ms=self._connect_ms, protocol=self._protocol)
+        return Pool(
+            location, connect_ms=self._connect_ms, protocol=self._protocol, objects=self._objects
+        )
 
     def take(self, until: float) -> Wire:
         """Return a usable wire, opened now if none is idle.
@@ -81,7 +91,7 @@ class Pool(Idle[Wire, Late]):
 
     def give_back(self, wire: Wire) -> None:
         """Keep a wire whose last reply was read for the next exchange."""
-        if len(self._idle) < IDLE_MAX:
+        if len(self._idle) < self._idle_max:
             self._idle.append(wire)
         else:
             wire.close()
@@ -93,6 +103,7 @@ class Pool(Idle[Wire, Late]):
         self.drop()
 
     def _open(self, until: float) -> Wire:
+        greeting = _greeting(self._options, protocol=self._protocol)
         try:
             place = self._place(until)
             patience_s = min(left(until), self._connect_ms / 1000)
@@ -102,10 +113,11 @@ class Pool(Idle[Wire, Late]):
             raise WireLost(reason(error, "connecting")) from error
         wire = Wire(connection)
         try:
-            wire.send(b"".join(self._greeting), until)
-            for _ in self._greeting:
+            wire.send(b"".join(map(hiredis.pack_command, greeting)), until)
+            for command in greeting:
                 reply = wire.read(until)
-                if isinstance(reply, RedisReplyError):
+                # The name is only a label: an account that may not set it can still work.
+                if isinstance(reply, RedisReplyError) and command[0] != "CLIENT":
                     raise reply
         except BaseException:
             wire.close()
@@ -117,9 +129,9 @@ class Pool(Idle[Wire, Late]):
         return {}
 
     def _connection(self, *, patience_s: float, **place: object) -> AbstractConnection:
-        return self._class(
+        return _CLASSES[self._options.scheme](
             **{
-                **self._options,
+                **self._options.socket,
                 **place,
                 "socket_timeout": patience_s,
                 "socket_connect_timeout": patience_s,
@@ -133,19 +145,25 @@ class Pool(Idle[Wire, Late]):
         )
 
 
-def _greeting(options: dict[str, Any], *, protocol: int, encrypted: bool) -> list[bytes]:
+def _greeting(options: ConnectionOptions, *, protocol: int) -> list[Any]:
+    """Return the commands that set up a new connection. Raises WireLost."""
+    try:
+        credentials = options.credentials()
+    except Exception as error:
+        raise WireLost(f"the credential provider raised {type(error).__name__}") from error
     commands: list[Any] = []
-    if options.get("password"):
-        user = (options["username"],) if options.get("username") else ()
-        commands.append(("AUTH", *user, options["password"]))
-    if options.get("db"):
-        commands.append(("SELECT", options["db"]))
+    if credentials:
+        commands.append(("AUTH", *credentials))
+    if options.database:
+        commands.append(("SELECT", options.database))
     if protocol != 2:
         commands.append(("HELLO", protocol))
-    if encrypted and not commands:
+    if options.client_name:
+        commands.append(("CLIENT", "SETNAME", options.client_name))
+    if options.scheme == "rediss" and not commands:
         # The reply draws out TLS's session tickets, which would make the wire look unclean.
         commands.append(("PING",))
-    return [hiredis.pack_command(command) for command in commands]
+    return commands
 
 
 def _say_nothing(_: object) -> None:

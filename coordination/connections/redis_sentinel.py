@@ -4,6 +4,7 @@ Source: "Guidelines for Redis clients with support for Redis Sentinel", redis.io
 """
 
 from collections.abc import Mapping
+from typing import Any
 
 from coordination import clock
 from coordination.connections.redis_address import Watched, address_of, moved_to, watched
@@ -55,8 +56,16 @@ class Sentinels:
 class WatchedPool(Pool):
     """Wires to whichever server is the primary when one is opened."""
 
-    def __init__(self, location: str, found: Watched, *, connect_ms: int, protocol: int) -> None:
-        super().__init__(found.location, connect_ms=connect_ms, protocol=protocol)
+    def __init__(
+        self,
+        location: str,
+        found: Watched,
+        *,
+        connect_ms: int,
+        protocol: int,
+        objects: Mapping[str, Any] | None,
+    ) -> None:
+        super().__init__(found.location, connect_ms=connect_ms, protocol=protocol, objects=objects)
         self.address = address_of(location)
         self._sentinels = Sentinels(found)
 
@@ -79,9 +88,11 @@ class WatchedPool(Pool):
         return wire
 
 
-def pool_to(location: str, *, connect_ms: int, protocol: int = 2) -> Pool:
+def pool_to(
+    location: str, *, connect_ms: int, protocol: int = 2, objects: Mapping[str, Any] | None = None
+) -> Pool:
     """The pool for a URL. Raises ValueError when redis-py does not understand it."""
     found = watched(location)
     if found is None:
-        return Pool(location, connect_ms=connect_ms, protocol=protocol)
-    return WatchedPool(location, found, connect_ms=connect_ms, protocol=protocol)
+        return Pool(location, connect_ms=connect_ms, protocol=protocol, objects=objects)
+    return WatchedPool(location, found, connect_ms=connect_ms, protocol=protocol, objects=objects)

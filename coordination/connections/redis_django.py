@@ -1,0 +1,229 @@
+"""The server, credentials and timeouts of a django-redis entry in CACHES, in Concord's terms."""
+
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import Any
+from urllib.parse import parse_qsl, quote, urlencode, urlsplit
+
+from redis.connection import Connection, SSLConnection, UnixDomainSocketConnection
+from redis.sentinel import SentinelManagedConnection, SentinelManagedSSLConnection
+
+from coordination.connections.redis_address import is_redis, split_locations, watched
+from coordination.connections.redis_options import IGNORED_OPTIONS, TLS_OPTIONS
+from coordination.connections.redis_sentinel import pool_to
+from coordination.kernel.settings_rules import SettingsFault
+from coordination.kernel.urls import MALFORMED, is_well_formed, redact
+
+_CLASS_OPTIONS = (
+    *("CONNECTION_FACTORY", "CONNECTION_POOL_CLASS", "REDIS_CLIENT_CLASS", "PARSER_CLASS"),
+)
+CONNECTION_OPTIONS = (
+    *("USERNAME", "PASSWORD", "SOCKET_TIMEOUT", "SOCKET_CONNECT_TIMEOUT"),
+    *("CONNECTION_POOL_KWARGS", "REDIS_CLIENT_KWARGS", "SENTINELS", "SENTINEL_KWARGS"),
+    *("REPLICA_READ_ONLY", "CLOSE_CONNECTION", *_CLASS_OPTIONS),
+)
+"""The keys of OPTIONS that concern the connection; `connection_of` reads or safely ignores them."""
+
+_DJANGO_BACKEND = "django.core.cache.backends.redis.RedisCache"
+_OBJECT_OPTIONS = ("credential_provider", "socket_keepalive_options")
+_TLS_CLASSES = (SSLConnection, SentinelManagedSSLConnection)
+_PLAIN_CLASSES = (Connection, UnixDomainSocketConnection, SentinelManagedConnection)
+
+
+@dataclass(frozen=True, slots=True)
+class CacheConnection:
+    """The arguments of a `RedisStore` that connects as the cache's entry says."""
+
+    location: str = field(repr=False)
+    """A URL with the credentials and TLS options in it."""
+    options: Mapping[str, object]
+    """Those of ``deadline_ms``, ``connect_ms``, ``protocol`` and ``objects`` that are set."""
+
+
+def connection_of(
+    entry: Mapping[str, Any], *, where: str, database: int | None = None
+) -> CacheConnection:
+    """Translate an entry of CACHES, with django-redis's precedence: URL, pool arguments, OPTIONS.
+
+    Of several locations only the first is used, the primary: a replica may be behind.
+    REDIS_CLIENT_KWARGS has no effect, as in django-redis, whose client is given a finished pool.
+
+    Args:
+        entry: the cache's LOCATION and OPTIONS, and optionally its BACKEND.
+        where: the entry's path for messages, such as ``CACHES['default']``.
+        database: a database number to use in place of the entry's.
+
+    Raises:
+        SettingsFault: the entry is invalid or unsupported. The message holds no password.
+    """
+    options = _mapping(entry, "OPTIONS", where)
+    location = _primary(entry.get("LOCATION"), options, where)
+    _check_classes(options, f"{where}['OPTIONS']")
+    arguments = _pool_arguments(entry.get("BACKEND"), options, f"{where}['OPTIONS']")
+    objects = {name: arguments.pop(name) for name in _OBJECT_OPTIONS if name in arguments}
+    try:
+        limits = _limits(arguments)
+        if arguments or database is not None or "SENTINELS" in options or "is_master=" in location:
+            location = _merged(location, arguments, options, database)
+        pool_to(location, connect_ms=1, objects=objects)
+    except ValueError as error:
+        raise SettingsFault(f"{where}: {error}") from None
+    return CacheConnection(location, {**limits, "objects": objects} if objects else limits)
+
+
+def _mapping(table: Mapping[str, Any], key: str, where: str) -> Mapping[str, Any]:
+    value = table.get(key) or {}
+    if not isinstance(value, Mapping):
+        raise SettingsFault(f"{where}[{key!r}] must be a dict, not a {type(value).__name__}.")
+    return value
+
+
+def _primary(raw: object, options: Mapping[str, Any], where: str) -> str:
+    locations = split_locations(raw) if isinstance(raw, str) else raw
+    if not isinstance(locations, list | tuple) or not locations or type(locations[0]) is not str:
+        raise SettingsFault(
+            f"{where}['LOCATION'] must be the URL of a Redis, or a list of URLs with the primary "
+            "first."
+        )
+    if len(locations) > 1 and str(options.get("CLIENT_CLASS")).endswith("ShardClient"):
+        raise SettingsFault(
+            f"{where} spreads its keys over {len(locations)} servers with ShardClient, which is "
+            "not supported. Use one server, or the URL of a Redis Cluster."
+        )
+    if not is_redis(locations[0]):
+        raise SettingsFault(
+            f"{where}['LOCATION'] must be a URL of Redis that begins with redis://, rediss://, "
+            f"unix:// or redis+sentinel://, not {redact(locations[0])!r}."
+        )
+    return locations[0]
+
+
+def _check_classes(options: Mapping[str, Any], where: str) -> None:
+    """Reject a project's own connection classes, whose behavior would silently be lost."""
+    for key in _CLASS_OPTIONS:
+        path = options.get(key)
+        if path and not str(path).startswith(("redis.", "django_redis.")):
+            raise SettingsFault(
+                f"{where}[{key!r}] is {path!r}, but Concord opens its own connections and cannot "
+                "use this class. Remove it, and describe the connection in LOCATION and "
+                "CONNECTION_POOL_KWARGS (with 'credential_provider' for rotating passwords)."
+            )
+
+
+def _pool_arguments(backend: object, options: Mapping[str, Any], where: str) -> dict[str, Any]:
+    """Return the keyword arguments that the cache's backend gives to redis-py's pool."""
+    if backend == _DJANGO_BACKEND:
+        arguments = {
+            name: value
+            for name, value in options.items()
+            if name not in ("serializer", "pool_class")
+        }
+    else:
+        keys = ("USERNAME", "PASSWORD", "SOCKET_TIMEOUT", "SOCKET_CONNECT_TIMEOUT")
+        arguments = {key.lower(): options[key] for key in keys if options.get(key)}
+        arguments |= _mapping(options, "CONNECTION_POOL_KWARGS", where)
+    return _without_none(arguments)
+
+
+def _without_none(arguments: Mapping[str, Any]) -> dict[str, Any]:
+    """Drop unset arguments. For `ssl_cert_reqs`, None means that nothing is verified."""
+    return {
+        name: "none" if value is None else value
+        for name, value in arguments.items()
+        if value is not None or name == "ssl_cert_reqs"
+    }
+
+
+def _limits(arguments: Mapping[str, Any]) -> dict[str, object]:
+    limits: dict[str, object] = {}
+    for name, key in (("socket_timeout", "deadline_ms"), ("socket_connect_timeout", "connect_ms")):
+        seconds = arguments.get(name)
+        if seconds is None:
+            continue
+        if type(seconds) not in (int, float) or not 0 < seconds < math.inf:
+            raise ValueError(f"{name.upper()} must be a positive number of seconds.")
+        limits[key] = math.ceil(seconds * 1000)
+    if arguments.get("protocol") in (3, "3"):
+        limits["protocol"] = 3
+    return limits
+
+
+def _merged(
+    location: str, arguments: dict[str, Any], options: Mapping[str, Any], database: int | None
+) -> str:
+    """Return one URL that holds the location, the pool's arguments and the Sentinels."""
+    scheme, _, rest = location.partition("://")
+    if watched(location) is None and not is_well_formed(location):
+        raise ValueError(MALFORMED)
+    address, _, query = rest.partition("?")
+    netloc, slash, path = address.partition("/")
+    if _uses_tls(arguments) and scheme.partition("+")[0] == "redis":
+        scheme = scheme.replace("redis", "rediss", 1)
+    merged = _as_query(arguments)
+    if scheme != "unix" and path.strip("/").rpartition("/")[2].isdecimal():
+        merged.pop("db", None)  # in redis-py, the URL's path overrides an argument
+    merged |= parse_qsl(query)
+    merged.pop("is_master", None)
+    if database is not None:
+        merged["db"] = str(database)
+    login, _, hosts = netloc.rpartition("@")
+    user, _, password = login.partition(":")
+    # In the login, because Sentinels are given the options of the query as well.
+    user = user or quote(merged.get("username", ""), safe="")
+    password = password or quote(merged.get("password", ""), safe="")
+    merged = {name: merged[name] for name in merged if name not in ("username", "password")}
+    if "SENTINELS" in options and "+" not in scheme:
+        service = urlsplit(location).hostname
+        scheme, slash, path = f"{scheme}+sentinel", "/", f"{service}/{path}"
+        hosts = _sentinel_hosts(options["SENTINELS"])
+        merged |= _sentinel_query(_mapping(options, "SENTINEL_KWARGS", "OPTIONS"))
+    login = f"{user}:{password}@" if user or password else ""
+    return f"{scheme}://{login}{hosts}{slash}{path}{'?' if merged else ''}{urlencode(merged)}"
+
+
+def _uses_tls(arguments: Mapping[str, Any]) -> bool:
+    connection_class = arguments.get("connection_class", Connection)
+    if connection_class not in (*_TLS_CLASSES, *_PLAIN_CLASSES):
+        raise ValueError(
+            f"The 'connection_class' {connection_class!r} is not supported, because Concord opens "
+            "its own connections. Remove it; for TLS, begin LOCATION with rediss://."
+        )
+    return bool(arguments.get("ssl")) or connection_class in _TLS_CLASSES
+
+
+def _as_query(arguments: Mapping[str, Any]) -> dict[str, str]:
+    skipped = ("ssl", "connection_class", "check_connection", *IGNORED_OPTIONS)
+    return {name: _as_text(value) for name, value in arguments.items() if name not in skipped}
+
+
+def _as_text(value: object) -> str:
+    if isinstance(value, list | tuple):  # of ssl.VerifyFlags, which redis-py reads by name
+        return ",".join(getattr(flag, "name", str(flag)) for flag in value)
+    if isinstance(value, bytes):
+        return value.decode()
+    return str(value.value if isinstance(value, Enum) else value)
+
+
+def _sentinel_hosts(sentinels: object) -> str:
+    pairs = sentinels if isinstance(sentinels, list | tuple) else ()
+    if not pairs or not all(isinstance(pair, list | tuple) and len(pair) == 2 for pair in pairs):
+        raise ValueError("OPTIONS['SENTINELS'] must be a list of (host, port).")
+    return ",".join(
+        f"[{host}]:{port}" if ":" in str(host) else f"{host}:{port}" for host, port in pairs
+    )
+
+
+def _sentinel_query(arguments: Mapping[str, Any]) -> dict[str, str]:
+    """Return the options of the Sentinels, which in redis-py share no TLS with the primary."""
+    if unsupported := sorted(arguments.keys() & {"credential_provider", "connection_pool"}):
+        raise ValueError(
+            f"OPTIONS['SENTINEL_KWARGS'][{unsupported[0]!r}] is not supported. Give the Sentinels "
+            "a 'username' and a 'password'."
+        )
+    encrypted = bool(arguments.get("ssl"))
+    wanted = ("username", "password", *(TLS_OPTIONS if encrypted else ()))
+    given = _as_query(_without_none(arguments))
+    query = {f"sentinel_{name}": given[name] for name in wanted if name in given}
+    return {"sentinel_ssl": str(encrypted).lower(), **query}

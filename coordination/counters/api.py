@@ -27,7 +27,9 @@ from coordination.exceptions import (
 )
 from coordination.intervening.reasons import require_actor, require_reason
 from coordination.kernel import names
+from coordination.kernel.arguments import list_of
 from coordination.kernel.reprs import short_repr
+from coordination.kernel.texts import note_text, storable
 
 
 class Counter:
@@ -82,7 +84,7 @@ class Counter:
         There may be 1,000 of them. Each is applied by itself: where one was refused, its error
         stands in its place.
         """
-        changes = [self._added(each) for each in amounts]
+        changes = [self._added(each) for each in list_of(amounts, what="amounts")]
         if len(changes) > BATCH_MAX:
             raise InvalidArgument(
                 f"add_many takes {BATCH_MAX} amounts at most, not {len(changes)}.", name=self.name
@@ -242,7 +244,9 @@ class Counter:
 
 
 def _by_hand(actor: str, reason: str) -> tuple[str, str]:
+    actor = note_text(actor or "", what="actor")
     require_actor(actor)
+    reason = storable(reason) if isinstance(reason, str) else reason
     require_reason(reason)
     return actor, reason
 

@@ -47,4 +47,6 @@ def short_repr(value: object, length: int = 80) -> str:
     `repr` itself raises RecursionError for a deeply nested value, ValueError for a huge integer,
     and needs exponential time for a list that holds the same list twice at each level.
     """
+    if type(value) is str:
+        return repr(value[:length])[:length]
     return _BoundedRepr(length).repr(value)[:length]

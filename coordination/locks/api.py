@@ -6,6 +6,7 @@ from typing import Any
 from coordination import registry
 from coordination.identity import identity
 from coordination.kernel import durations
+from coordination.kernel.texts import note_text
 from coordination.locks.leased import Leased
 from coordination.locks.options import kind_of, options_of, resource_of, words
 from coordination.locks.store import LockStore
@@ -73,7 +74,10 @@ class LockFunction:
 
         Returns how many were asked; they see it in `Grant.revoked_at` with their next renewal.
         """
-        said = {"actor": actor or identity(), "reason": reason}
+        said = {
+            "actor": note_text(actor or identity(), what="actor"),
+            "reason": note_text(reason or "", what="reason"),
+        }
         grace_ms = durations.to_ms(grace, what="grace", zero=True)
         resource = resource_of(kind_of(kind), name)
         return _locks(resource, using).request_revoke(resource, grace_ms=grace_ms, **said)

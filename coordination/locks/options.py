@@ -10,6 +10,7 @@ from coordination.exceptions import InvalidArgument
 from coordination.kernel import durations, names, nearest
 from coordination.kernel.arguments import json_arguments
 from coordination.kernel.reprs import short_repr
+from coordination.kernel.texts import storable
 from coordination.locks.types import Kind, Mode, Resource
 
 METADATA_BYTES_MAX = 4_096
@@ -117,7 +118,7 @@ def words(text: object, *, what: str) -> str:
     """What an operator says of an intervention. Raises InvalidArgument when it says nothing."""
     if not isinstance(text, str) or not text.strip():
         raise InvalidArgument(f"{what} must be a text that says it, not {short_repr(text)}.")
-    return text[:500]
+    return storable(text[:500])
 
 
 def kind_of(kind: object) -> Kind:

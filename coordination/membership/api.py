@@ -13,6 +13,7 @@ from coordination import clock, registry
 from coordination.exceptions import ConflictError, CoordinationError, InvalidArgument
 from coordination.kernel.arguments import json_arguments
 from coordination.kernel.names import validate_name
+from coordination.kernel.reprs import short_repr
 from coordination.membership.beating import process_beats
 from coordination.membership.ring import Ring, check_weight
 from coordination.membership.stores import member_store
@@ -115,7 +116,10 @@ class Membership:
         """
         member = validate_name(member, what="member")
         check_weight(weight, member=member)
-        told = dict(data or {})
+        try:
+            told = dict(data or {})
+        except (TypeError, ValueError):
+            raise InvalidArgument(f"data must be a dict, not {short_repr(data)}.") from None
         json_arguments(told, what=f"member {member!r}", bytes_max=DATA_BYTES_MAX)
         if self._pid != os.getpid():
             self._begin()

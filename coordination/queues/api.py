@@ -187,7 +187,7 @@ class Queue:
         """Look at the first messages that are "ready", "delayed" or "in_flight"."""
         self.require(Capability.PEEK)
         options.count(limit, what="limit", most=BATCH_MAX)
-        if state not in set(State):
+        if state not in tuple(State):
             raise InvalidArgument(
                 f"state must be one of {', '.join(State)}, not {short_repr(state, 40)}."
             )

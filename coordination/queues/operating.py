@@ -12,6 +12,7 @@ from coordination.exceptions import (
 )
 from coordination.identity import identity
 from coordination.kernel.reprs import short_repr
+from coordination.kernel.texts import storable, unstorable_reason
 from coordination.queues import operation_ids
 from coordination.queues.options import count
 from coordination.queues.store import QueueStore
@@ -79,7 +80,7 @@ def picked(
     said: Mapping[str, str],
 ) -> int:
     """One message to another queue, or away; returns how many: 0 if it is not there, or taken."""
-    if not isinstance(message, str) or not message or message.split() != [message]:
+    if not isinstance(message, str) or message.split() != [message] or unstorable_reason(message):
         raise InvalidArgument(f"only must be the id of a message, not {short_repr(message)}.")
     op = operation_ids.new()
     return repeated(
@@ -102,4 +103,7 @@ def said(actor: Any, reason: Any) -> Mapping[str, str]:
     for what, words in (("actor", actor), ("reason", reason)):
         if not isinstance(words, str):
             raise InvalidArgument(f"{what} must be a str, not {short_repr(words)}.")
-    return {"actor": (actor or identity())[:WORDS_MAX], "reason": reason[:WORDS_MAX]}
+    return {
+        "actor": storable((actor or identity())[:WORDS_MAX]),
+        "reason": storable(reason[:WORDS_MAX]),
+    }

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from coordination import conf
 from coordination.exceptions import InvalidArgument, StaleReceipt
+from coordination.kernel.arguments import list_of
 from coordination.kernel.reprs import short_repr
 from coordination.queues import machine, operation_ids
 from coordination.queues.delivery import Delivery
@@ -23,7 +24,7 @@ Receipts = Delivery | str | Iterable[Delivery | str]
 
 def all_of(given: Receipts) -> list[Delivery | str]:
     """Those that are meant, also if it is one."""
-    return [given] if isinstance(given, Delivery | str) else list(given)
+    return [given] if isinstance(given, Delivery | str) else list_of(given, what="deliveries")
 
 
 def receipts_of(given: Receipts) -> list[str]:

@@ -11,6 +11,7 @@ from celery import Signature, Task
 from coordination import clock, conf
 from coordination.exceptions import InvalidArgument
 from coordination.kernel import durations, gids, names
+from coordination.kernel.texts import note_text
 from coordination.threads import refuse_in_event_loop
 from coordination.transactions import context, gathering, inline, plan, runner, traces
 from coordination.transactions.coordinator import identity, store
@@ -162,6 +163,7 @@ class DistributedTransaction:
         None if it was not submitted, and where only a participant can decide by now: the single one
         that a transaction has, a last resource, or the pivot of a saga. Then ask `result`.
         """
+        reason = note_text(reason, what="reason")
         self._open = False
         if not self._sent:
             return None

@@ -262,7 +262,7 @@ def _record(gid: str, action: str, *, actor: str, reason: str) -> None:
 
 def _outcome(value: object) -> Outcome:
     try:
-        return Outcome(value)  # type: ignore[arg-type]
+        return Outcome(value if isinstance(value, str) else "")
     except ValueError:
         rule = "outcome must be 'committed' or 'aborted'"
         raise InvalidArgument(f"{rule}, not {short_repr(value, 40)}.") from None

@@ -104,7 +104,7 @@ def register_of(register: object, protocol: Protocol) -> str:
 def waiting_of(until: object, wait: object) -> float:
     """For how many seconds a result is waited for. Raises InvalidArgument."""
     if until not in ("decided", "applied"):
-        raise InvalidArgument(f"until must be 'decided' or 'applied', not {until!r}.")
+        raise InvalidArgument(f"until must be 'decided' or 'applied', not {short_repr(until)}.")
     return durations.to_ms(wait, what="wait", zero=True) / 1000
 
 

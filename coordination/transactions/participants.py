@@ -112,7 +112,8 @@ def participant(
         classes = {Mode.TCC.value: "TCC", Mode.SAGA.value: "Saga"}
         hint = f"; subclass coordination.{classes[mode]} for it" if mode in classes else ""
         raise InvalidArgument(
-            f"participant {name!r}: mode must be 'xa' or 'last', not {mode!r}{hint}.", name=name
+            f"participant {name!r}: mode must be 'xa' or 'last', not {short_repr(mode)}{hint}.",
+            name=name,
         )
 
     def decorate(body: Body) -> Body:

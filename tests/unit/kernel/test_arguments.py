@@ -91,3 +91,20 @@ def test_too_large_arguments_are_refused_naming_size_and_limit() -> None:
         json_arguments({"text": "x" * 99}, what="pay", bytes_max=100)
 
     assert json_arguments({"text": "x" * 89}, what="pay", bytes_max=100)
+
+
+@pytest.mark.parametrize("key", ["a\x00b", "a\ud800b", 7], ids=ascii)
+def test_the_names_of_arguments_are_validated_like_nested_keys(key):
+    with pytest.raises(InvalidArgument, match="dict of arguments of pay has the key"):
+        json_arguments({key: 1}, what="pay")
+
+
+@pytest.mark.timeout(20)
+def test_a_value_whose_shared_parts_multiply_is_rejected_without_being_encoded():
+    lists = 1
+    for _ in range(30):
+        lists = [lists, lists]
+
+    for value in (lists, ["x" * 100_000] * 1_000_000):
+        with pytest.raises(InvalidArgument, match=r"more than \d+ bytes"):
+            json_arguments({"value": value}, what="pay")

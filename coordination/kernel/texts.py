@@ -1,0 +1,43 @@
+"""Text that every store can hold: no NUL character and no lone surrogate."""
+
+from collections.abc import Collection
+
+from coordination.exceptions import InvalidArgument
+from coordination.kernel.reprs import short_repr
+
+
+def unstorable_reason(text: str) -> str | None:
+    """Return the kind of character in `text` that a store would reject, or None."""
+    if "\x00" in text:
+        return "a NUL character, which PostgreSQL cannot store"
+    if not text.isascii():
+        try:
+            text.encode()
+        except UnicodeEncodeError:
+            return "a lone surrogate, which is not text"
+    return None
+
+
+def storable(text: str) -> str:
+    """Return `text` with NUL characters and lone surrogates replaced."""
+    return text.replace("\x00", "\N{REPLACEMENT CHARACTER}").encode(errors="replace").decode()
+
+
+def note_text(value: object, *, what: str) -> str:
+    """Return an actor or a reason as storable text.
+
+    A single value such as a user or an id is converted with `str`. An odd character is replaced
+    and not rejected, because it must not stop the action that the note describes.
+
+    Raises:
+        InvalidArgument: the value is a collection, or `str` fails on it.
+    """
+    if isinstance(value, str):
+        return storable(value)
+    error = InvalidArgument(f"{what} must be a str, not {short_repr(value)}.")
+    if isinstance(value, Collection):
+        raise error
+    try:
+        return storable(str(value))
+    except ValueError:
+        raise error from None

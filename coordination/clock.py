@@ -7,7 +7,10 @@ time-machine cannot stop. Concord therefore reads the time here and not from `ti
 import sys
 import time
 from collections.abc import Callable
+from datetime import UTC, datetime
 from functools import partial
+from types import BuiltinFunctionType
+from typing import Any
 
 # freezegun replaces `time.monotonic` in every module, but leaves `clock_gettime` alone.
 monotonic: Callable[[], float] = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
@@ -17,7 +20,24 @@ monotonic: Callable[[], float] = partial(time.clock_gettime, time.CLOCK_MONOTONI
 def time_ns() -> int:
     """Return nanoseconds since the epoch."""
     # time-machine also replaces `clock_gettime`, for the wall clock only.
-    time_machine = sys.modules.get("time_machine")
-    if time_machine is not None and time_machine.escape_hatch.is_travelling():
-        return int(time_machine.escape_hatch.time.time_ns())
+    if escape_hatch := _time_machine():
+        return int(escape_hatch.time.time_ns())
     return time.clock_gettime_ns(time.CLOCK_REALTIME)
+
+
+def to_real(moment: datetime) -> datetime:
+    """Return the real time that is as far from now as `moment` is on the caller's clock."""
+    if not is_frozen() and not _time_machine():
+        return moment
+    return moment + (datetime.fromtimestamp(time_ns() / 1e9, UTC) - datetime.now(UTC))
+
+
+def is_frozen() -> bool:
+    """Return whether `time.monotonic` is replaced, which also stops the timers of asyncio."""
+    return not isinstance(time.monotonic, BuiltinFunctionType)
+
+
+def _time_machine() -> Any:
+    """Return time-machine's access to the real clock while it is active, else None."""
+    module = sys.modules.get("time_machine")
+    return module.escape_hatch if module and module.escape_hatch.is_travelling() else None

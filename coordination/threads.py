@@ -14,6 +14,7 @@ from typing import Protocol, TypeVar
 
 from asgiref.sync import AsyncToSync, _restore_context
 
+from coordination import timeouts
 from coordination.connections import tenants
 from coordination.connections.renewing import release_connections
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
@@ -102,7 +103,7 @@ class Threads:
         bound = await abind(call) if self._needs_tenant else bind(call)
         running = self._executor(store.alias).submit(bound)
         try:
-            async with asyncio.timeout(calls * store.deadline_ms / 1000 + GRACE_S):
+            async with timeouts.timeout(calls * store.deadline_ms / 1000 + GRACE_S):
                 return await asyncio.wrap_future(running)
         except TimeoutError as error:
             if running.cancelled():

@@ -17,10 +17,11 @@ import math
 import random
 from collections.abc import Awaitable, Callable, Generator
 from concurrent.futures import Future, wait
+from contextlib import suppress
 from threading import Event
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from coordination import clock
+from coordination import clock, timeouts
 from coordination.caches.committing import is_changing
 from coordination.caches.near import Held
 from coordination.caches.stores.leases import Lease, RedisLeases, Turn
@@ -293,6 +294,8 @@ async def acompute(
 async def _until(future: "Future[None]", seconds: float) -> None:
     waiting = asyncio.wrap_future(future)
     try:
-        await asyncio.wait([waiting], timeout=seconds)
+        with suppress(TimeoutError):
+            async with timeouts.timeout(seconds):
+                await asyncio.wait([waiting])
     finally:
         waiting.cancel()

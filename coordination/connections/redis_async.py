@@ -13,6 +13,7 @@ from redis.asyncio.connection import (
 )
 from redis.exceptions import RedisError, ResponseError
 
+from coordination import timeouts
 from coordination.connections.redis import CONNECT_MS, DEADLINE_MS, Argument
 from coordination.connections.redis_address import address_of
 from coordination.connections.redis_cluster import is_elsewhere
@@ -64,7 +65,7 @@ class AsyncRedisConnection:
         async with self._turn:
             sent = False
             try:
-                async with asyncio.timeout(limit_ms / 1000):
+                async with timeouts.timeout(limit_ms / 1000):
                     connection = await self._connected(command)
                     await connection.send_command(*command)
                     sent = True

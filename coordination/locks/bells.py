@@ -10,6 +10,7 @@ from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
+from coordination import timeouts
 from coordination.locks.taken import Asked, Taken
 
 EARLY_MAX = 256
@@ -56,7 +57,7 @@ class Bell:
     async def heard(self, seconds: float) -> bool:
         """Whether it rang within `seconds`, in a task of its loop."""
         try:
-            async with asyncio.timeout(seconds):
+            async with timeouts.timeout(seconds):
                 await self._rung_in_loop.wait()
         except TimeoutError:
             return False

@@ -7,10 +7,10 @@ from dataclasses import dataclass, fields
 from datetime import UTC, datetime, timedelta
 from typing import Any
 
-from coordination import conf
+from coordination import clock, conf
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
 from coordination.kernel import durations, names, nearest
-from coordination.kernel.arguments import CHARACTER_BYTES_MAX, json_arguments, json_value
+from coordination.kernel.arguments import CHARACTER_BYTES_MAX, json_arguments, json_value, list_of
 from coordination.kernel.moments import to_us
 from coordination.kernel.reprs import short_repr
 from coordination.queues.types import BATCH_BYTES_MAX, BATCH_MAX, PRIORITY_MAX, Capability, Outgoing
@@ -55,7 +55,7 @@ def several(messages: Iterable[Any]) -> list[Any]:
             f"publish_many takes a list of messages, not {short_repr(messages)}: publish it by "
             "publish(), or in a list."
         )
-    written = list(messages)
+    written = list_of(messages, what="messages")
     if len(written) > BATCH_MAX:
         raise InvalidArgument(f"at most {BATCH_MAX} messages at once, not {len(written)}.")
     return written
@@ -171,7 +171,7 @@ def _due_us(eta: object) -> int:
     if not isinstance(eta, datetime) or eta.tzinfo is None:
         raise InvalidArgument(f"eta must be a datetime with a time zone, not {short_repr(eta)}.")
     _near((eta - datetime.now(UTC)) // timedelta(milliseconds=1), what="eta")
-    return max(0, to_us(eta))
+    return max(0, to_us(clock.to_real(eta)))
 
 
 def _expires_ms(expires: object) -> int:

@@ -1,12 +1,11 @@
 """What a caller that waits learns of its transaction, wherever that is to be learned."""
 
-import asyncio
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 
-from coordination import clock
+from coordination import clock, timeouts
 from coordination.connections import database
 from coordination.exceptions import (
     CoordinationError,
@@ -138,7 +137,7 @@ class Following:
         for pause_s in self._looks(due):
             if (outcome := await in_thread(self._ended)) is not None:
                 return outcome
-            await asyncio.sleep(pause_s)
+            await timeouts.sleep(pause_s)
         raise self.unknown()
 
     def _looks(self, due: float) -> Iterator[float]:

@@ -18,7 +18,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
-from coordination import clock, conf, registry
+from coordination import clock, conf, registry, timeouts
 from coordination.connections.redis import RedisStore
 from coordination.exceptions import CoordinationError
 from coordination.transactions.types import Outcome
@@ -92,7 +92,8 @@ class Expectation:
         while self._decision is None:  # it may have come before there was a listener
             left_s = max(0.0, until - clock.monotonic())
             with suppress(TimeoutError):
-                await asyncio.wait_for(heard.wait(), min(left_s, pause_s, self._mailbox.poll_s))
+                async with timeouts.timeout(min(left_s, pause_s, self._mailbox.poll_s)):
+                    await heard.wait()
             found = self._decision or await poll()
             if found is not None or clock.monotonic() >= until:
                 return found

@@ -17,7 +17,7 @@ from typing import Any, ParamSpec, TypeVar
 from django.db import DatabaseError, InterfaceError, connections
 from django.utils import timezone
 
-from coordination import clock, conf
+from coordination import clock, conf, timeouts
 from coordination.connections.deadlines import bounded
 from coordination.connections.renewing import close_old_connections
 from coordination.exceptions import CoordinationError
@@ -124,7 +124,7 @@ async def _keep_granted(row: Continuation) -> None:
             if await _in_database(rows.again, row, why):
                 await in_thread(lambda: store.release(request), store=store)
             return
-        await asyncio.sleep(min(row.ttl_ms / 3000, 1.0))
+        await timeouts.sleep(min(row.ttl_ms / 3000, 1.0))
 
 
 def _is_granted(row: Continuation) -> bool:

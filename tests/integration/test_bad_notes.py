@@ -1,0 +1,44 @@
+"""Actors, reasons and collections of any type get InvalidArgument or are stored as text."""
+
+from uuid import uuid4
+
+import pytest
+
+from coordination import counter, lock, queue
+from coordination.exceptions import InvalidArgument
+from coordination.membership.api import Membership
+from coordination.observing.verdicts import acknowledge
+
+pytestmark = pytest.mark.django_db(transaction=True)
+
+REASON = "a reason that is long enough"
+CALLS = {
+    "request_revoke": lambda value: lock.request_revoke("any", actor=[value]),
+    "adjust": lambda value: counter("any").adjust(1, actor=[value], reason=REASON),
+    "add_many": lambda value: counter("any").add_many(value),
+    "publish_many": lambda value: queue("any").publish_many(value),
+    "ack": lambda value: queue("any").ack(value),
+    "peek": lambda value: queue("any").peek(state=[value]),
+    "join": lambda value: Membership("any").join("member", data=value),
+}
+
+
+@pytest.mark.parametrize("call", CALLS)
+def test_an_argument_of_the_wrong_type_is_named(call):
+    with pytest.raises(InvalidArgument, match="1234"):
+        CALLS[call](1234)
+
+
+@pytest.mark.parametrize("store", ["redis", "database"])
+def test_an_odd_character_does_not_stop_an_adjustment(store):
+    stock = counter(uuid4().hex, using=store)
+
+    assert stock.adjust(3, actor="a\x00b", reason=f"{REASON}\ud800") == 3
+
+    (change,) = stock.history(1)
+    assert (change.actor, change.reason) == ("a\N{REPLACEMENT CHARACTER}b", f"{REASON}?")
+
+
+def test_an_operation_that_records_its_reason_in_the_database_names_an_odd_character():
+    with pytest.raises(InvalidArgument, match="NUL"):
+        acknowledge([1], actor="ada", reason=f"{REASON}\x00")

@@ -1,0 +1,1 @@
+"""A Django project that uses every primitive. Each test gives it other settings."""

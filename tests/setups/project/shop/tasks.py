@@ -1,0 +1,8 @@
+"""A task of Django's tasks framework."""
+
+from django_tasks import task
+
+
+@task
+def double(number):
+    return 2 * number

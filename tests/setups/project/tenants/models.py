@@ -1,0 +1,11 @@
+"""The two models that django-tenants requires."""
+
+from django_tenants.models import DomainMixin, TenantMixin
+
+
+class Tenant(TenantMixin):
+    pass
+
+
+class Domain(DomainMixin):
+    pass

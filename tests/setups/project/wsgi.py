@@ -1,0 +1,21 @@
+"""Runs the workout for each request, and once while it is loaded, before a server forks."""
+
+import json
+
+import django
+from django.db import connections
+
+django.setup()
+
+from tests.setups.project import workout  # noqa: E402
+
+AT_LOAD = workout.run()
+# Django requires this of any project that uses its database before a fork.
+connections.close_all()
+
+
+def application(environ, start_response):
+    failures = workout.run(with_asyncio=False)
+    connections.close_all()
+    start_response("200 OK", [("Content-Type", "application/json")])
+    return [json.dumps(AT_LOAD | failures).encode()]

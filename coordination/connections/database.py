@@ -18,6 +18,7 @@ from django.db import InterfaceError, OperationalError, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination import clock
+from coordination.connections import tenants
 from coordination.connections.database_errors import (
     NOT_IN_PREREQUISITE_STATE,
     UNDEFINED_OBJECT,
@@ -93,6 +94,8 @@ def start(
         pipeline = _pipeline(connection)
     except StoreUnavailable as error:
         return Exchange(due=due, answered=True, error=error)
+    if not alone and using in tenants.aliases():
+        tenants.reach_public_schema(connection)
     return pipeline.send(connection, statements, due=due, alone=alone)
 
 
@@ -141,9 +144,12 @@ def _pipeline(connection: BaseDatabaseWrapper) -> Pipeline:
     if connection.vendor != "postgresql":
         raise _no_postgresql(connection)
     raw = _open(connection)
-    known: Pipeline | None = connection.__dict__.get("concord_pipeline")
+    # The statements that a pipeline has prepared stay with the session, which Django's pool hands
+    # from thread to thread. Without a pool, that reference cycle would keep the session open.
+    owner = raw if getattr(raw, "_pool", None) is not None else connection
+    known: Pipeline | None = owner.__dict__.get("concord_pipeline")
     if known is None or known.raw is not raw:
-        known = connection.__dict__["concord_pipeline"] = Pipeline(raw)
+        known = owner.__dict__["concord_pipeline"] = Pipeline(raw)
     return known
 
 

@@ -177,7 +177,17 @@ def _wait(
     raw: psycopg.Connection[Any], generator: Generator[Wait, Ready, Any], *_: Any, **__: Any
 ) -> Any:
     """As psycopg's `Connection.wait`, until the deadline."""
-    due = clock.monotonic() + STATEMENT_MS / 1000
+    return wait_until(raw, clock.monotonic() + STATEMENT_MS / 1000, generator)
+
+
+def wait_until(
+    raw: psycopg.Connection[Any],
+    due: float,
+    generator: Generator[Wait, Ready, Any],
+    *_: Any,
+    **__: Any,
+) -> Any:
+    """As psycopg's `Connection.wait`, until `due` in monotonic seconds. Raises NoAnswer."""
     poll = select.poll()
     try:
         wanted = next(generator)

@@ -1,12 +1,14 @@
 """Whether a pool in front of PostgreSQL, as PgBouncer, lends its connections by transaction."""
 
 from contextlib import closing
-from dataclasses import replace
+from functools import partial
+
+from django.db import connections
 
 from coordination import clock
 from coordination.connections import database
 from coordination.connections.database import Statement, StatementRefused
-from coordination.connections.postgresql_wire import Wire, WireLost, target_of
+from coordination.connections.postgresql_wire import Wire, WireLost
 
 DEADLINE_S = 2.0
 BACKEND = b"SELECT pg_backend_pid()"
@@ -20,9 +22,10 @@ def lends_by_transaction(alias: str) -> bool:
 
     False as well where a second one cannot be had.
     """
-    target, until = replace(target_of(alias), prepares=False), clock.monotonic() + DEADLINE_S
+    until = clock.monotonic() + DEADLINE_S
+    connect = partial(Wire, alias, until, prepares=False)
     try:
-        with closing(Wire(target, until)) as one, closing(Wire(target, until)) as other:
+        with closing(connect()) as one, closing(connect()) as other:
             pairs = [(one.run(BACKEND, (), until), other.run(BACKEND, (), until)) for _ in range(3)]
     except (WireLost, StatementRefused):
         return False
@@ -35,7 +38,7 @@ def mixes_prepared_statements(alias: str) -> bool:
     Each process counts its own, so one could run another's. A pool that knows of them names them
     itself.
     """
-    if not target_of(alias).prepares:
+    if connections[alias].get_connection_params().get("prepare_threshold") is None:
         return False
     try:
         known: bool = database.run(alias, KNOWS_OUR_NAME)[0].rows[0][0]

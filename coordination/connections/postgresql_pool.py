@@ -13,7 +13,8 @@ from coordination import clock
 from coordination.connections.database_errors import READ_ONLY, StatementRefused
 from coordination.connections.idle import Idle
 from coordination.connections.permits import Permits
-from coordination.connections.postgresql_wire import Row, Target, Wire, WireLost, target_of
+from coordination.connections.postgresql_session import Host
+from coordination.connections.postgresql_wire import Row, Wire, WireLost
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
 
 OPEN_MAX = 16
@@ -42,7 +43,7 @@ class Pool(Idle[Wire, "Sent"]):
         self._alias = alias
         self._store = store
         self._connect_s = connect_ms / 1000
-        self._target: Target | None = None
+        self._hosts: tuple[Host, ...] = ()
         self._place: tuple[Any, ...] = ()
         self._free = Permits(OPEN_MAX)
         super().__init__()
@@ -131,18 +132,17 @@ class Pool(Idle[Wire, "Sent"]):
 
     def open(self, until: float) -> Wire:
         """A connection of the caller's own, not counted. Raises WireLost."""
-        target = self._aim()
-        wire = Wire(target, min(until, clock.monotonic() + self._connect_s))
-        if wire.place != target.places[0]:  # after a failover: the next need not try the others
-            self._target = target.first(wire.place)
+        self._aim()
+        until = min(until, clock.monotonic() + self._connect_s)
+        wire = Wire(self._alias, until, preferred=self._hosts)
+        self._hosts = wire.hosts  # after a failover: the next need not try the others
         return wire
 
     def _leave(self, wire: Wire) -> None:
         """Its server is a standby: the address, or the next of HOST, may lead to the primary."""
         wire.close()
         self.drop()
-        if self._target is not None:
-            self._target = self._target.last(wire.place)
+        self._hosts = (*wire.hosts[1:], *wire.hosts[:1])
 
     def _take(self, until: float) -> Wire:
         if (wire := self.take_idle()) is not None:
@@ -175,15 +175,14 @@ class Pool(Idle[Wire, "Sent"]):
         self._free = Permits(OPEN_MAX)
         self._pid = os.getpid()
 
-    def _aim(self) -> Target:
-        """Where to connect; elsewhere than before when Django's settings have changed."""
+    def _aim(self) -> None:
+        """Close the idle connections when Django's settings lead elsewhere by now."""
         settings = connections.settings[self._alias]
         place = tuple(settings[key] for key in ("NAME", "HOST", "PORT", "USER"))
         place += (settings["OPTIONS"].get("prepare_threshold"),)
-        if self._target is None or place != self._place:
+        if place != self._place:
             self.drop()
-            self._place, self._target = place, target_of(self._alias)
-        return self._target
+            self._place, self._hosts = place, ()
 
     def _where(self) -> str:
         return f"Store {self._store!r} in database {self._alias!r}"

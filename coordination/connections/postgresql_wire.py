@@ -1,27 +1,27 @@
 """One PostgreSQL connection of our own in autocommit: a statement at a time, each with a deadline.
 
-It is libpq's without Django and without psycopg's connection: neither has a deadline for a server
-that is stopped, and a lock must not be part of the caller's transaction.
+Once open, it is libpq's without Django and without psycopg's connection: neither has a deadline for
+a server that is stopped, and a lock must not be part of the caller's transaction. Every statement
+runs at READ COMMITTED.
 """
 
 import itertools
 import os
 import select
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, replace
-from typing import Any
 
 import psycopg
-from django.db import connections
 from psycopg import pq
-from psycopg.conninfo import make_conninfo
-from psycopg.pq import ConnStatus, DiagnosticField, ExecStatus, PollingStatus, TransactionStatus
+from psycopg.pq import ConnStatus, DiagnosticField, ExecStatus, TransactionStatus
 
 from coordination import clock
 from coordination.connections.database_errors import CONNECTION_FAILURES, StatementRefused
 from coordination.connections.pipeline import FORGOTTEN
+from coordination.connections.postgresql_session import ConnectFailed, Host, one_line, open_session
 
 PREPARED_MAX = 100
+READ_COMMITTED = b"SET transaction_isolation = 'read committed'"
+"""For the current transaction. SET TRANSACTION would log a warning where there is no BEGIN."""
 _FAILED = (ExecStatus.FATAL_ERROR, ExecStatus.BAD_RESPONSE, ExecStatus.NONFATAL_ERROR)
 
 Row = tuple[str | None, ...]
@@ -31,79 +31,37 @@ class WireLost(Exception):
     """The connection cannot be used: refused, cut, or silent until the deadline."""
 
 
-@dataclass(frozen=True, slots=True)
-class Target:
-    """What Django connects an alias to, as libpq takes it."""
-
-    places: tuple[bytes, ...]
-    """The servers of HOST, one or several, in the order in which they are tried."""
-    prepares: bool
-    """Whether statements may be prepared by name; not behind every pool."""
-    connect_s: float
-    role: str
-
-    def first(self, place: bytes) -> "Target":
-        """The same, where this one of its servers is tried first."""
-        others = (each for each in self.places if each != place)
-        return replace(self, places=(place, *others))
-
-    def last(self, place: bytes) -> "Target":
-        """The same, where this one of its servers is tried last."""
-        others = (each for each in self.places if each != place)
-        return replace(self, places=(*others, place))
-
-
-def target_of(alias: str) -> Target:
-    """Where Django's settings of the alias lead, in a test to the test's database."""
-    wrapper = connections[alias]
-    known = {option.keyword.decode() for option in pq.Conninfo.get_defaults()}
-    params: dict[str, Any] = wrapper.get_connection_params()
-    info = {key: value for key, value in params.items() if key in known and value is not None}
-    return Target(
-        places=tuple(make_conninfo(**each).encode() for each in _by_host(info)),
-        prepares=params.get("prepare_threshold") is not None,
-        connect_s=float(params.get("connect_timeout") or 0) or float("inf"),
-        role=wrapper.settings_dict["OPTIONS"].get("assume_role") or "",
-    )
-
-
-def _by_host(info: dict[str, Any]) -> Iterator[dict[str, Any]]:
-    """The parameters of each server, where HOST names several.
-
-    libpq would go from one to the next by itself, but not from one that is silent, as a machine
-    that has died: whoever connects without blocking has to have an end to that.
-    """
-    lists = {key: str(info.get(key, "")).split(",") for key in ("host", "hostaddr", "port")}
-    several = {key: parts for key, parts in lists.items() if len(parts) > 1}
-    if len({len(parts) for parts in several.values()}) != 1:  # or they do not match: libpq tells
-        yield info
-        return
-    for parts in zip(*several.values(), strict=True):
-        yield info | dict(zip(several, parts, strict=True))
-
-
 class Wire:
     """One connection with at most one statement under way. Values go and come as text."""
 
-    def __init__(self, target: Target, until: float) -> None:
-        """Connect. Raises WireLost when that is not done at `until`, monotonic seconds."""
+    def __init__(
+        self, alias: str, until: float, *, preferred: Sequence[Host] = (), prepares: bool = True
+    ) -> None:
+        """Connect. Raises WireLost when that is not done at `until`, monotonic seconds.
+
+        Args:
+            preferred: the order in which to try the servers, where HOST names several.
+            prepares: False to prepare no statement by name, whatever the settings allow.
+        """
+        try:
+            session = open_session(alias, until, preferred=preferred)
+        except ConnectFailed as error:
+            raise WireLost(str(error)) from error
         self.used_at = clock.monotonic()
-        self._prepares = target.prepares
+        self.hosts = session.hosts
+        """The server that it leads to, and then the others."""
+        self._pgconn = session.pgconn
+        self._prepares = prepares and session.prepares
         self._prepared: dict[bytes, bytes] = {}
         self._numbers = itertools.count()
         self._last: pq.abc.PGresult | None = None
         self.is_unsent = False
         """Whether some of what was begun waits for room to be written."""
-        self.place = self._reach(target, until)
-        """Which of the servers it leads to."""
         self._poll = select.poll()
         self._poll.register(self._pgconn.socket, select.POLLIN)
-        try:
-            if target.role:
-                self.run(b"SELECT set_config('role', $1, false)", [target.role.encode()], until)
-        except BaseException:
-            self.close()
-            raise
+        self._pipelined = session.behind_pooler
+        if self._pipelined:
+            self._pgconn.enter_pipeline_mode()
 
     def usable(self) -> bool:
         """Tell whether the idle connection is open and clean: a silent one has no event."""
@@ -129,18 +87,15 @@ class Wire:
 
         Not one that is prepared by name and was not yet. Raises WireLost.
         """
+        name = self._prepared.get(sql)
+        if self._prepares and name is None:
+            return False
         try:
-            if not self._prepares:
-                self._pgconn.send_query_params(sql, params)
-            elif (name := self._prepared.get(sql)) is not None:
-                self._pgconn.send_query_prepared(name, params)
-            else:
-                return False
+            self._send(sql, name, params)
             self.is_unsent = bool(self._pgconn.flush())
         except psycopg.Error as error:
             self.close()
-            raise WireLost(_words(error)) from error
-        self._last = None
+            raise WireLost(one_line(error)) from error
         return True
 
     def advance(self) -> list[Row] | None:
@@ -149,16 +104,11 @@ class Wire:
         try:
             pgconn.consume_input()
             self.is_unsent = bool(pgconn.flush())
-            while not self.is_unsent and not pgconn.is_busy():
-                if (result := pgconn.get_result()) is None:
-                    if self._last is None:
-                        raise WireLost("no result")
-                    return _rows(_checked(self._last))
-                self._last = result
+            result = None if self.is_unsent else self._result()
         except psycopg.Error as error:
             self.close()
-            raise WireLost(_words(error)) from error
-        return None
+            raise WireLost(one_line(error)) from error
+        return None if result is None else _rows(result)
 
     def fileno(self) -> int:
         """The socket's."""
@@ -180,7 +130,7 @@ class Wire:
                 yield notice.extra.decode()
                 notice = pgconn.notifies()
         except psycopg.Error as error:
-            raise WireLost(_words(error)) from error
+            raise WireLost(one_line(error)) from error
 
     def close(self) -> None:
         """End the connection; harmless when it has ended."""
@@ -191,72 +141,60 @@ class Wire:
         if self._pgconn.status == ConnStatus.OK:
             os.close(self._pgconn.socket)  # psycopg compares pids and does not say goodbye
 
-    def _reach(self, target: Target, until: float) -> bytes:
-        """Connect to the first server that lets us in; each has its share of the time."""
-        failures = []
-        for tried, place in enumerate(target.places):
-            now = clock.monotonic()
-            share_s = max(0.0, until - now) / (len(target.places) - tried)
-            try:
-                # Only the name of a host is looked up without heed of the time: by the C library.
-                self._pgconn = pq.PGconn.connect_start(place)
-                self._connect(now + min(share_s, target.connect_s))
-            except (psycopg.Error, WireLost) as error:
-                failures.append(error)
-            else:
-                return place
-        words = "; ".join(_words(each) for each in failures)
-        raise WireLost(f"{words} while connecting") from failures[-1]
-
-    def _connect(self, until: float) -> None:
-        while True:
-            match self._pgconn.connect_poll():
-                case PollingStatus.OK:
-                    self._pgconn.nonblocking = 1
-                    return
-                case PollingStatus.READING:
-                    event = select.POLLIN
-                case PollingStatus.WRITING:
-                    event = select.POLLOUT
-                case _:
-                    raise psycopg.OperationalError(self._pgconn.get_error_message())
-            poll = select.poll()  # the socket may be another one with each step
-            poll.register(self._pgconn.socket, event)
-            if not poll.poll(_left_ms(until)):
-                self.close()
-                raise WireLost("no answer in time")
-
     def _run(self, sql: bytes, params: Sequence[bytes | None], until: float) -> list[Row]:
         try:
-            if self._prepares and (name := self._name(sql, until)) is not None:
-                self._pgconn.send_query_prepared(name, params)
-            else:
-                self._pgconn.send_query_params(sql, params)
+            self._send(sql, self._name(sql, until) if self._prepares else None, params)
             return _rows(self._answer(until))
         except psycopg.Error as error:
             self.close()
-            raise WireLost(_words(error)) from error
+            raise WireLost(one_line(error)) from error
+
+    def _send(self, sql: bytes, name: bytes | None, params: Sequence[bytes | None]) -> None:
+        pgconn = self._pgconn
+        if self._pipelined:
+            # Up to the sync both statements are one transaction, on one connection of the pooler.
+            pgconn.send_query_params(READ_COMMITTED, None)
+        if name is None:
+            pgconn.send_query_params(sql, params)
+        else:
+            pgconn.send_query_prepared(name, params)
+        if self._pipelined:
+            pgconn.pipeline_sync()
 
     def _name(self, sql: bytes, until: float) -> bytes | None:
         name = self._prepared.get(sql)
         if name is None and len(self._prepared) < PREPARED_MAX:
             name = b"concord_lock_%d" % next(self._numbers)
             self._pgconn.send_prepare(name, sql)
+            if self._pipelined:
+                self._pgconn.pipeline_sync()
             self._answer(until)
             self._prepared[sql] = name
         return name
 
+    def _result(self) -> pq.abc.PGresult | None:
+        """Return the result of the last statement once it is complete; never waits."""
+        pgconn = self._pgconn
+        while not pgconn.is_busy():
+            result = pgconn.get_result()
+            if result is None and self._pipelined and pgconn.status == ConnStatus.OK:
+                continue  # between two statements
+            if result is None or result.status == ExecStatus.PIPELINE_SYNC:
+                last, self._last = self._last, None
+                if last is None:
+                    raise WireLost("no result")
+                return _checked(last)
+            if result.status != ExecStatus.PIPELINE_ABORTED:
+                self._last = result
+        return None
+
     def _answer(self, until: float) -> pq.abc.PGresult:
         """The result of what was sent last."""
-        pgconn, last = self._pgconn, None
+        pgconn = self._pgconn
         while True:
             unsent = pgconn.flush()
-            while not unsent and not pgconn.is_busy():
-                if (result := pgconn.get_result()) is None:
-                    if last is None:
-                        raise WireLost("no result")
-                    return _checked(last)
-                last = result
+            if not unsent and (result := self._result()) is not None:
+                return result
             poll = self._poll
             if unsent:
                 poll = select.poll()
@@ -291,8 +229,3 @@ def _rows(result: pq.abc.PGresult) -> list[Row]:
 
 def _left_ms(until: float) -> float:
     return max(0.0, until - clock.monotonic()) * 1000
-
-
-def _words(error: Exception) -> str:
-    # libpq's messages take several lines.
-    return " ".join(str(error).split()).rstrip(".")

@@ -18,6 +18,8 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.db.utils import load_backend
 
+from coordination.connections.event_loop import outside_event_loop
+
 
 @dataclass(frozen=True, slots=True)
 class Selection:
@@ -50,6 +52,13 @@ def public_schema() -> str:
     return getattr(settings, "PUBLIC_SCHEMA_NAME", "public")
 
 
+def reach_public_schema(connection: Any) -> None:
+    """Put Concord's tables on the search path for SQL that bypasses Django's cursors."""
+    # django-tenants sets the path for each cursor. Until then only "public" is on it.
+    if not connection.search_path_set_schemas and public_schema() != "public":
+        connection.cursor().close()
+
+
 def current() -> Tenants:
     """Return the tenants that are selected in this thread, or in this asyncio task."""
     if not aliases():
@@ -74,9 +83,9 @@ async def acurrent() -> Tenants:
     if own := current():
         return own
     if _blocks_orm_thread():
-        return _outside_event_loop()
+        return _of_thread()
     of_orm = await sync_to_async(current)()
-    return of_orm if of_orm or is_in_request() else _outside_event_loop()
+    return of_orm if of_orm or is_in_request() else _of_thread()
 
 
 def is_in_request() -> bool:
@@ -90,14 +99,9 @@ def _blocks_orm_thread() -> bool:
     return outer is not None and outer is not asyncio.get_running_loop() and outer.is_running()
 
 
-def _outside_event_loop() -> Tenants:
-    # Django hides a thread's connections from its event loop.
-    loop = asyncio.get_running_loop()
-    asyncio._set_running_loop(None)
-    try:
+def _of_thread() -> Tenants:
+    with outside_event_loop():
         return current()
-    finally:
-        asyncio._set_running_loop(loop)
 
 
 @contextmanager

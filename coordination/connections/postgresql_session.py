@@ -1,0 +1,214 @@
+"""Opens a PostgreSQL session for Concord exactly as the project opens its own, within a deadline.
+
+The project's database backend does the connecting, so each new session gets a fresh password and
+whatever `get_new_connection`, `init_connection_state` and `connection_created` set up. Only the
+driver's `connect` is replaced: psycopg's waits for whole seconds, and then for ever.
+"""
+
+import select
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+import psycopg
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
+from psycopg import pq
+from psycopg.adapt import AdaptersMap
+from psycopg.conninfo import make_conninfo
+from psycopg.pq import PollingStatus
+
+from coordination import clock
+from coordination.connections.deadlines import wait_until
+from coordination.connections.event_loop import outside_event_loop
+
+ADDRESS_KEYS = ("host", "hostaddr", "port")
+
+# Concord's SQL needs READ COMMITTED, and its tokens and votes must survive a crash of the server.
+# Behind a pooler, which reports a process id of its own, other clients would inherit a setting.
+CONFIGURE = """
+SELECT pg_backend_pid() <> %(pid)s,
+    CASE WHEN pg_backend_pid() = %(pid)s
+        THEN set_config('default_transaction_isolation', 'read committed', false) END,
+    CASE WHEN pg_backend_pid() = %(pid)s AND current_setting('synchronous_commit') = 'off'
+        THEN set_config('synchronous_commit', NULL, false) END"""
+
+Host = tuple[str, ...]
+"""One of the servers that HOST names: the values of `ADDRESS_KEYS`."""
+
+
+class ConnectFailed(Exception):
+    """No session could be opened."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Session:
+    """An open libpq connection in autocommit, which belongs to the caller alone."""
+
+    pgconn: pq.abc.PGconn
+    hosts: tuple[Host, ...]
+    """The server that it leads to, and then the others in the order in which to try them."""
+    prepares: bool
+    """Whether statements may be prepared by name."""
+    behind_pooler: bool
+    """If so, its default isolation level is unknown and each transaction has to set its own."""
+
+
+def open_session(alias: str, until: float, *, preferred: Sequence[Host] = ()) -> Session:
+    """Connect to the database `alias` by `until`, in monotonic seconds.
+
+    Args:
+        preferred: the order in which to try the servers, where HOST names several.
+
+    Raises ConnectFailed, or ImproperlyConfigured for invalid settings.
+    """
+    driver = _Driver(until, preferred)
+    # Django refuses to connect in an event loop, but a sync call there has chosen to block.
+    with outside_event_loop(), _private_wrapper(alias, driver) as wrapper:
+        try:
+            wrapper.connect()
+            raw = wrapper.connection
+            # Django's cursor, because django-tenants sets the search path when one is created.
+            with wrapper.cursor() as cursor:
+                cursor.execute(CONFIGURE, {"pid": raw.pgconn.backend_pid})
+                behind_pooler = cursor.fetchone()[0]
+        except ImproperlyConfigured:
+            raise
+        except Exception as error:  # the project's code, such as a call for a token, may raise any
+            raise ConnectFailed(f"{one_line(error)} while connecting") from error
+        session = Session(
+            pgconn=raw.pgconn,
+            hosts=driver.hosts,
+            prepares=raw.prepare_threshold is not None,
+            behind_pooler=behind_pooler,
+        )
+        wrapper.connection = None
+        # A receiver may have kept psycopg's object, which must neither use nor close the session.
+        raw.pgconn = _closed_pgconn()
+        raw.__dict__.pop("wait", None)
+    return session
+
+
+def one_line(error: Exception) -> str:
+    """Return the message of an error; libpq's take several lines."""
+    return " ".join(str(error).split()).rstrip(".") or type(error).__name__
+
+
+@contextmanager
+def _private_wrapper(alias: str, driver: "_Driver") -> Iterator[Any]:
+    """Yield a new connection object of Django's, which is `connections[alias]` meanwhile."""
+    wrapper: Any = connections.create_connection(alias)
+    options = dict(wrapper.settings_dict["OPTIONS"])
+    pool = options.pop("pool", None)
+    wrapper.settings_dict = {**wrapper.settings_dict, "OPTIONS": options, "AUTOCOMMIT": True}
+    # A pool's own class of connections is how psycopg_pool rotates passwords.
+    driver.connection_class = pool.get("connection_class") if isinstance(pool, dict) else None
+    wrapper.Database = driver
+    # Test runners block this method, and renewals go on between tests.
+    wrapper.ensure_connection = lambda: None
+    own = [each for each in connections.all(initialized_only=True) if each.alias == alias]
+    connections[alias] = wrapper  # receivers often use `django.db.connection`
+    try:
+        yield wrapper
+    finally:
+        if own:
+            connections[alias] = own[0]
+        else:
+            del connections[alias]
+        del wrapper.ensure_connection
+        wrapper.close()
+
+
+class _Driver:
+    """Takes the place of the module `psycopg` in one connection object of Django's."""
+
+    def __init__(self, until: float, preferred: Sequence[Host]) -> None:
+        self._until = until
+        self._preferred = preferred
+        self.connection_class: type[psycopg.Connection[Any]] | None = None
+        self.hosts: tuple[Host, ...] = ()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(psycopg, name)
+
+    def connect(self, conninfo: str = "", **params: Any) -> psycopg.Connection[Any]:
+        """As `psycopg.connect`; the deadline also covers the statements that set it up."""
+        if self.connection_class is not None:
+            params["connect_timeout"] = max(2, int(self._until - clock.monotonic()))
+            raw = self.connection_class.connect(conninfo, **params)
+        else:
+            raw = psycopg.Connection(self._reach(conninfo, params))
+            raw.prepare_threshold = params.get("prepare_threshold")
+            raw.cursor_factory = params.get("cursor_factory") or raw.cursor_factory
+            raw.row_factory = params.get("row_factory") or raw.row_factory
+            if (context := params.get("context")) is not None:
+                raw._adapters = AdaptersMap(context.adapters)
+        raw.wait = partial(wait_until, raw, self._until)  # type: ignore[method-assign]
+        return raw
+
+    def _reach(self, conninfo: str, params: dict[str, Any]) -> pq.abc.PGconn:
+        """Connect to the first server that accepts; each has its share of the time."""
+        known = {option.keyword.decode() for option in pq.Conninfo.get_defaults()}
+        info = {key: value for key, value in params.items() if key in known and value is not None}
+        servers = {_host(each): each for each in _by_host(info)}
+        order = [host for host in self._preferred if host in servers]
+        order += [host for host in servers if host not in order]
+        limit_s = float(params.get("connect_timeout") or 0) or float("inf")
+        failures = []
+        for tried, host in enumerate(order):
+            now = clock.monotonic()
+            share_s = max(0.0, self._until - now) / (len(order) - tried)
+            address = make_conninfo(conninfo, **servers[host])
+            try:
+                pgconn = _connect(address, now + min(share_s, limit_s))
+            except psycopg.Error as error:
+                failures.append(error)
+            else:
+                self.hosts = (host, *(other for other in order if other != host))
+                return pgconn
+        raise psycopg.OperationalError("; ".join(map(one_line, failures))) from failures[-1]
+
+
+def _host(info: dict[str, Any]) -> Host:
+    return tuple(str(info.get(key, "")) for key in ADDRESS_KEYS)
+
+
+def _by_host(info: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    """Yield the parameters of each server, where HOST names several.
+
+    Connecting without blocking, libpq never moves on from a server that does not answer.
+    """
+    lists = {key: str(info.get(key, "")).split(",") for key in ADDRESS_KEYS}
+    several = {key: parts for key, parts in lists.items() if len(parts) > 1}
+    if len({len(parts) for parts in several.values()}) != 1:  # libpq reports a mismatch
+        yield info
+        return
+    for parts in zip(*several.values(), strict=True):
+        yield info | dict(zip(several, parts, strict=True))
+
+
+def _connect(conninfo: str, until: float) -> pq.abc.PGconn:
+    # Only the lookup of a host name, by the C library, has no deadline.
+    pgconn = pq.PGconn.connect_start(conninfo.encode())
+    try:
+        while (status := pgconn.connect_poll()) != PollingStatus.OK:
+            if status not in (PollingStatus.READING, PollingStatus.WRITING):
+                raise psycopg.OperationalError(pgconn.get_error_message())
+            poll = select.poll()  # each step may have another socket
+            reads = status == PollingStatus.READING
+            poll.register(pgconn.socket, select.POLLIN if reads else select.POLLOUT)
+            if not poll.poll(max(0.0, until - clock.monotonic()) * 1000):
+                raise psycopg.OperationalError("no answer in time")
+    except BaseException:
+        pgconn.finish()
+        raise
+    pgconn.nonblocking = 1
+    return pgconn
+
+
+def _closed_pgconn() -> pq.abc.PGconn:
+    pgconn = pq.PGconn.connect_start(b"=")  # invalid, so nothing is opened
+    pgconn.finish()
+    return pgconn

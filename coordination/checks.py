@@ -18,6 +18,7 @@ from django.db import connections
 from coordination import conf, failpoints, registry
 from coordination.connections.redis import RedisStore
 from coordination.connections.redis_address import identity_of, is_redis, listed
+from coordination.connections.sqlite import require_supported_version
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
 from coordination.kernel.nearest import unknown_message
 from coordination.kernel.settings import DATABASE, Settings
@@ -153,7 +154,8 @@ def check_database_stores(settings: Settings) -> Iterator[CheckMessage]:
         elif (vendor := vendor_of(store.using)) not in (_POSTGRESQL, _SQLITE):
             yield Error(
                 f"{where} is {store.using!r}, a {vendor} database.",
-                hint="Database stores are in PostgreSQL 15 or later, or beside SQLite.",
+                hint="Database stores need PostgreSQL 15 or later, or SQLite. With another "
+                "database, list only Redis, ZooKeeper or RabbitMQ stores in COORDINATION['STORES'].",
                 id="concord.E016",
             )
         elif vendor == _SQLITE:
@@ -161,6 +163,11 @@ def check_database_stores(settings: Settings) -> Iterator[CheckMessage]:
                 registry.sidecar_path(store)
             except NotSupportedByStore as error:
                 yield Error(str(error), id="concord.E017")
+            try:
+                require_supported_version(store.alias)
+            except NotSupportedByStore as error:
+                # Not an error: a project that uses only caches or guarded models still works.
+                yield Warning(str(error), id="concord.W161")
 
 
 @register(TAG)

@@ -1,14 +1,17 @@
 """Alias of a store → its connection: made once, shared by the process's threads."""
 
+from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING
+from urllib.parse import quote, unquote, urlsplit
 
 from django.db import connections
 from django.utils.module_loading import import_string
 
-from coordination import conf
+from coordination import conf, testmode
 from coordination.connections.redis import RedisStore
 from coordination.connections.redis_async import AsyncRedisConnection
+from coordination.connections.sqlite import is_in_memory
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
 from coordination.kernel.nearest import unknown_message
 from coordination.kernel.reprs import short_repr
@@ -106,20 +109,47 @@ def vendor_of(store: StoreSettings) -> str:
 def sidecar_path(store: StoreSettings) -> Path:
     """Return where a store on SQLite keeps its own file: OPTIONS["LOCATION"], else beside Django's.
 
+    Tests get a temporary file wherever they would otherwise use the development one.
+
     Raises:
         NotSupportedByStore: the database is in memory, where no other process could look.
     """
+    name = str(connections.settings[store.using]["NAME"])
+    if _has_temporary_sidecar(store, name):
+        return testmode.private_directory() / f"{quote(store.using, safe='')}-locks"
     if location := store.options.get("location"):
         return Path(str(location))
-    name = str(connections.settings[store.using]["NAME"])
-    if name == ":memory:" or name.startswith("file:"):
+    if is_in_memory(name):
         raise NotSupportedByStore(
             f"Store {store.alias!r}: the database {store.using!r} is {name!r}, and there is no "
-            "place beside it. Give the store a file in OPTIONS['LOCATION'], or the database one in "
-            "NAME, for tests in TEST['NAME'].",
+            "place beside it. Outside tests, give the store a file in OPTIONS['LOCATION'], or the "
+            "database one in NAME.",
             store=store.alias,
         )
-    return Path(f"{name}-locks")
+    return _sidecar_beside(name)
+
+
+def legacy_sidecar_path(store: StoreSettings) -> Path | None:
+    """Return the sidecar path of the first release if NAME is a symlink, else None."""
+    name = str(connections.settings[store.using]["NAME"])
+    if store.options.get("location") or _has_temporary_sidecar(store, name):
+        return None
+    return Path(f"{name}-locks") if Path(name).is_symlink() else None
+
+
+def _has_temporary_sidecar(store: StoreSettings, name: str) -> bool:
+    if not testmode.active() or store.using not in testmode.development_names:
+        return False
+    # Without a test that needs the database, the runner does not switch to a test database.
+    unswitched = name == testmode.development_names[store.using]
+    return unswitched or is_in_memory(name) or bool(store.options.get("location"))
+
+
+@lru_cache(maxsize=64)
+def _sidecar_beside(name: str) -> Path:
+    file = Path(unquote(urlsplit(name).path) if name.startswith("file:") else name)
+    # Every link to one database must lead to the same locks.
+    return Path(f"{file.resolve() if file.is_symlink() else file}-locks")
 
 
 @conf.cached

@@ -28,14 +28,41 @@ FORK_S = 2.0
 PAUSE_S, PAUSE_S_MAX = 0.000_05, 0.001
 """Between two tries to write, while another process does: its transaction takes a tenth of this."""
 
+VERSION_MIN = (3, 35)
+"""The first version with RETURNING."""
+
 _BUSY = (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED)
+
+
+def require_supported_version(store: str) -> None:
+    """Raise NotSupportedByStore if Python's SQLite library is too old for a database store."""
+    if sqlite3.sqlite_version_info < VERSION_MIN:
+        found = ".".join(map(str, sqlite3.sqlite_version_info))
+        raise NotSupportedByStore(
+            f"Store {store!r} needs SQLite 3.35 or later, and Python uses SQLite {found}. Upgrade "
+            "the SQLite library, or put the store in PostgreSQL or Redis.",
+            store=store,
+        )
+
+
+def is_in_memory(name: str) -> bool:
+    """Return whether the NAME of a SQLite database means one in memory."""
+    if not name.startswith("file:"):
+        return name == ":memory:"
+    return name.startswith("file::memory:") or "mode=memory" in name or "vfs=memdb" in name
 
 
 class Sidecar:
     """One file, opened with the first call and made if need be."""
 
     def __init__(
-        self, store: str, place: Callable[[], Path], schema: Sequence[str], *, application: int
+        self,
+        store: str,
+        place: Callable[[], Path],
+        schema: Sequence[str],
+        *,
+        application: int,
+        on_open: Callable[[sqlite3.Connection, float], None] | None = None,
     ) -> None:
         """Describe it; nothing is opened.
 
@@ -44,11 +71,13 @@ class Sidecar:
             place: where the file is now; a test may move it.
             schema: what makes each version of its tables out of the one before.
             application: SQLite's application_id, so that a stranger's file is not taken for ours.
+            on_open: is called with each new connection and the deadline, before its first use.
         """
         self._store = store
         self._place = place
         self._schema = schema
         self._application = application
+        self._on_open = on_open
         # It knows its thread, so that nobody gives back what he did not get: a signal's handler may
         # raise, as Celery's soft time limit does, the moment before or after he got it.
         self._mutex = threading.RLock()
@@ -120,6 +149,7 @@ class Sidecar:
             return self._connection
         # The file was moved, or replaced: whoever comes new would not see what is done in this one.
         self._close()
+        require_supported_version(self._store)
         if (kind := network_filesystem(path)) is not None:
             raise NotSupportedByStore(
                 f"Store {self._store!r}: {path} is on {kind}. SQLite's locks hold on the disks of "
@@ -132,6 +162,8 @@ class Sidecar:
         # Not FULL: a power cut that takes the last commits takes all holders, on this host, too.
         connection.execute("PRAGMA synchronous = NORMAL")
         self._migrate(connection, until)
+        if self._on_open is not None:
+            self._on_open(connection, until)
         self._opened = _identity(path)
         return connection
 

@@ -9,7 +9,7 @@ import os
 import sqlite3
 from collections import defaultdict
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from threading import Lock
 from typing import Any
 
@@ -18,6 +18,7 @@ from django.db import connections
 
 from coordination import clock
 from coordination.connections import database
+from coordination.connections.sqlite import is_in_memory, require_supported_version
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 
 DJANGO_TIMEOUT_MS = 5_000
@@ -61,8 +62,11 @@ class DjangoFile:
     @contextmanager
     def reading(self, deadline_ms: int) -> Iterator[sqlite3.Connection]:
         """What is read in it, in whichever transaction. Raises StoreUnavailable."""
-        raw: sqlite3.Connection = self._opened().connection
-        with self._patient(raw, deadline_ms):
+        connection = self._opened()
+        raw: sqlite3.Connection = connection.connection
+        # In memory, a read fails at once while another thread writes: busy_timeout does not apply.
+        waits = is_in_memory(str(connection.settings_dict["NAME"])) and not raw.in_transaction
+        with self._turn(deadline_ms) if waits else nullcontext(), self._patient(raw, deadline_ms):
             try:
                 yield raw
             except sqlite3.Error as error:
@@ -80,6 +84,7 @@ class DjangoFile:
             raise self._unavailable(error) from error
 
     def _opened(self) -> Any:
+        require_supported_version(self._store)
         connection = connections[self._using]
         try:
             connection.ensure_connection()

@@ -77,6 +77,7 @@ class SqliteCounters:
     def __init__(self, settings: StoreSettings, *, node: str) -> None:
         limits: Mapping[str, Any] = settings.options
         self.alias = settings.alias
+        self.using = settings.using
         self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
         self.node = node
         self.file = DjangoFile(settings.using, store=settings.alias)

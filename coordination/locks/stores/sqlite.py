@@ -14,13 +14,14 @@ from typing import Any
 
 from coordination import clock, registry
 from coordination.connections.doorbell import Doorbell, ring
-from coordination.connections.sqlite import DEADLINE_MS, Sidecar
+from coordination.connections.sqlite import DEADLINE_MS
 from coordination.exceptions import CoordinationError
 from coordination.kernel.moments import moment
 from coordination.kernel.settings import StoreSettings
 from coordination.locks.bells import Bell, Bells
 from coordination.locks.parties import refuse_other
-from coordination.locks.stores.sqlite_turn import SCHEMA, ClaimRow, Turn, storable
+from coordination.locks.stores.sqlite_sidecar import sidecar_of
+from coordination.locks.stores.sqlite_turn import ClaimRow, Turn, storable
 from coordination.locks.types import (
     KEPT_MS,
     Answer,
@@ -37,8 +38,6 @@ from coordination.locks.types import (
 )
 from coordination.repeating import repeated
 
-APPLICATION = 0x434F4E4C
-"""SQLite's application_id: "CONL"."""
 NO_LEASE_MS = 60_000
 """How soon to look again where no lease stands in the way."""
 DEAF_LOOK_MS = 250
@@ -71,7 +70,7 @@ class SqliteLocks:
         self._settings = settings
         self._node = node
         self._bells = Bells()
-        self._sidecar = Sidecar(self.alias, self._place, SCHEMA, application=APPLICATION)
+        self._sidecar = sidecar_of(settings)
         self._doorbell = Doorbell(self._place, heard=self._bells.ring, wanted=self._bells.__len__)
 
     def _place(self) -> Path:

@@ -6,17 +6,16 @@ import json
 import sqlite3
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
-from coordination import clock, registry
-from coordination.connections.sqlite import DEADLINE_MS, Sidecar
+from coordination import clock
+from coordination.connections.sqlite import DEADLINE_MS
 from coordination.kernel.moments import moment
 from coordination.kernel.settings import StoreSettings
 from coordination.locks.events import LockEvent
 from coordination.locks.foreign import Page, Snapshot
-from coordination.locks.stores.sqlite import APPLICATION
-from coordination.locks.stores.sqlite_turn import OF_ONE, SCHEMA, claim_of
+from coordination.locks.stores.sqlite_sidecar import sidecar_of
+from coordination.locks.stores.sqlite_turn import OF_ONE, claim_of
 from coordination.locks.types import Kind, LockInfo, Resource, State
 from coordination.observing.streams import page_of
 
@@ -47,8 +46,7 @@ class SqliteLockEvents:
         options: Mapping[str, Any] = settings.options
         self.alias = settings.alias
         self._deadline_ms: int = options.get("deadline_ms", DEADLINE_MS)
-        place = partial(registry.sidecar_path, settings)
-        self._sidecar = Sidecar(self.alias, place, SCHEMA, application=APPLICATION)
+        self._sidecar = sidecar_of(settings)
 
     def shard_of(self, _resource: Resource) -> int:
         """There is one."""

@@ -1,0 +1,55 @@
+"""Detects a project's test run, so that its tests stay away from the development files."""
+
+import atexit
+import os
+import secrets
+import shutil
+import sys
+import tempfile
+from pathlib import Path
+
+from django.db import connections
+
+development_names: dict[str, str] = {}
+"""The NAME of each database at start-up, before a test runner switches to the test databases."""
+
+# Chosen at import, so that forked children find their parent's directory.
+_run_id = secrets.token_hex(8)
+_main_pid = os.getpid()
+_was_active = False
+
+
+def remember_development_databases() -> None:
+    """Record the configured database names. Call it once, when the app is ready."""
+    for alias, database in connections.settings.items():
+        development_names.setdefault(alias, str(database["NAME"]))
+
+
+def active() -> bool:
+    """Return whether Django's test runner or pytest-django runs, or has run, in this process."""
+    global _was_active  # noqa: PLW0603
+    # It stays true after the teardown: a lock that a test never released is still being renewed.
+    if not _was_active and (utils := sys.modules.get("django.test.utils")) is not None:
+        _was_active = hasattr(getattr(utils, "_TestState", None), "saved_data")
+    return _was_active
+
+
+def private_directory() -> Path:
+    """Return a temporary directory for this test process and the children that it forks."""
+    # The workers of `test --parallel` are forked too, but each has its own databases.
+    worker = getattr(sys.modules.get("django.test.runner"), "_worker_id", 0)
+    root = _root()
+    root.mkdir(mode=0o700, exist_ok=True)
+    directory = root / str(worker)
+    directory.mkdir(exist_ok=True)
+    return directory
+
+
+def _root() -> Path:
+    return Path(tempfile.gettempdir(), f"concord-test-{_run_id}")
+
+
+@atexit.register
+def _remove_private_directories() -> None:
+    if os.getpid() == _main_pid and "django.test.utils" in sys.modules:
+        shutil.rmtree(_root(), ignore_errors=True)

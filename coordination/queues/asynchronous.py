@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from asgiref.sync import sync_to_async
 
-from coordination import clock
+from coordination import clock, testmode
 from coordination.exceptions import CoordinationError
 from coordination.queues import settling
 from coordination.queues.store import QueueStore
@@ -84,6 +84,9 @@ async def take(
 
 async def in_thread(call: Callable[[], T], *, store: QueueStore) -> T:
     """`call()` in a thread; raises as `Threads.run`."""
+    if store.database is not None and testmode.active() and has_sync_caller():
+        # In an async test of a TestCase, the messages are in the test thread's transaction.
+        return await sync_to_async(call, thread_sensitive=True)()
     # Two calls at most: the first one also asks what the queue is.
     return await _threads.run(call, store=store, calls=2)
 

@@ -3,7 +3,9 @@
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from coordination.connections import blocks
+from django.db import connections
+
+from coordination.connections import blocks, testcase
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.reprs import short_repr
 from coordination.queues.message import refuse_heavy
@@ -47,7 +49,7 @@ def _block(within: str | None, store: QueueStore) -> str | None:
     """Alias of the database whose transaction the messages go with; None: of none."""
     opened = blocks.entered()
     if within is not None:
-        if within not in opened:
+        if within not in opened and not (within in connections and testcase.is_open(within)):
             raise InvalidArgument(f"within={short_repr(within)}: no atomic() of it is open here.")
         return within
     if store.database in opened:

@@ -17,6 +17,7 @@ from typing import Any
 from django.db import connections, transaction
 
 from coordination import conf, registry
+from coordination.connections import testcase
 from coordination.connections.doorbell import Doorbell, ring
 from coordination.connections.sqlite import DEADLINE_MS
 from coordination.connections.sqlite_django import DjangoFile
@@ -142,7 +143,7 @@ class SqliteQueues:
         deadline_ms: int | None = None,
     ) -> Found:
         """Take up to `count` messages, suspects alone."""
-        if self._file.joined:
+        if self._file.joined and not testcase.is_innermost(self._settings.using):
             raise NotSupportedByStore(
                 f"Store {self.alias!r} gives out no messages inside atomic() of "
                 f"{self._settings.using!r}: a rollback would forget the attempt. Take them before.",

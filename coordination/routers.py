@@ -32,6 +32,10 @@ OF_STORES = frozenset({"optimisticvalue", "counterrow", "counteranswer"})
 
 OF_SQLITE = frozenset({"counterevent", "queueevent", "counterhold", "queuehold"})
 """In SQLite files that are database stores."""
+PORTABLE = frozenset(
+    {"outboxmessage", "taskrow", "cacheremoval", "cachewatermark", "cachedeadletter"}
+)
+"""The only tables in other databases, such as MySQL: what commits with the project's rows."""
 
 
 class CoordinationRouter:
@@ -57,7 +61,9 @@ class CoordinationRouter:
         if model_name in LOCKS | CONSENSUS:
             return has_locks(db)
         if model_name in QUEUES:
-            return has_locks(db) or _keeps_sqlite(db)
+            # The coordinator's database holds the results of tasks whose queue is in no database.
+            has_results = model_name == "taskrow" and db == conf.current().transactions.using
+            return has_results or has_locks(db) or _keeps_sqlite(db)
         if model_name in OF_SQLITE:
             return _keeps_sqlite(db)
         if model_name == "event" and has_locks(db):
@@ -73,6 +79,14 @@ class CoordinationRouter:
         return conf.current().transactions.using
 
     db_for_write = db_for_read
+
+
+def vendor_supports(db: str, model_name: str) -> bool:
+    """Return whether this kind of database can have the table of one of Concord's models."""
+    vendor = connections[db].vendor
+    if vendor == "sqlite":
+        return model_name not in CONSENSUS
+    return vendor == "postgresql" or model_name in PORTABLE
 
 
 def _stores() -> set[str]:

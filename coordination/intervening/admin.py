@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from django.contrib import admin, messages
 from django.contrib.admin import helpers
+from django.db import router
 from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponse
 from django.template.response import TemplateResponse
@@ -20,6 +21,7 @@ from coordination.intervening.reasons import (
     REASON_LENGTH_MIN,
     require_reason,
 )
+from coordination.routers import vendor_supports
 
 SELECTED_MAX: Final = 100
 
@@ -95,6 +97,11 @@ class ReadOnlyAdmin(ModelAdmin):
     """Truth is never edited sideways: rows can be looked at, and acted on by operations."""
 
     show_full_result_count = False
+
+    def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        # A MySQL database has none of these tables.
+        has_table = vendor_supports(router.db_for_read(self.model), self.model._meta.model_name)
+        return has_table and super().has_view_permission(request, obj)
 
     def has_add_permission(self, request: HttpRequest) -> bool:
         return False

@@ -5,6 +5,8 @@ import django.db.models.deletion
 from django.db import migrations, models
 from django.db.models.functions import Now
 
+from coordination.columns import ExactTextField
+
 
 class Migration(migrations.Migration):
     initial = True
@@ -449,15 +451,15 @@ class Migration(migrations.Migration):
             name="OutboxMessage",
             fields=[
                 ("id", models.BigAutoField(primary_key=True, serialize=False)),
-                ("op", models.TextField()),
+                ("op", ExactTextField(max_length=255)),
                 ("number", models.IntegerField(default=0)),
                 ("size", models.IntegerField(default=1)),
                 ("first", models.BigIntegerField(null=True)),
                 ("content", models.TextField(default="")),
                 ("message", models.TextField()),
                 ("store", models.TextField()),
-                ("queue", models.TextField()),
-                ("group", models.TextField(default="")),
+                ("queue", ExactTextField(max_length=255)),
+                ("group", ExactTextField(max_length=255, default="")),
                 ("given", models.JSONField()),
                 ("outgoing", models.JSONField()),
                 ("attempts", models.IntegerField(default=0)),

@@ -4,11 +4,12 @@ from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any
 
-from django.db import models, transaction
+from django.db import connections, models, transaction
 from django.db.models import F, Q
 from django.db.models.functions import Now
 
 from coordination import conf
+from coordination.exceptions import NotSupportedByStore
 from coordination.locks.continuations.tables import Continuation
 from coordination.locks.continuations.types import State
 
@@ -23,7 +24,15 @@ DAYS = 7
 
 def rows() -> "models.QuerySet[Continuation]":
     """All of them, in the coordinator's database."""
-    return Continuation.objects.using(conf.current().transactions.using)
+    using = conf.current().transactions.using
+    if connections[using].vendor != "postgresql":
+        raise NotSupportedByStore(
+            f"A Celery task that waits for a lock is recorded in the database {using!r}, which is "
+            f"{connections[using].vendor}. Set COORDINATION['TRANSACTIONS']['USING'] to a "
+            "PostgreSQL alias, or use `with lock(...)` inside the task.",
+            store=using,
+        )
+    return Continuation.objects.using(using)
 
 
 def moved(row: Continuation, state: State, **changes: Any) -> bool:

@@ -217,5 +217,8 @@ def _put_off(first: OutboxMessage, error: Exception, *, using: str) -> set[tuple
     if connections[using].features.has_select_for_update_skip_locked:
         # Those that somebody else has in hand he puts off himself.
         others = others.select_for_update(skip_locked=True)
-    rows.filter(op__in=others.values("op")).update(error=said, due_at=due_at)
+    ops: Iterable[str] = others.values_list("op", flat=True)
+    if connections[using].vendor == "mysql":
+        ops = list(ops)  # MySQL cannot select from the table that it updates
+    rows.filter(op__in=ops).update(error=said, due_at=due_at)
     return {shut}

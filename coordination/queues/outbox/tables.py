@@ -6,8 +6,13 @@ has them all, and their order is that of their firsts.
 
 from __future__ import annotations
 
+from typing import Any
+
+from django.core import checks
 from django.db import models
 from django.db.models.functions import Now
+
+from coordination.columns import ExactTextField
 
 
 class OutboxMessage(models.Model):
@@ -16,7 +21,7 @@ class OutboxMessage(models.Model):
     # In the order of publishing, within one transaction.
     id = models.BigAutoField(primary_key=True)
     # Of its publication: repeating it puts its messages into the queue once.
-    op = models.TextField()
+    op = ExactTextField(max_length=255)
     # Its place among them, and how many they are.
     number = models.IntegerField(default=0)
     size = models.IntegerField(default=1)
@@ -26,8 +31,8 @@ class OutboxMessage(models.Model):
     content = models.TextField(default="")
     message = models.TextField()
     store = models.TextField()
-    queue = models.TextField()
-    group = models.TextField(default="")
+    queue = ExactTextField(max_length=255)
+    group = ExactTextField(max_length=255, default="")
     # What its publisher said the queue is.
     given = models.JSONField()
     # Fields of `Outgoing`.
@@ -57,3 +62,8 @@ class OutboxMessage(models.Model):
 
     def __str__(self) -> str:
         return f"{self.message} for {self.queue}"
+
+    @classmethod
+    def check(cls, **kwargs: Any) -> list[checks.CheckMessage]:
+        """Run Django's checks, except the warning that MySQL ignores the indexes' conditions."""
+        return [each for each in super().check(**kwargs) if each.id != "models.W037"]

@@ -17,6 +17,7 @@ from typing import Any
 
 import psycopg
 from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.transaction import TransactionManagementError
 from psycopg.adapt import AdaptersMap, PyFormat, Transformer
 from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.pq.abc import PGresult
@@ -33,6 +34,8 @@ PREPARED_MAX = 100
 
 FORGOTTEN = ("26000", "0A000")
 """A prepared statement is gone (DISCARD), or its tables have changed: prepare it anew."""
+
+IN_BLOCK = (TransactionStatus.INTRANS, TransactionStatus.INERROR)
 
 Prepared = tuple[bytes, tuple[int, ...]]
 """A statement as PostgreSQL prepares it: its text and the types of its parameters."""
@@ -126,19 +129,24 @@ class Pipeline:
     ) -> Exchange:
         """Send statements without waiting, with the BEGIN that psycopg would have sent.
 
-        `alone`: they are a transaction of their own, although autocommit is off already.
+        `alone`: they are a transaction of their own, although autocommit is off already. Raises
+        TransactionManagementError if the server has a transaction open, which could undo them.
         """
         queries = [self._query(statement) for statement in statements]
         if self._under_way and self._in_block:
             # How a transaction stands is known only when what was sent in it is answered.
             wait(self._under_way[-1])
+        if alone and not self._under_way and self._pgconn.transaction_status in IN_BLOCK:
+            raise TransactionManagementError(
+                f"a statement that must commit by itself cannot run inside the open transaction "
+                f"of database {connection.alias!r}"
+            )
         exchange = Exchange(due=due, pipeline=self)
         self._connection = connection
         try:
             self._under_way.append(exchange)
             self.due = min(self.due, due)
             begins = self._enter(connection) and not alone and not self.raw.autocommit
-            assert not (alone and self._in_block), "sent alone it would be part of a transaction"
             self._in_block = self._in_block or begins
             if begins:
                 exchange.wanted.append(False)

@@ -340,6 +340,7 @@ def _collect(run: Together) -> None:
                 with breakers.watched(attempt.work):
                     run.standing = runner.decide_last(attempt, others, meanwhile=run.leave_kept)
             else:
+                attempt.leave()  # the vote needs its connection, outside of any transaction
                 breakers.left(attempt.work)
             if attempt.kept and attempt.context.signatures:
                 signed = Ballot(seq=attempt.work.seq, vote=Vote.YES, after_commit=True)

@@ -1,0 +1,51 @@
+"""A caller learns of an abort only once it is durable, and with the database's own reason."""
+
+import pytest
+from django.db import connections, transaction
+from django.db.transaction import TransactionManagementError
+
+from coordination import distributed_transaction, participant
+from coordination.connections import database
+from coordination.connections.database import Statement
+from coordination.exceptions import TransactionAborted
+from tests.databases import ALIASES, WITH_LEDGERS
+from tests.integration import ledger
+
+pytestmark = WITH_LEDGERS
+
+
+@participant("test.refused.duplicate", using="bank_a")
+def insert_duplicate(ctx):
+    ledger.execute("bank_a", "INSERT INTO ledger VALUES (2, 100)")
+
+
+def committed_outcome(gid):
+    """Read the outcome on another connection, which sees only what is committed."""
+    other = connections.create_connection("default")
+    try:
+        with other.cursor() as cursor:
+            cursor.execute("SELECT outcome FROM concord_transaction WHERE gid = %s", [gid])
+            return cursor.fetchone()[0]
+    finally:
+        other.close()
+
+
+def test_deferred_constraint_beside_a_last_agent_aborts_with_its_reason():
+    ledger.execute("bank_a", "ALTER TABLE ledger ADD UNIQUE (amount) DEFERRABLE INITIALLY DEFERRED")
+
+    with pytest.raises(TransactionAborted, match="violates unique constraint"):
+        with distributed_transaction("checkout") as tx:
+            tx.enlist("test.refused.duplicate")
+            tx.enlist("test.home.add", cents=5)
+
+    assert committed_outcome(tx.gid) == "aborted"
+    assert [ledger.amount(using) for using in ALIASES] == [100, 100, 100]
+
+
+def test_statement_that_must_commit_by_itself_is_refused_inside_a_transaction():
+    with transaction.atomic():
+        ledger.execute("default", "UPDATE ledger SET amount = 7")
+        with pytest.raises(TransactionManagementError, match="must commit by itself"):
+            database.start("default", Statement("UPDATE ledger SET amount = 8"), alone=True)
+
+    assert ledger.amount("default") == 7

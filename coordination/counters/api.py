@@ -29,7 +29,7 @@ from coordination.intervening.reasons import require_actor, require_reason
 from coordination.kernel import names
 from coordination.kernel.arguments import list_of
 from coordination.kernel.reprs import short_repr
-from coordination.kernel.texts import note_text, storable
+from coordination.kernel.texts import note_text
 
 
 class Counter:
@@ -246,7 +246,7 @@ class Counter:
 def _by_hand(actor: str, reason: str) -> tuple[str, str]:
     actor = note_text(actor or "", what="actor")
     require_actor(actor)
-    reason = storable(reason) if isinstance(reason, str) else reason
+    reason = note_text(reason, what="reason") if isinstance(reason, str) else reason
     require_reason(reason)
     return actor, reason
 

@@ -5,6 +5,9 @@ from collections.abc import Collection
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.reprs import short_repr
 
+NOTE_LENGTH_MAX = 10_000
+"""ZooKeeper drops the connection of a client that sends more than 1 MB at once."""
+
 
 def unstorable_reason(text: str) -> str | None:
     """Return the kind of character in `text` that a store would reject, or None."""
@@ -24,7 +27,7 @@ def storable(text: str) -> str:
 
 
 def note_text(value: object, *, what: str) -> str:
-    """Return an actor or a reason as storable text.
+    """Return an actor or a reason as storable text, cut to `NOTE_LENGTH_MAX` characters.
 
     A single value such as a user or an id is converted with `str`. An odd character is replaced
     and not rejected, because it must not stop the action that the note describes.
@@ -33,11 +36,11 @@ def note_text(value: object, *, what: str) -> str:
         InvalidArgument: the value is a collection, or `str` fails on it.
     """
     if isinstance(value, str):
-        return storable(value)
+        return storable(value[:NOTE_LENGTH_MAX])
     error = InvalidArgument(f"{what} must be a str, not {short_repr(value)}.")
     if isinstance(value, Collection):
         raise error
     try:
-        return storable(str(value))
+        return storable(str(value)[:NOTE_LENGTH_MAX])
     except ValueError:
         raise error from None

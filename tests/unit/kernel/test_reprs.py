@@ -48,6 +48,7 @@ def test_any_value_is_shown_in_at_most_80_characters(make, start):
 
 def test_a_note_is_converted_to_storable_text():
     assert note_text("a\x00b\ud800", what="actor") == "a\N{REPLACEMENT CHARACTER}b?"
+    assert len(note_text("x" * 2_000_000, what="reason")) == 10_000
     assert note_text(UUID(int=0), what="actor") == "00000000-0000-0000-0000-000000000000"
 
 

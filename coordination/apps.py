@@ -22,12 +22,18 @@ class CoordinationConfig(AppConfig):
 
     def ready(self) -> None:
         """Register the checks and the participants of every installed app."""
-        from coordination import checks  # noqa: F401  registers by import
+        from coordination import (
+            checks,  # noqa: F401  registers by import
+            schema,
+            testmode,
+        )
         from coordination.caches import journal_checks  # noqa: F401
         from coordination.http import checks as http_checks  # noqa: F401
         from coordination.locks import context  # noqa: F401  hears of every task that begins
         from coordination.workers import celery_workers  # noqa: F401  hears of a worker that begins
 
+        schema.install(self)
+        testmode.remember_development_databases()
         _refuse_stray_failpoints()
         autodiscover_modules("participants")
 

@@ -20,6 +20,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination.connections.catalogue import has_table
 from coordination.connections.database import commit_is_held
+from coordination.connections.testcase import is_innermost
 from coordination.exceptions import CoordinationError, InvalidArgument, NotSupportedByStore
 from coordination.failpoints import hit
 
@@ -85,7 +86,7 @@ def delete_on_commit(tiers: "Tiers", names: Sequence[bytes]) -> None:
     Raises InvalidArgument where a project commits by hand: nobody would tell of that commit.
     """
     begun = [each for each in connections.all(initialized_only=True) if each.connection is not None]
-    opened = [each for each in begun if each.in_atomic_block]
+    opened = [each for each in begun if each.in_atomic_block and not is_innermost(each.alias)]
     for each in begun:
         if not each.autocommit and not each.in_atomic_block:
             raise InvalidArgument(

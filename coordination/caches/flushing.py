@@ -54,7 +54,7 @@ WHERE datname = current_database() AND application_name = 'concord flush'
     AND state = 'idle in transaction'
     AND state_change < clock_timestamp() - %s * interval '1 millisecond'
 """
-_DEAD = "SELECT key FROM concord_cache_dead_letter WHERE journal = %s AND shard IN ({shards})"
+_DEAD = "SELECT d.key FROM concord_cache_dead_letter d WHERE journal = %s AND shard IN ({shards})"
 
 
 class Fenced(Exception):

@@ -6,6 +6,8 @@ A row is written in the transaction that it is about.
 from django.db import models
 from django.db.models.functions import Now
 
+from coordination.columns import ExactTextField, UniqueTextConstraint
+
 
 class CacheRemoval(models.Model):
     """Values that were computed from what its transaction has changed."""
@@ -30,7 +32,7 @@ class CacheWatermark(models.Model):
     """The last entry of one shard's journal that this database has."""
 
     # The journal's name, which one that begins anew does not have.
-    journal = models.TextField()
+    journal = ExactTextField(max_length=255)
     shard = models.SmallIntegerField()
     # Of the flusher that wrote last: one with a smaller token has lost the shard.
     token = models.BigIntegerField(default=0)
@@ -58,9 +60,9 @@ class CacheWatermark(models.Model):
 class CacheDeadLetter(models.Model):
     """The last change of a key, which the source refused; a later one that it takes ends this."""
 
-    journal = models.TextField()
+    journal = ExactTextField(max_length=255)
     shard = models.SmallIntegerField()
-    key = models.TextField()
+    key = ExactTextField()
     number = models.BigIntegerField()
     # As it was in the cache; null is a removal.
     payload = models.BinaryField(null=True)
@@ -72,9 +74,7 @@ class CacheDeadLetter(models.Model):
     class Meta:
         db_table = "concord_cache_dead_letter"
         constraints = (
-            models.UniqueConstraint(
-                fields=("journal", "key"), name="concord_cache_dead_letter_key"
-            ),
+            UniqueTextConstraint(fields=("journal", "key"), name="concord_cache_dead_letter_key"),
         )
 
     def __str__(self) -> str:

@@ -25,6 +25,7 @@ from coordination.caches.tiers import Tiers
 from coordination.caches.types import Entry
 from coordination.connections.database import in_transaction
 from coordination.connections.redis import RedisStore
+from coordination.connections.testcase import is_innermost
 from coordination.exceptions import CoordinationError, NotSupportedByStore
 from coordination.kernel.durations import to_ms
 from coordination.kernel.reprs import short_repr
@@ -133,12 +134,16 @@ class WriteBackTiers(Tiers):
     def _help(self, flusher: Flusher, shards: Collection[int]) -> int:
         """Flush what no other flusher has."""
         step = partial(flusher.step, shards)
-        return apart(step) if in_transaction(self.behind.using) else step()
+        return apart(step) if self._in_transaction() else step()
 
     def _load(self, keys: Sequence[bytes]) -> Mapping[bytes, bytes]:
         # What a transaction has not committed is nobody else's business.
         load = partial(self.behind.load, keys)
-        return apart(load) if in_transaction(self.behind.using) else load()
+        return apart(load) if self._in_transaction() else load()
+
+    def _in_transaction(self) -> bool:
+        # Another connection would not see the rows of a TestCase, which never commits.
+        return in_transaction(self.behind.using) and not is_innermost(self.behind.using)
 
 
 class WriteBackCache(CoherentCache):

@@ -7,13 +7,18 @@ from django.db import DatabaseError, connections, models
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.transaction import TransactionManagementError
 
+from coordination.connections import testcase
 from coordination.connections.database import in_transaction
 from coordination.connections.deadlines import answering, writing
 
 
 def entered() -> list[str]:
-    """Aliases of the databases whose `atomic()` is open here."""
-    return [each.alias for each in connections.all(initialized_only=True) if each.in_atomic_block]
+    """Aliases of the databases whose `atomic()` is open here, other than that of a `TestCase`."""
+    return [
+        each.alias
+        for each in connections.all(initialized_only=True)
+        if each.in_atomic_block and not testcase.is_innermost(each.alias)
+    ]
 
 
 @contextmanager

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from django.db import models
 
+from coordination.columns import ExactTextField
+
 
 class TaskRow(models.Model):
     """A task that was enqueued, from then on until some time after its end.
@@ -12,7 +14,7 @@ class TaskRow(models.Model):
     """
 
     # Of its message.
-    id = models.TextField(primary_key=True)
+    id = ExactTextField(primary_key=True, max_length=255)
     # The body of its message.
     call = models.JSONField()
     # As `TaskResultStatus`. One that is RUNNING and was not heard of in time is not.

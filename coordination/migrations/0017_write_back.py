@@ -3,6 +3,7 @@
 from django.db import migrations, models
 from django.db.models.functions import Now
 
+from coordination.columns import ExactTextField, UniqueTextConstraint
 from coordination.migrations._existing import CreateWhereMissing
 
 
@@ -19,7 +20,7 @@ class Migration(migrations.Migration):
             name="CacheWatermark",
             fields=[
                 ("id", _id()),
-                ("journal", models.TextField()),
+                ("journal", ExactTextField(max_length=255)),
                 ("shard", models.SmallIntegerField()),
                 ("token", models.BigIntegerField(default=0)),
                 ("number", models.BigIntegerField(default=0)),
@@ -40,9 +41,9 @@ class Migration(migrations.Migration):
             name="CacheDeadLetter",
             fields=[
                 ("id", _id()),
-                ("journal", models.TextField()),
+                ("journal", ExactTextField(max_length=255)),
                 ("shard", models.SmallIntegerField()),
-                ("key", models.TextField()),
+                ("key", ExactTextField()),
                 ("number", models.BigIntegerField()),
                 ("payload", models.BinaryField(null=True)),
                 ("reason", models.TextField()),
@@ -52,7 +53,7 @@ class Migration(migrations.Migration):
             options={
                 "db_table": "concord_cache_dead_letter",
                 "constraints": [
-                    models.UniqueConstraint(
+                    UniqueTextConstraint(
                         fields=("journal", "key"), name="concord_cache_dead_letter_key"
                     )
                 ],

@@ -2,6 +2,8 @@
 
 from django.db import migrations, models
 
+from coordination.columns import ExactTextField
+
 
 class Migration(migrations.Migration):
     dependencies = [("coordination", "0023_lock_functions")]
@@ -9,7 +11,7 @@ class Migration(migrations.Migration):
         migrations.CreateModel(
             name="TaskRow",
             fields=[
-                ("id", models.TextField(primary_key=True, serialize=False)),
+                ("id", ExactTextField(max_length=255, primary_key=True, serialize=False)),
                 ("call", models.JSONField()),
                 ("status", models.TextField()),
                 ("enqueued_at", models.DateTimeField()),

@@ -16,7 +16,7 @@ from typing import Any
 from django.db import connections, transaction
 
 from coordination import conf
-from coordination.connections import database
+from coordination.connections import database, testcase
 from coordination.connections.database import ConnectionLost, Statement, StatementRefused
 from coordination.connections.postgresql_listener import Listener
 from coordination.connections.postgresql_pool import CONNECT_MS, DEADLINE_MS, Pool, Row, Value
@@ -312,7 +312,12 @@ class PostgresQueues:
         return str(answer)
 
     def _run(self, sql: str, *params: Value, deadline_ms: int | None = None) -> list[Row]:
-        return self._pool.run(sql, params, deadline_ms=deadline_ms or self.deadline_ms)
+        deadline_ms = deadline_ms or self.deadline_ms
+        if testcase.is_open(self._using):
+            # The test's messages are never committed, so no other connection sees them.
+            values = [_clean(each) for each in params]
+            return testcase.run(self._using, sql, values, store=self.alias, deadline_ms=deadline_ms)
+        return self._pool.run(sql, params, deadline_ms=deadline_ms)
 
     def _join(self, verb: str, *told: Value) -> str:
         """The same within the transaction that the caller has open."""

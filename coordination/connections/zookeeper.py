@@ -8,11 +8,12 @@ kept for later, and a frozen server is told from a quiet one by requests that ge
 import atexit
 import contextlib
 import logging
+import math
 import os
 import sys
 import threading
 import weakref
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from enum import StrEnum
 from typing import Any
 
@@ -20,18 +21,24 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import AuthFailedError, ZookeeperError
 from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.hosts import collect_hosts
+from kazoo.protocol.serialization import Connect
 from kazoo.protocol.states import KazooState, KeeperState
 
 from coordination import clock
 from coordination.connections.zookeeper_errors import (
     NOT_ANSWERED,
     ReplyLost,
+    ZooKeeperDenied,
     ZooKeeperRefused,
-    refusal,
 )
 from coordination.connections.zookeeper_exchange import Awaited, Pending, Sent
-from coordination.connections.zookeeper_requests import Commit, Request, encoded, reply_of
-from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
+from coordination.connections.zookeeper_requests import Check, Commit, Request, encoded, reply_of
+from coordination.exceptions import (
+    CoordinationError,
+    InvalidArgument,
+    OutcomeUnknown,
+    StoreUnavailable,
+)
 from coordination.kernel.reprs import short_repr
 
 logger = logging.getLogger(__name__)
@@ -41,6 +48,8 @@ DEADLINE_MS = 2_000
 SESSION_MS = 10_000
 SILENT_S = 0.5
 """After which an answer that nobody waited for is noted as missing."""
+SILENCE_CHECKS = 8
+"""How often in one session timeout a silent server is checked for."""
 LOOK_S = 0.01
 """How often who waits for the connection looks for it."""
 RECONNECT = {"max_tries": -1, "delay": 0.05, "max_delay": 1.0}
@@ -77,7 +86,9 @@ class ZooKeeperStore:
         limits: Mapping[str, Any] = options or {}
         self.alias = alias
         self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
-        self.session_ms: int = limits.get("session_ms", SESSION_MS)
+        self.requested_session_ms: int = limits.get("session_ms", SESSION_MS)
+        self.session_ms = self.requested_session_ms
+        """The session timeout that a server granted last; before that, the requested one."""
         self.address, _, path = location.partition("/")
         self.root = f"/{path.strip('/')}" if path.strip("/") else ""
         """The path of the node that everything is kept below; empty for the root."""
@@ -118,12 +129,13 @@ class ZooKeeperStore:
         """Send the requests in one round trip, in this order, and return their replies.
 
         A reply is a pair of data (Get) or names (Children) with the Stat, or the results of a
-        Commit's steps; a ZooKeeperRefused stands in the place of what was refused by itself.
+        Commit's steps; a ZooKeeperRefused stands in the place of one that met a conflict.
         With `opens` False nothing is sent by a store that was closed.
 
         Raises:
-            StoreUnavailable: they were not sent, or change nothing; not applied.
-            OutcomeUnknown: they were sent, and not all replies came in time.
+            StoreUnavailable: they were not sent, were denied, or change nothing; not applied.
+            OutcomeUnknown: they were sent, and not all replies came in time; or one was denied
+                and another applied.
         """
         if sys.is_finalizing():
             raise self._not_connected()  # replies come to a thread, and there is none any more
@@ -136,16 +148,11 @@ class ZooKeeperStore:
         for request, each in zip(requests, pending, strict=True):
             life.send(request, each)
         try:
-            replies = [
-                self._reply(request, each, until)
-                for request, each in zip(requests, pending, strict=True)
-            ]
-        except (KazooTimeoutError, *NOT_ANSWERED) as error:
-            if isinstance(error, KazooTimeoutError):
-                life.unanswered(sent_at)
+            for each in pending:
+                life.wait_for(each, sent_at=sent_at, until=until)
+        except KazooTimeoutError as error:
             raise self._lost(requests, error) from error
-        life.answered()
-        return replies
+        return self._replies(requests, pending)
 
     def begin(self, *requests: Request, ring: Callable[[], None]) -> Sent | None:
         """Send the requests without waiting, where there is a connection; else None.
@@ -162,17 +169,7 @@ class ZooKeeperStore:
         for request, each in zip(requests, pending, strict=True):
             life.send(request, each)
         life.left_behind = (at, pending[-1])
-
-        def replies() -> list[Any]:
-            try:
-                return [
-                    self._reply(request, each, at)
-                    for request, each in zip(requests, pending, strict=True)
-                ]
-            except NOT_ANSWERED as error:
-                raise self._lost(requests, error) from error
-
-        return Sent(pending, replies=replies)
+        return Sent(pending, replies=lambda: self._replies(requests, pending))
 
     def check_silence(self) -> None:
         """Give up a connection on which requests get no answer."""
@@ -218,18 +215,44 @@ class ZooKeeperStore:
             reason="not connected",
         )
 
-    def _reply(self, request: Request, pending: Any, until: float) -> Any:
+    def _replies(self, requests: tuple[Request, ...], pending: Sequence[Pending]) -> list[Any]:
+        """Return the replies, which have all arrived. Raises for any error but a conflict."""
         try:
-            raw = pending.get(timeout=max(0.0, until - clock.monotonic()))
+            replies = [
+                self._reply(request, each) for request, each in zip(requests, pending, strict=True)
+            ]
+        except NOT_ANSWERED as error:
+            raise self._lost(requests, error) from error
+        for reply in replies:
+            if isinstance(reply, ZooKeeperDenied | OutcomeUnknown):
+                raise self._failed(reply, requests, replies)
+        return replies
+
+    def _reply(self, request: Request, pending: Pending) -> Any:
+        try:
+            raw = pending.get()
         except NOT_ANSWERED:
             raise
         except AuthFailedError as error:
             raise StoreUnavailable(
-                f"ZooKeeper store {self.alias!r}: who we are was refused.", store=self.alias
+                f"ZooKeeper store {self.alias!r}: authentication failed.", store=self.alias
             ) from error
         except ZookeeperError as error:
-            return refusal(error, store=self.alias)
+            raw = error
         return reply_of(request, raw, store=self.alias)
+
+    def _failed(
+        self, error: CoordinationError, requests: Sequence[Request], replies: Sequence[Any]
+    ) -> CoordinationError:
+        """Return the error for the whole batch, in which another commit may have been applied."""
+        may_be_applied = any(
+            isinstance(request, Commit)
+            and not isinstance(reply, ZooKeeperRefused | ZooKeeperDenied)
+            and not all(isinstance(step, Check) for step in request.steps)
+            for request, reply in zip(requests, replies, strict=True)
+        )
+        kind = OutcomeUnknown if may_be_applied else ZooKeeperDenied
+        return kind(str(error), store=self.alias, reason=error.reason)
 
     def _lost(
         self, requests: tuple[Request, ...], error: Exception
@@ -260,7 +283,7 @@ class _Life:
     def __init__(self, store: ZooKeeperStore) -> None:
         self.client = KazooClient(
             hosts=store.address,
-            timeout=store.session_ms / 1000,
+            timeout=store.requested_session_ms / 1000,
             connection_retry=dict(RECONNECT),
             logger=logger,
         )
@@ -269,8 +292,11 @@ class _Life:
         self._retired = False
         self._down_since: float | None = None
         self._unanswered_since: float | None = None
+        self._contact_at = -math.inf
+        """When the last request was sent that the server answered."""
         self.left_behind: tuple[float, Pending] | None = None
         """When requests were sent last that somebody may not wait for, and the last of them."""
+        self._record_granted_timeouts()
         self.client.add_listener(self._changed)
         # `start` would wait for as long as a whole session when it gives up.
         self.connected: threading.Event = self.client.start_async()
@@ -294,12 +320,23 @@ class _Life:
         # The same call as kazoo's own methods make, for requests that it has no method for.
         self.client._call(encoded(request), pending)
 
-    def answered(self) -> None:
-        """The server lives."""
-        self._unanswered_since = None
+    def wait_for(self, pending: Awaited, *, sent_at: float, until: float) -> None:
+        """Wait for one reply. Raises KazooTimeoutError at `until`.
 
-    def unanswered(self, sent_at: float) -> None:
-        """A request that was sent then got no answer in time."""
+        A deadline may be longer than the session, so the wait is interrupted to check for silence.
+        """
+        while not pending.wait(min(until - clock.monotonic(), self._session_s / SILENCE_CHECKS)):
+            self._unanswered(sent_at)
+            if clock.monotonic() >= until:
+                raise KazooTimeoutError
+        if pending.answered():
+            self._answered(sent_at)
+
+    def _answered(self, sent_at: float) -> None:
+        self._unanswered_since = None
+        self._contact_at = max(self._contact_at, sent_at)
+
+    def _unanswered(self, sent_at: float) -> None:
         if self._unanswered_since is None:
             self._unanswered_since = sent_at
         self.check_silence()
@@ -312,21 +349,40 @@ class _Life:
         if pending.ready():
             self._unanswered_since = None
         elif clock.monotonic() - at > SILENT_S:
-            self.unanswered(at)
+            self._unanswered(at)
 
     def check_silence(self) -> None:
         """Cut the connection when the server is silent.
 
         kazoo takes a request for a ping and waits for its answer for ever, so with enough requests
-        it never notices. The server may have heard nothing for one more third of a session (the
-        time between pings), so the holder learns before the server ends its session.
+        it never notices. The session lasts for one timeout from the last contact: the last request
+        that was answered, or a ping up to a third of the timeout before the silence. Cutting after
+        two thirds lets the holder learn before the server ends its session.
         """
-        since = self._unanswered_since
-        if since is not None and clock.monotonic() - since > self._session_s / 3:
+        since, third_s = self._unanswered_since, self._session_s / 3
+        if since is None or not self.connected.is_set():
+            return
+        if clock.monotonic() > max(self._contact_at, since - third_s) + 2 * third_s:
             self._unanswered_since = None
             with contextlib.suppress(OSError, AttributeError):
                 # Its thread reads the end and connects again, with the same session.
                 self.client._connection._socket.shutdown(2)
+
+    def _record_granted_timeouts(self) -> None:
+        """Read the session timeout from each handshake: kazoo does not keep it."""
+        connection = self.client._connection
+        invoke = connection._invoke
+
+        def invoke_and_record(timeout: float, request: object, xid: int | None = None) -> Any:
+            sent_at = clock.monotonic()
+            reply = invoke(timeout, request, xid)
+            if isinstance(request, Connect) and (granted_ms := reply[0].time_out) > 0:
+                self._session_s, self._contact_at = granted_ms / 1000, sent_at
+                if (store := self._store()) is not None and not self._retired:
+                    store.session_ms = granted_ms
+            return reply
+
+        connection._invoke = invoke_and_record
 
     def retire(self) -> threading.Thread:
         """End the session in a thread of its own: that may take as long as a session."""

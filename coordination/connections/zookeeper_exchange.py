@@ -5,7 +5,7 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from kazoo.handlers.threading import KazooTimeoutError
+from coordination.connections.zookeeper_errors import NOT_ANSWERED
 
 
 class Pending:
@@ -34,7 +34,7 @@ class Pending:
         self._error, self._ready = error, True
         self._told()
 
-    def get(self, timeout: float | None = None) -> Any:
+    def get(self) -> Any:
         """What has come. Raises the error instead."""
         if self._error is not None:
             raise self._error
@@ -53,11 +53,13 @@ class Awaited(Pending):
         self._come.acquire()
         super().__init__(self._tell)
 
-    def get(self, timeout: float | None = None) -> Any:
-        """What comes within so many seconds. Raises the error instead, or KazooTimeoutError."""
-        if not self._ready and not self._come.acquire(timeout=timeout or 0):
-            raise KazooTimeoutError
-        return super().get()
+    def wait(self, seconds: float) -> bool:
+        """Return whether the reply, or the end of the connection, came within `seconds`."""
+        return self._ready or self._come.acquire(timeout=max(0.0, seconds))
+
+    def answered(self) -> bool:
+        """Return whether the reply came from the server, not from a lost connection."""
+        return self._ready and not isinstance(self._error, NOT_ANSWERED)
 
     def _tell(self) -> None:
         with contextlib.suppress(RuntimeError):  # kazoo may tell twice that it is closed

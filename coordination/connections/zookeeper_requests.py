@@ -8,11 +8,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
-from kazoo.exceptions import EXCEPTIONS, RolledBackError, RuntimeInconsistency
+from kazoo.exceptions import EXCEPTIONS, NoAuthError, RolledBackError, SystemZookeeperError
 from kazoo.protocol import serialization as wire
 from kazoo.security import OPEN_ACL_UNSAFE
 
-from coordination.connections.zookeeper_errors import refusal
+from coordination.connections.zookeeper_errors import NOT_ANSWERED, refusal
 
 _EPHEMERAL, _SEQUENCE, _CONTAINER = 1, 2, 4
 _CREATE, _DELETE, _SET, _CHECK, _CREATE_2, _CREATE_CONTAINER, _ERROR = 1, 2, 5, 13, 15, 19, -1
@@ -66,6 +66,13 @@ class Children:
 
     path: str
     watch: Watch | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Exists:
+    """Whether a node exists, also one that may not be read."""
+
+    path: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +130,7 @@ class Commit:
     steps: Sequence[Step]
 
 
-Request = Get | Children | Sync | Commit
+Request = Get | Children | Exists | Sync | Commit
 
 
 class _Steps:
@@ -180,7 +187,7 @@ def _result(code: int, data: bytes, offset: int) -> tuple[Any, int]:
         offset += wire.stat_struct.size
     if code == _ERROR:
         (error,) = wire.int_struct.unpack_from(data, offset)
-        result = EXCEPTIONS[error]()
+        result = EXCEPTIONS.get(error, SystemZookeeperError)()
         offset += wire.int_struct.size
     return result, offset
 
@@ -192,6 +199,8 @@ def encoded(request: Request) -> Any:
             return wire.GetData(request.path, request.watch)
         case Children():
             return wire.GetChildren2(request.path, request.watch)
+        case Exists():
+            return wire.Exists(request.path, None)
         case Sync():
             return wire.Sync(request.path)
         case Commit():
@@ -199,16 +208,48 @@ def encoded(request: Request) -> Any:
 
 
 def reply_of(request: Request, raw: Any, *, store: str) -> Any:
-    """What a caller gets: (data or names, Stat), or the results of steps.
+    """What a caller gets: (data or names, Stat), a bool, or the results of steps.
 
-    A transaction that was refused comes back as the ZooKeeperRefused of the step that was at fault.
+    An error, also that of one step of a transaction, is returned as `refusal` translates it.
+    Raises one of NOT_ANSWERED when a transaction ended with its session.
     """
+    if isinstance(request, Commit):
+        return _commit_reply(request.steps, raw, store=store)
+    if isinstance(request, Exists) and isinstance(raw, NoAuthError):
+        return True  # only a node that exists has an ACL
+    if isinstance(raw, Exception):
+        return refusal(raw, store=store, path=request.path)
     if isinstance(request, Get | Children):
         return raw[0], Stat._make(raw[1])
-    if isinstance(request, Commit):
-        for index, result in enumerate(raw):
-            if isinstance(result, Exception) and not isinstance(
-                result, RolledBackError | RuntimeInconsistency
-            ):
-                return refusal(result, store=store, index=index)
-    return raw
+    return raw is not None if isinstance(request, Exists) else raw
+
+
+def _commit_reply(steps: Sequence[Step], raw: Any, *, store: str) -> Any:
+    if isinstance(raw, Exception):
+        return refusal(raw, store=store, path=steps[0].path)
+    failed = [index for index, result in enumerate(raw) if isinstance(result, Exception)]
+    if not failed:
+        return raw
+    # The steps before the one at fault report RolledBack, those after it RuntimeInconsistency.
+    index = next((at for at in failed if not isinstance(raw[at], RolledBackError)), failed[0])
+    if isinstance(raw[index], NOT_ANSWERED):
+        raise raw[index]
+    return refusal(raw[index], store=store, path=steps[index].path, index=index)
+
+
+def create_missing(paths: Sequence[str], ask: Callable[..., list[Any]]) -> None:
+    """Create those of the nodes that do not exist; parents come first in `paths`.
+
+    ZooKeeper checks the parent's ACL before it looks for the node, so creating an ancestor that
+    exists would be denied where the project may only write below its own root.
+    """
+    found = ask(*map(Exists, paths))
+    missing = [path for path, exists in zip(paths, found, strict=True) if not exists]
+    if missing:
+        ask(*(Commit((Create(path=path),)) for path in missing))
+
+
+def with_ancestors(path: str) -> list[str]:
+    """Return the paths from the topmost ancestor down to `path` itself."""
+    parts = path.split("/")[1:]
+    return ["/" + "/".join(parts[: depth + 1]) for depth in range(len(parts))]

@@ -5,7 +5,14 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from coordination.connections.zookeeper_errors import ZooKeeperRefused
-from coordination.connections.zookeeper_requests import Children, Commit, Create, Delete, Request
+from coordination.connections.zookeeper_requests import (
+    Children,
+    Commit,
+    Delete,
+    Request,
+    create_missing,
+    with_ancestors,
+)
 from coordination.consensus.types import Register
 from coordination.locks.stores.zookeeper.paths import quoted, unquoted
 
@@ -53,10 +60,7 @@ class Tree:
 
 def make_parents(path: str, ask: Ask) -> None:
     """Make the nodes above this one that are not there."""
-    parts = path.split("/")[1:-1]
-    above = ["/" + "/".join(parts[: depth + 1]) for depth in range(len(parts))]
-    # What is there is refused, each by itself.
-    ask(*[Commit((Create(path=each),)) for each in above])
+    create_missing(with_ancestors(path)[:-1], ask)
 
 
 def children(path: str, ask: Ask) -> list[str]:

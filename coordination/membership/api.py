@@ -60,9 +60,6 @@ class Membership:
         self.name = validate_name(name)
         self.store = registry.route("ring", name, using=using)
         self.source = self._members = member_store(self.store)
-        lease_ms = self._members.lease_ms
-        self._lease_s = lease_ms / 1000
-        self._deadline_ms = min(self._members.deadline_ms, lease_ms // SHARE)
         self.start_afresh()
 
     def start_afresh(self) -> None:
@@ -188,6 +185,14 @@ class Membership:
                     watcher.call(ring)
                 except Exception:
                     logger.exception("%r: a callback failed.", self)
+
+    @property
+    def _lease_s(self) -> float:
+        return self._members.lease_ms / 1000
+
+    @property
+    def _deadline_ms(self) -> int:
+        return min(self._members.deadline_ms, self._members.lease_ms // SHARE)
 
     def _begin(self) -> None:
         process_beats.follow(self)

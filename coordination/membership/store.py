@@ -14,10 +14,12 @@ class MemberStore(Protocol):
     alias: str
     deadline_ms: int
     """How long a call may take."""
-    lease_ms: int
-    """How long after its last beat a member takes part, at least."""
     doubted_at: float
     """When, monotonic, the store last gave reason to doubt whatever it had said before."""
+
+    @property
+    def lease_ms(self) -> int:
+        """How long after its last beat a member takes part, at least. It may change."""
 
     def beat(self, ring: str, me: Member | None, *, known: int, deadline_ms: int) -> Heard:
         """Begin the lease of `me` anew, joining if need be, and tell who takes part.

@@ -22,7 +22,7 @@ def probe(backend: str, alias: str) -> Probe:
     except CoordinationError as error:
         message = Warning(
             str(error),
-            hint="Is it running? Is its LOCATION right? Is its client installed?",
+            hint="Is it running? Are its LOCATION and permissions right? Is its client installed?",
             id="concord.W131",
         )
         return Probe(name=name, answered=False, detail=str(error), messages=(message,))
@@ -31,10 +31,15 @@ def probe(backend: str, alias: str) -> Probe:
 
 def _ask_zookeeper(alias: str) -> str:
     store = registry.zookeeper_store(alias)
-    from coordination.connections.zookeeper_requests import Children
+    from coordination.probes.zookeeper import check_access
 
-    store.ask(Children(store.root or "/"))
-    return store.address
+    check_access(store)
+    if store.session_ms == store.requested_session_ms:
+        return store.address
+    return (
+        f"{store.address}, session timeout {store.session_ms / 1000:g} s "
+        f"(SESSION asks for {store.requested_session_ms / 1000:g} s)"
+    )
 
 
 def _ask_rabbitmq(alias: str) -> str:

@@ -15,9 +15,10 @@ from coordination import clock
 from coordination.connections.zookeeper import ZooKeeperStore
 from coordination.connections.zookeeper_errors import ReplyLost, ZooKeeperRefused
 from coordination.connections.zookeeper_requests import Check, Commit, Create, Get, Sync, Write
+from coordination.consensus.acceptors.zookeeper_seat import Within
 from coordination.consensus.answers import Answer, answer_of
 from coordination.consensus.types import Register, forgotten, validate_value
-from coordination.consensus.zookeeper_tree import Tree, make_parents
+from coordination.consensus.zookeeper_tree import Ask, Tree, make_parents
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 
 PAUSE_S = 0.02
@@ -75,12 +76,13 @@ class ZooKeeperRegisters:
         def ask(*requests: Any) -> list[Any]:
             return self._store.ask(*requests, deadline_ms=limit)
 
+        within = Within(self._store, limit)
         while True:
             self._floor = None
-            floor, version = self.floor(limit)
+            floor, version = self.floor(within)
             if floor >= period:
                 break
-            (done,) = ask(Commit((Write(self._top, str(period).encode(), version),)))
+            (done,) = within(Commit((Write(self._top, str(period).encode(), version),)))
             self._floor = None
             if not isinstance(done, ZooKeeperRefused):
                 break
@@ -88,17 +90,17 @@ class ZooKeeperRegisters:
             if old < period:
                 self._tree.remove(old, ask)
 
-    def floor(self, deadline_ms: int) -> tuple[int, int]:
+    def floor(self, ask: Ask) -> tuple[int, int]:
         """The floor and the version of its node, which is made if need be."""
         if (known := self._floor) is not None:
             return known
         while True:
-            _, found = self._store.ask(Sync(self._top), Get(self._top), deadline_ms=deadline_ms)
+            _, found = ask(Sync(self._top), Get(self._top))
             if not isinstance(found, ZooKeeperRefused):
                 data, stat = found
                 self._floor = (int(data or b"0"), stat.version)
                 return self._floor
-            make_parents(f"{self._top}/0", self._store.ask)
+            make_parents(f"{self._top}/0", ask)
 
 
 class _Call:
@@ -138,7 +140,7 @@ class _Call:
     def _once(self, wish: str | None) -> str | None:
         registers = self._registers
         while True:
-            floor, version = registers.floor(self._asked_ms())
+            floor, version = registers.floor(self._ask)
             if self._register.period < floor:
                 raise forgotten(floor, self._register, store=registers.alias)
             check = Check(registers._top, version)
@@ -162,10 +164,12 @@ class _Call:
                 return None
 
     def _ask(self, *requests: Any) -> list[Any]:
-        return self._registers._store.ask(*requests, deadline_ms=self._asked_ms())
-
-    def _asked_ms(self) -> int:
-        return max(1, self._left_ms())
+        store, left_ms = self._registers._store, self._left_ms()
+        if left_ms <= 0:
+            raise StoreUnavailable(
+                f"ZooKeeper store {store.alias!r}: not done within the deadline.", store=store.alias
+            )
+        return store.ask(*requests, deadline_ms=left_ms)
 
     def _left_ms(self) -> int:
         return int((self._until - clock.monotonic()) * 1000)

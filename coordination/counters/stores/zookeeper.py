@@ -28,6 +28,8 @@ from coordination.connections.zookeeper_requests import (
     Step,
     Sync,
     Write,
+    create_missing,
+    with_ancestors,
 )
 from coordination.counters.events import note_of, past
 from coordination.counters.holding import Room, room_of
@@ -91,13 +93,6 @@ class ZooKeeperCounters:
     def cell(self, rules: Rules) -> "ZooKeeperCell":
         """One counter; nothing is sent."""
         return ZooKeeperCell(self, rules)
-
-    def make_parents(self, deadline_ms: int) -> None:
-        """Make the nodes above those of the counters, one after the other."""
-        parts = self.top.split("/")[1:]
-        paths = ("/" + "/".join(parts[: depth + 1]) for depth in range(len(parts)))
-        made = [Commit((Create(path=path),)) for path in paths]
-        self.zookeeper.ask(*made, deadline_ms=deadline_ms)
 
 
 class ZooKeeperCell:
@@ -294,21 +289,25 @@ class Trial:
 
     def _make_way(self, refused: ZooKeeperRefused) -> None:
         if refused.word == "NoNode" and refused.index == 0:
-            self._store.make_parents(self._left_ms())
+            create_missing(with_ancestors(self._store.top), self._ask)
 
     def _forget(self, kept_from: int) -> None:
         """Remove what was remembered before, as far as there is time."""
         with suppress(CoordinationError):
-            (listed,) = self._ask(Children(f"{self._path}/o"))
-            for place in sorted(int(each) for each in listed[0]):
+            for place in sorted(map(int, self._children(f"{self._path}/o"))):
                 if place >= kept_from:
                     return
                 path = f"{self._path}/o/{place}"
-                ((names, _),) = self._ask(Children(path))
+                names = self._children(path)
                 for at in range(0, len(names), BATCH):
                     gone = [Delete(f"{path}/{name}") for name in names[at : at + BATCH]]
                     self._ask(Commit(gone))
                 self._ask(Commit((Delete(path),)))
+
+    def _children(self, path: str) -> list[str]:
+        """Return the children's names; none if another process has just removed the node."""
+        (listed,) = self._ask(Children(path))
+        return [] if isinstance(listed, ZooKeeperRefused) else list(listed[0])
 
     def _ask(self, *requests: Any) -> list[Any]:
         left_ms = self._left_ms()

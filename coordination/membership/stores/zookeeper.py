@@ -23,6 +23,8 @@ from coordination.connections.zookeeper_requests import (
     Request,
     Step,
     Sync,
+    create_missing,
+    with_ancestors,
 )
 from coordination.exceptions import StoreUnavailable
 from coordination.locks.stores.zookeeper.paths import quoted, unquoted
@@ -35,11 +37,15 @@ class ZooKeeperMembers:
     def __init__(self, store: ZooKeeperStore) -> None:
         self.alias = store.alias
         self.deadline_ms = store.deadline_ms
-        self.lease_ms = store.session_ms
         self.doubted_at = -math.inf
         self._store = store
         self._top = f"{store.root}/concord/rings"
         store.listen(self._heard)
+
+    @property
+    def lease_ms(self) -> int:
+        """The session timeout, which a server may change with each connection."""
+        return self._store.session_ms
 
     def beat(self, ring: str, me: Member | None, *, known: int, deadline_ms: int) -> Heard:
         """Begin the lease of `me` anew, joining if need be, and tell who takes part."""
@@ -80,7 +86,7 @@ class _Turn:
             steps.insert(0, Delete(path, stat.version))
         (made,) = self._ask(Commit(steps))
         if isinstance(made, ZooKeeperRefused) and made.word == "NoNode" and len(steps) == 1:
-            self._make_parents()
+            create_missing(with_ancestors(self._path), self._ask)
             (made,) = self._ask(Commit(steps))
         # If somebody was faster, the next beat sees who.
         return not isinstance(made, ZooKeeperRefused)
@@ -112,11 +118,6 @@ class _Turn:
 
     def _node(self, me: Member) -> str:
         return f"{self._path}/{quoted(me.name)}"
-
-    def _make_parents(self) -> None:
-        parts = self._path.split("/")[1:]
-        paths = ("/" + "/".join(parts[: depth + 1]) for depth in range(len(parts)))
-        self._ask(*(Commit((Create(path=path),)) for path in paths))
 
     def _ask(self, *requests: Request) -> list[Any]:
         left_ms = int((self._until - clock.monotonic()) * 1000)

@@ -36,6 +36,7 @@ from coordination.connections.zookeeper_requests import (
     Step,
     Sync,
     Write,
+    create_missing,
 )
 from coordination.locks.stores.zookeeper.claims import counter_of, epoch_of
 from coordination.locks.stores.zookeeper.events import Event, event_of, packed_event
@@ -156,7 +157,7 @@ class Journal:
 
     def repair(self, turn: Turn) -> None:
         """Make what has to be there and is not."""
-        turn.ask(*(Commit((Create(path=path),)) for path in self._tree.lasting))
+        create_missing(self._tree.lasting, turn.ask)
 
     def _found(self, turn: Turn) -> None:
         """Begin in an empty tree: tokens begin with the leader's clock."""

@@ -8,11 +8,11 @@ from coordination.connections.zookeeper import ZooKeeperStore
 from coordination.connections.zookeeper_errors import ReplyLost, ZooKeeperRefused
 from coordination.connections.zookeeper_requests import (
     Commit,
-    Create,
     Request,
     Stat,
     Step,
     Write,
+    create_missing,
 )
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.locks.stores.zookeeper.clock import LeaderClock
@@ -94,7 +94,7 @@ class Turn:
                 if refused.word != "NoNode":
                     raise
                 # Nobody has used this ZooKeeper yet.
-                self.ask(*(Commit((Create(path=path),)) for path in self._tree.lasting))
+                create_missing(self._tree.lasting, self.ask)
                 self.commit(Write(self._tree.clock, b""))
             self._applied = applied  # that was nobody's wish
         return self.clock

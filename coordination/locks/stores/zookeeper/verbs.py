@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from coordination.connections.zookeeper import Session, ZooKeeperStore
+from coordination.connections.zookeeper import SILENCE_CHECKS, Session, ZooKeeperStore
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.locks.bells import Bell
 from coordination.locks.grant import lose_all
@@ -205,7 +205,10 @@ class ZooKeeperLocks:
 
     def _look_after(self) -> None:
         if self._shared.has_any:
-            self._shared.behind("look after claims", self._tick, delay_s=TICK_S)
+            self._shared.behind("look after claims", self._tick, delay_s=self._tick_s())
+
+    def _tick_s(self) -> float:
+        return min(TICK_S, self._shared.store.session_ms / 1000 / SILENCE_CHECKS)
 
     def _tick(self, turn: Turn) -> float | None:
         """Notice a silent server, and remove what ran out."""
@@ -222,7 +225,7 @@ class ZooKeeperLocks:
             shared.forget(id_)
             giving.serve_soon(shared, mine.resource, claim.record.mode if claim else None)
         shared.forget_calls(turn)
-        return TICK_S if shared.has_any else None
+        return self._tick_s() if shared.has_any else None
 
     def _forked(self) -> None:
         self._shared.start_afresh()

@@ -1,0 +1,24 @@
+"""Keeps Concord's per-process state valid in servers that fork or use gevent. See README.md."""
+
+from coordination.runtime import greenlets, uwsgi
+from coordination.runtime.hooks import check_fork, register
+from coordination.runtime.threads import (
+    keeps_sessions,
+    pausing,
+    start_thread,
+    thread_id,
+    uses_greenlets,
+)
+
+__all__ = [
+    "check_fork",
+    "keeps_sessions",
+    "pausing",
+    "register",
+    "start_thread",
+    "thread_id",
+    "uses_greenlets",
+]
+
+greenlets.install()
+uwsgi.install()

@@ -1,0 +1,123 @@
+"""The callbacks that run around a fork and around gevent's monkey-patching."""
+
+import logging
+import os
+import threading
+import weakref
+from collections.abc import Callable
+from inspect import ismethod
+from itertools import count
+from typing import Literal
+
+logger = logging.getLogger(__name__)
+
+Callback = Callable[[], object]
+Event = Literal[
+    "before_fork",
+    "after_fork_in_parent",
+    "after_fork",
+    "after_patch",
+    "pause",
+    "resume",
+    "holds_leases",
+]
+
+_callbacks: dict[int, tuple[Event, Callable[[], Callback | None]]] = {}
+_keys = count()
+_pid = os.getpid()
+"""The process that the registered state belongs to."""
+_reset_locks: dict[int, threading.RLock] = {}
+"""By pid, because a lock inherited from the parent may be held forever."""
+_resetting_pid = 0
+
+
+def register(
+    *,
+    reset: Callback | None = None,
+    before_fork: Callback | None = None,
+    after_fork_in_parent: Callback | None = None,
+    after_fork: Callback | None = None,
+    after_patch: Callback | None = None,
+    pause: Callback | None = None,
+    resume: Callback | None = None,
+    holds_leases: Callback | None = None,
+) -> None:
+    """Register callbacks. A bound method does not keep its object alive.
+
+    Args:
+        reset: shorthand for the same `after_fork` and `after_patch`.
+        before_fork: runs in the parent, unless C code other than uWSGI forks.
+        after_fork_in_parent: undoes `before_fork`.
+        after_fork: drops the parent's state in the child, without any I/O or waiting.
+        after_patch: replaces the locks, queues and sockets created before gevent patched them.
+        pause: makes background threads end. Runs before patching and before uWSGI forks.
+        resume: restarts the threads that cannot wait for the next call.
+        holds_leases: returns whether this process holds a lock or is a member of a ring.
+    """
+    check_fork()  # or a later check would reset state that the child created
+    given: dict[Event, Callback | None] = {
+        "before_fork": before_fork,
+        "after_fork_in_parent": after_fork_in_parent,
+        "after_fork": after_fork or reset,
+        "after_patch": after_patch or reset,
+        "pause": pause,
+        "resume": resume,
+        "holds_leases": holds_leases,
+    }
+    for event, callback in given.items():
+        if callback is not None:
+            _add(event, callback)
+
+
+def _add(event: Event, callback: Callback) -> None:
+    key, remove = next(_keys), _callbacks.pop
+    if ismethod(callback):
+        _callbacks[key] = event, weakref.WeakMethod(callback, lambda _: remove(key, None))
+    else:
+        _callbacks[key] = event, lambda: callback
+
+
+def run(event: Event) -> list[object]:
+    """Run the callbacks of an event in the order of registration, and return their results."""
+    results = []
+    for registered_for, reference in _callbacks.copy().values():
+        if registered_for == event and (callback := reference()) is not None:
+            try:
+                results.append(callback())
+            except Exception:
+                logger.exception("The %s callback %r failed.", event, callback)
+    return results
+
+
+def check_fork() -> None:
+    """Run the `after_fork` callbacks if this process was forked and they have not run yet.
+
+    uWSGI forks without Python's hooks, so call this before using any per-process state.
+    """
+    if _pid != os.getpid():
+        _reset_after_fork()
+
+
+def _reset_after_fork() -> None:
+    global _pid, _resetting_pid  # noqa: PLW0603 - the state of the process
+    pid = os.getpid()
+    with _reset_locks.setdefault(pid, threading.RLock()):
+        if _resetting_pid == pid:  # another thread has done it, or a callback called check_fork
+            return
+        _resetting_pid = pid
+        try:
+            run("after_fork")
+        finally:
+            _pid = pid
+
+
+def _before_fork() -> None:
+    check_fork()
+    run("before_fork")
+
+
+os.register_at_fork(
+    before=_before_fork,
+    after_in_parent=lambda: run("after_fork_in_parent"),
+    after_in_child=check_fork,
+)

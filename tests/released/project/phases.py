@@ -1,0 +1,75 @@
+"""Run phases of the scenarios: `python phases.py released|current`.
+
+The phases of a version are separated by a line on stdin, and each is reported in `<phase>.json`.
+"""
+
+import json
+import os
+import sys
+import traceback
+from contextlib import ExitStack
+from importlib import import_module
+from pathlib import Path
+
+import django
+
+import coordination
+
+FENCE_TRIGGER = """
+from django.db import migrations
+
+from coordination.fencing.operations import FenceTrigger
+
+
+class Migration(migrations.Migration):
+    dependencies = [("shop", "0001_initial")]
+    operations = [FenceTrigger("account")]
+"""
+
+
+def run(phase, instances):
+    saved = {} if phase == "write" else json.loads(Path("write.json").read_text())["results"]
+    results, errors = {}, {}
+    for name, scenario in instances.items():
+        if hasattr(scenario, phase) and (phase == "write" or name in saved):
+            try:
+                results[name] = getattr(scenario, phase)(*([saved[name]] if saved else []))
+            except BaseException:  # noqa: BLE001  pytest.raises fails with a BaseException
+                errors[name] = traceback.format_exc()
+    Path("report").write_text(json.dumps({"results": results, "errors": errors}))
+    Path("report").rename(f"{phase}.json")
+
+
+def main(version):
+    tree = os.environ["PYTHONPATH"].split(os.pathsep)[0]
+    assert Path(coordination.__file__).parents[1] == Path(tree)
+    django.setup()
+    scenarios = import_module("scenarios")
+    instances = {}
+    for name in scenarios.settings.SERVERS["scenarios"]:
+        kind, _, variant = name.partition("-")
+        instances[name] = getattr(scenarios, kind)(variant)
+    if version == "released":
+        scenarios.manage("makemigrations", "shop")
+        Path("shop/migrations/0002_trigger.py").write_text(FENCE_TRIGGER)
+    for alias in scenarios.settings.DATABASES:
+        scenarios.manage("migrate", "--database", alias)
+    run("write" if version == "released" else "read", instances)
+    input()
+    if version == "released":
+        run("overlap", instances)
+        return
+    node = scenarios.settings.COORDINATION["NODE"]
+    queues = ",".join(
+        ["celery", *(f"{node}.{it}" for it in ("prepare", "finish", "decide", "call"))]
+    )
+    quiet = ("--without-gossip", "--without-mingle", "--without-heartbeat")
+    with ExitStack() as stack:
+        stack.enter_context(scenarios.running("django", "concord", "sweep"))
+        worker = ("celery", "--app=shop:app", "worker", "--pool=solo", f"--queues={queues}", *quiet)
+        stack.enter_context(scenarios.running(*worker))
+        run("recover", instances)
+
+
+if __name__ == "__main__":
+    main(sys.argv[1])

@@ -1,0 +1,58 @@
+"""A project with every kind of store. The test copies it and writes `servers.json` beside it."""
+
+import json
+from pathlib import Path
+
+import django
+
+FOLDER = Path(__file__).parent
+SERVERS = json.loads((FOLDER / "servers.json").read_text())
+# Generous, so that a busy machine is not mistaken for lost data.
+TIMEOUTS = {"CONNECT": 20, "DEADLINE": 20}
+
+SECRET_KEY = "only-for-tests"
+INSTALLED_APPS = ["django.contrib.auth", "django.contrib.contenttypes", "coordination", "shop"]
+INSTALLED_APPS += ["django_tasks"] if django.VERSION < (6, 0) else []
+DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
+DATABASES = {
+    "default": SERVERS["default"],
+    "shop": SERVERS["shop"],
+    "file": {"ENGINE": "django.db.backends.sqlite3", "NAME": FOLDER / "file.sqlite3"},
+}
+DATABASE_ROUTERS = ["coordination.routers.CoordinationRouter"]
+STORES = {
+    "redis": {"BACKEND": "redis", "LOCATION": f"{SERVERS['redis']}/0"},
+    "flushed": {"BACKEND": "redis", "LOCATION": f"{SERVERS['redis']}/3"},
+    "postgresql": {"BACKEND": "database", "USING": "default"},
+    "sqlite": {"BACKEND": "database", "USING": "file"},
+    "zookeeper": {"BACKEND": "zookeeper", "LOCATION": SERVERS["zookeeper"]},
+    "rabbitmq": {"BACKEND": "rabbitmq", "LOCATION": SERVERS["rabbitmq"]},
+}
+COORDINATION = {
+    "NODE": SERVERS["node"],
+    "STORES": {alias: store | {"OPTIONS": TIMEOUTS} for alias, store in STORES.items()},
+    "DEFAULT": "redis",
+    "PARTICIPANTS": [("worker.*", SERVERS["node"])],
+    "CONSENSUS": {"ACCEPTORS": ["redis", "postgresql", "zookeeper"], "DEADLINE": 20},
+    "CONTINUATIONS": ["shop.*"],
+    "FAILPOINTS": True,
+}
+CACHES = {
+    alias: {
+        "BACKEND": f"coordination.caches.{backend}",
+        "LOCATION": f"{SERVERS['redis']}/1",
+        "KEY_PREFIX": alias,
+        "TIMEOUT": 3600,
+        "OPTIONS": TIMEOUTS | options,
+    }
+    for alias, backend, options in (
+        ("default", "WriteNotifyCache", {}),
+        ("migrate", "WriteMigrateCache", {"OWNER_LEASE": 1}),
+        ("back", "WriteBackCache", {"SOURCE": "shop.sources.Products", "DURABILITY": "memory"}),
+    )
+}
+TASKS = {
+    alias: {"BACKEND": "coordination.django_tasks.QueueBackend", "OPTIONS": {"USING": store}}
+    for alias, store in (("default", "postgresql"), ("redis", "redis"))
+}
+CELERY_BROKER_URL = f"{SERVERS['redis']}/2"

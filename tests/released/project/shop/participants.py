@@ -1,0 +1,52 @@
+"""Participants named `caller.*` run in the calling process, and `worker.*` in a Celery worker."""
+
+from coordination import TCC, Saga, participant
+from shop.models import Step
+
+
+def record(using, scenario, name):
+    Step.objects.using(using).create(scenario=scenario, name=name)
+
+
+def register(process, using):
+    @participant(f"{process}.{using}", using=using)
+    def write(ctx, scenario):
+        record(using, scenario, "write")
+
+
+for process in ("caller", "worker"):
+    register(process, "default")
+    register(process, "shop")
+
+
+class Seat(TCC):
+    name, using = "caller.seat", "shop"
+
+    def reserve(self, ctx, scenario):
+        record("shop", scenario, "reserve")
+
+    def confirm(self, ctx, scenario):
+        record("shop", scenario, "confirm")
+
+    def cancel(self, ctx, scenario):
+        record("shop", scenario, "cancel")
+
+
+class Ship(Saga):
+    name, using = "caller.ship", "shop"
+
+    def action(self, ctx, scenario):
+        record("shop", scenario, "ship")
+
+    def compensate(self, ctx, scenario):
+        record("shop", scenario, "recall")
+
+
+class Decline(Saga):
+    name, using = "worker.decline", "default"
+
+    def action(self, ctx, scenario):
+        ctx.vote_no("out of stock")
+
+    def compensate(self, ctx, scenario):
+        record("default", scenario, "undo")

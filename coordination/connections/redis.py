@@ -73,6 +73,11 @@ class RedisStore:
         """Where it is, without user and password."""
         return self._server.pool.address
 
+    @property
+    def database(self) -> int:
+        """The number of its Redis database."""
+        return self._server.pool.database
+
     def call(self, *command: Argument, deadline_ms: int | None = None) -> Any:
         """Send one command and return its reply (bytes, int, None or a list of these).
 

@@ -28,6 +28,7 @@ class CoordinationConfig(AppConfig):
             testmode,
         )
         from coordination.caches import journal_checks  # noqa: F401
+        from coordination.connections import shared_clients  # noqa: F401  registers by import
         from coordination.http import checks as http_checks  # noqa: F401
         from coordination.locks import context  # noqa: F401  hears of every task that begins
         from coordination.workers import celery_workers  # noqa: F401  hears of a worker that begins

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import os
+import queue
 import signal
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from queue import SimpleQueue
 from types import FrameType
 from typing import Any
 
@@ -28,7 +28,7 @@ def told_to_stop(stop: threading.Event | None = None) -> Iterator[threading.Even
         yield stop or threading.Event()
         return
     told = threading.Event()
-    signalled: SimpleQueue[bool] = SimpleQueue()
+    signalled: queue.SimpleQueue[bool] = queue.SimpleQueue()
 
     process = os.getpid()
 

@@ -5,7 +5,6 @@ context variables and tenant, and afterwards the thread holds neither, nor a poo
 """
 
 import asyncio
-import os
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextvars import Context, copy_context
@@ -14,7 +13,7 @@ from typing import Protocol, TypeVar
 
 from asgiref.sync import AsyncToSync, _restore_context
 
-from coordination import timeouts
+from coordination import runtime, timeouts
 from coordination.connections import tenants
 from coordination.connections.renewing import release_connections
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
@@ -50,11 +49,12 @@ def bind_worker(serve: Callable[[], T]) -> Callable[[], T]:
     """As `bind`, for a long-lived thread that runs beside the caller and other such threads.
 
     It does not share the caller's `asgiref.local.Local` values: they include the clients of
-    Django's caches, of which some are not thread-safe.
+    Django's caches, of which some are not thread-safe. Nor is it the caller's Celery task to the
+    deadlock detector.
     """
     context = Context()
     for variable, value in copy_context().items():
-        if variable.name != "asgiref.local":
+        if variable.name not in ("asgiref.local", "coordination_tasks"):
             context.run(variable.set, value)
     return partial(_run_bound, serve, context, tenants.current())
 
@@ -92,7 +92,7 @@ class Threads:
         self._primitive = primitive
         self._of_each = of_each
         self._executors: dict[str, ThreadPoolExecutor] = {}
-        os.register_at_fork(after_in_child=self._executors.clear)
+        runtime.register(after_fork=self._drop_executors, pause=self._shut_down)
 
     async def run(self, call: Callable[[], T], *, store: Dated, calls: int = 1) -> T:
         """`call()` in a thread, within the deadline of the store, of which it makes so many calls.
@@ -101,7 +101,7 @@ class Threads:
         did not end, and whatever it raises.
         """
         bound = await abind(call) if self._needs_tenant else bind(call)
-        running = self._executor(store.alias).submit(bound)
+        running = self.executor(store.alias).submit(bound)
         try:
             async with timeouts.timeout(calls * store.deadline_ms / 1000 + GRACE_S):
                 return await asyncio.wrap_future(running)
@@ -120,9 +120,18 @@ class Threads:
 
     def submit(self, call: Callable[[], T], *, store: Dated) -> "Future[T]":
         """Let a thread run it; nobody has to wait."""
-        return self._executor(store.alias).submit(bind(call))
+        return self.executor(store.alias).submit(bind(call))
 
-    def _executor(self, alias: str) -> ThreadPoolExecutor:
+    def _drop_executors(self) -> None:
+        self._executors.clear()
+
+    def _shut_down(self) -> None:
+        while self._executors:
+            runtime.start_thread(self._executors.popitem()[1].shutdown, "concord-shutdown")
+
+    def executor(self, alias: str) -> ThreadPoolExecutor:
+        """Return the threads of this process for a store."""
+        runtime.check_fork()
         if alias not in self._executors:
             name = f"concord-{self._primitive}-{alias}"
             # Two tasks may come here at once only from two event loops.

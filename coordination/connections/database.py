@@ -17,7 +17,7 @@ import psycopg
 from django.db import InterfaceError, OperationalError, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from coordination import clock
+from coordination import clock, runtime
 from coordination.connections import tenants
 from coordination.connections.database_errors import (
     NOT_IN_PREREQUISITE_STATE,
@@ -143,6 +143,7 @@ def _pipeline(connection: BaseDatabaseWrapper) -> Pipeline:
     """The pipeline of the alias's connection, which is opened if need be."""
     if connection.vendor != "postgresql":
         raise _no_postgresql(connection)
+    runtime.check_fork()
     raw = _open(connection)
     # The statements that a pipeline has prepared stay with the session, which Django's pool hands
     # from thread to thread. Without a pool, that reference cycle would keep the session open.
@@ -181,6 +182,7 @@ def json_of(value: Any) -> Any:
 
 def in_transaction(using: str) -> bool:
     """Whether the caller's thread has an `atomic()` block open, or autocommit off, on the alias."""
+    runtime.check_fork()
     connection = connections[using]
     if connection.in_atomic_block or not connection.settings_dict["AUTOCOMMIT"]:
         return True

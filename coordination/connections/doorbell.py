@@ -15,9 +15,10 @@ import threading
 import weakref
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
-from coordination import clock
+from coordination import clock, runtime
 
 logger = logging.getLogger(__name__)
 
@@ -48,19 +49,26 @@ class Doorbell:
         self._heard, self._wanted = heard, wanted
         self._start_afresh()
         _doorbells.add(self)
+        runtime.register(reset=self.forget)
 
     def _start_afresh(self) -> None:
         self._mutex = threading.Lock()
         self._thread: threading.Thread | None = None
         self._pipe: int | None = None
         self._path: Path | None = None
-        self.name = secrets.token_hex(8)
-        """Where to ring for this process."""
+        self._name = secrets.token_hex(8)
         self.works = True
         """Whether a pipe could be made here."""
 
+    @property
+    def name(self) -> str:
+        """Where to ring for this process."""
+        runtime.check_fork()
+        return self._name
+
     def start(self) -> bool:
         """Hear every ring from now on; whether rings may have been missed before."""
+        runtime.check_fork()
         with self._mutex:
             if self._thread is not None:
                 return False
@@ -74,11 +82,7 @@ class Doorbell:
                     logger.warning("waiters look for themselves, no pipe at %s: %s", path, error)
                 self.works = False
                 return True
-            thread = threading.Thread(
-                target=self._run, args=(pipe, path), name="concord-doorbell", daemon=True
-            )
-            thread.start()
-            self._thread = thread
+            self._thread = runtime.start_thread(partial(self._run, pipe, path), "concord-doorbell")
             return True
 
     def _run(self, pipe: int, path: Path) -> None:
@@ -96,12 +100,12 @@ class Doorbell:
             with self._mutex:
                 if self._wanted():
                     wanted_at = now
-                elif now - wanted_at > IDLE_S:
+                elif now - wanted_at > IDLE_S or runtime.pausing():
                     self._thread = self._pipe = None
                     os.close(pipe)
                     path.unlink(missing_ok=True)
                     # Somebody may just find that nobody reads this one, and take it away later.
-                    self.name = secrets.token_hex(8)
+                    self._name = secrets.token_hex(8)
                     return
 
     def take_down(self) -> None:
@@ -163,15 +167,10 @@ def _path(beside: Path, name: str) -> Path:
 _doorbells: "weakref.WeakSet[Doorbell]" = weakref.WeakSet()
 
 
-def _forget_all() -> None:
-    for doorbell in list(_doorbells):
-        doorbell.forget()
-
-
 def _take_down_all() -> None:
+    runtime.check_fork()
     for doorbell in list(_doorbells):
         doorbell.take_down()
 
 
-os.register_at_fork(after_in_child=_forget_all)
 atexit.register(_take_down_all)

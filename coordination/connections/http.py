@@ -7,7 +7,7 @@ bounds; `http.client` only parses.
 """
 
 import io
-import os
+import select
 import socket
 import ssl
 import threading
@@ -17,11 +17,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 from http.client import HTTPException, HTTPResponse
-from select import POLLIN, poll
 from typing import cast
 from urllib.parse import SplitResult, urlsplit
 
-from coordination import clock
+from coordination import clock, runtime
 
 ANSWER_BYTES_MAX = 64 * 1024
 IDLE_MAX = 8
@@ -67,8 +66,8 @@ class _Wire:
         """Whether the idle connection is open and clean: a silent one has no event."""
         if clock.monotonic() - self.used_at > IDLE_S:
             return False
-        waiting = poll()
-        waiting.register(self.socket, POLLIN)
+        waiting = select.poll()
+        waiting.register(self.socket, select.POLLIN)
         return not waiting.poll(0)
 
     def close(self) -> None:
@@ -105,6 +104,7 @@ class _Pool:
         self._idle: dict[Origin, deque[_Wire]] = {}
 
     def take(self, origin: Origin) -> _Wire | None:
+        runtime.check_fork()
         while True:
             with self._mutex:
                 idle = self._idle.get(origin)
@@ -139,7 +139,7 @@ class _Pool:
 
 
 _pool = _Pool()
-os.register_at_fork(after_in_child=_pool.forget_parents)
+runtime.register(reset=_pool.forget_parents)
 
 
 def post(
@@ -283,3 +283,6 @@ def _origin(parts: SplitResult, ca: str | None) -> Origin:
 def _shown(parts: SplitResult) -> str:
     """Without the query, which may hold a secret."""
     return f"{parts.scheme}://{parts.netloc}{parts.path}"
+
+
+runtime.register(after_patch=_context.cache_clear)

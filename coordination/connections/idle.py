@@ -1,16 +1,15 @@
 """Open connections of this process that nobody uses just now, to one server.
 
-One inherited over a fork hands one process the replies of another, so they belong to a pid and are
-let go in every forked child before any other code of it runs.
+One inherited over a fork hands one process the replies of another, so a forked child drops
+them before its first call.
 """
 
-import os
 import weakref
 from collections import deque
 from contextlib import suppress
 from typing import Any, ClassVar, Generic, Protocol, TypeVar
 
-from coordination import clock
+from coordination import clock, runtime
 
 LATE_S = 10.0
 """How long an answer that nobody waits for may take before its connection is given up."""
@@ -52,17 +51,19 @@ class Idle(Generic[AnyWire, AnyLate]):
     """Of more exchanges that nobody waits for, the oldest are given up."""
 
     def __init__(self) -> None:
-        self._pid = os.getpid()
         self._idle: deque[AnyWire] = deque()
         self._late: deque[AnyLate] = deque()
         # What nobody holds any more closes its connections instead of leaving them to chance.
         weakref.finalize(self, _close, self._idle).atexit = False
-        _every.add(self)
+        runtime.register(after_fork=self.forget, after_patch=self._reset_after_patch)
+
+    def _reset_after_patch(self) -> None:
+        self.drop()  # their sockets would block every greenlet
+        self.forget()
 
     def take_idle(self) -> AnyWire | None:
         """Return a usable one if there is any."""
-        if self._pid != os.getpid():
-            self.forget()
+        runtime.check_fork()
         if self._late:
             self._collect()
         while True:
@@ -124,14 +125,3 @@ def _close(idle: "deque[Any]") -> None:
             idle.pop().close()
         except IndexError:
             return
-
-
-_every: "weakref.WeakSet[Idle[Any, Any]]" = weakref.WeakSet()
-
-
-def _forget_all() -> None:
-    for idle in list(_every):
-        idle.forget()
-
-
-os.register_at_fork(after_in_child=_forget_all)

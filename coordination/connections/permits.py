@@ -1,6 +1,6 @@
 """Permits of one process: at most so many at once."""
 
-from queue import Empty, SimpleQueue
+import queue
 
 
 class Permits:
@@ -12,7 +12,7 @@ class Permits:
 
     def __init__(self, number: int) -> None:
         """All of them are free."""
-        self._free: SimpleQueue[None] = SimpleQueue()
+        self._free: queue.SimpleQueue[None] = queue.SimpleQueue()
         for _ in range(number):
             self._free.put(None)
 
@@ -20,7 +20,7 @@ class Permits:
         """Whether there was one within so many seconds."""
         try:
             self._free.get(timeout=timeout)
-        except Empty:
+        except queue.Empty:
             return False
         return True
 

@@ -8,7 +8,6 @@ then, through another connection, so it knows whether anything comes through at 
 
 import logging
 import math
-import os
 import secrets
 import threading
 import weakref
@@ -18,7 +17,7 @@ from typing import Any
 from django.db.backends.base.base import NO_DB_ALIAS
 from django.db.backends.signals import connection_created
 
-from coordination import clock
+from coordination import clock, runtime
 from coordination.connections.database_errors import StatementRefused
 from coordination.connections.postgresql_pool import Pool
 from coordination.connections.postgresql_wire import Wire, WireLost
@@ -69,9 +68,9 @@ class Listener:
         self._heard, self._missed, self._wanted = heard, missed, wanted
         self._start_afresh()
         _listeners.add(self)
+        runtime.register(reset=self.forget)
 
     def _start_afresh(self) -> None:
-        self._pid = os.getpid()
         self._mutex = threading.Lock()
         self._thread: threading.Thread | None = None
         self._wire: Wire | None = None
@@ -85,23 +84,20 @@ class Listener:
     @property
     def channel(self) -> str:
         """Where to notify this process."""
-        if self._pid != os.getpid():
-            self.forget()
+        runtime.check_fork()
         return self._channel
 
     def start(self) -> None:
         """Listen from now on, soon; `missed` is called once it does."""
-        if self._pid != os.getpid():
-            self.forget()
+        runtime.check_fork()
         with self._mutex:
             if self._thread is None:
                 self._stopping.clear()
-                thread = threading.Thread(target=self._run, name="concord-listener", daemon=True)
-                thread.start()
-                self._thread = thread
+                self._thread = runtime.start_thread(self._run, "concord-listener")
 
     def stop(self) -> None:
         """Listen no more, and close the connection; `start` begins again."""
+        runtime.check_fork()
         self._stopping.set()
         thread = self._thread
         if thread is not None and thread is not threading.current_thread():
@@ -158,7 +154,7 @@ class Listener:
             now = clock.monotonic()
             if self._wanted():
                 wanted_at = now
-            elif now - wanted_at > IDLE_S:
+            elif now - wanted_at > IDLE_S or runtime.pausing():
                 return
             if echoed and now - asked_at > ECHO_S:
                 asked_at, echoed = now, False
@@ -177,11 +173,6 @@ class Listener:
 _listeners: "weakref.WeakSet[Listener]" = weakref.WeakSet()
 
 
-def _forget_all() -> None:
-    for listener in list(_listeners):
-        listener.forget()
-
-
 def stop_all() -> None:
     """No listener of this process is connected any more; each begins again when it is wanted."""
     for listener in list(_listeners):
@@ -193,7 +184,6 @@ def _before_a_database_is_dropped(*, connection: Any, **_: Any) -> None:
         stop_all()
 
 
-os.register_at_fork(after_in_child=_forget_all)
 connection_created.connect(
     _before_a_database_is_dropped, dispatch_uid="coordination.connections.postgresql_listener"
 )

@@ -9,7 +9,7 @@ from django.db import connections
 from django.db.backends.base.base import NO_DB_ALIAS
 from django.db.backends.signals import connection_created
 
-from coordination import clock
+from coordination import clock, runtime
 from coordination.connections.database_errors import READ_ONLY, StatementRefused
 from coordination.connections.idle import Idle
 from coordination.connections.permits import Permits
@@ -73,8 +73,7 @@ class Pool(Idle[Wire, "Sent"]):
 
         Now: a connection is idle that has run the statement before.
         """
-        if self._pid != os.getpid():
-            self.forget()
+        runtime.check_fork()
         if self._late:
             self._collect()
         free = self._free
@@ -99,8 +98,7 @@ class Pool(Idle[Wire, "Sent"]):
         return None
 
     def _run(self, query: bytes, values: Sequence[bytes | None], until: float) -> list[Row]:
-        if self._pid != os.getpid():
-            self.forget()
+        runtime.check_fork()
         free = self._free
         if not free.acquire(timeout=max(0.0, until - clock.monotonic())):
             raise self._not_sent(f"all {OPEN_MAX} connections are in use")
@@ -173,7 +171,6 @@ class Pool(Idle[Wire, "Sent"]):
         self._idle.clear()
         self._late.clear()
         self._free = Permits(OPEN_MAX)
-        self._pid = os.getpid()
 
     def _aim(self) -> None:
         """Close the idle connections when Django's settings lead elsewhere by now."""

@@ -51,6 +51,7 @@ class Wire:
         self.hosts = session.hosts
         """The server that it leads to, and then the others."""
         self._pgconn = session.pgconn
+        self._pid = os.getpid()
         self._prepares = prepares and session.prepares
         self._prepared: dict[bytes, bytes] = {}
         self._numbers = itertools.count()
@@ -134,7 +135,8 @@ class Wire:
 
     def close(self) -> None:
         """End the connection; harmless when it has ended."""
-        self._pgconn.finish()
+        if self._pid == os.getpid():  # or a child would end the session of its parent
+            self._pgconn.finish()
 
     def abandon(self) -> None:
         """In a forked child: let go of the parent's socket without a word to the server."""

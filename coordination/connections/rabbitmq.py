@@ -24,7 +24,7 @@ from collections.abc import Callable, Mapping
 from enum import Enum
 from typing import Any, NamedTuple, TypeVar
 
-from coordination import clock
+from coordination import clock, runtime
 from coordination.connections.rabbitmq_address import address_of
 from coordination.connections.rabbitmq_answers import Answer, Call, Steps
 from coordination.connections.rabbitmq_channel import Arrived, Channel, Envelope, Verdict
@@ -104,6 +104,7 @@ class RabbitMQStore:
             raise InvalidArgument(f"RabbitMQ store {alias!r}: {error}.", store=alias) from None
         self._start_afresh()
         _stores.add(self)
+        runtime.register(reset=self._forked, pause=self.close)
 
     def _start_afresh(self) -> None:
         self._mutex = threading.Lock()
@@ -138,6 +139,7 @@ class RabbitMQStore:
             OutcomeUnknown: it began, and its end was not heard of in time.
             RabbitMQRefused: the server closed the channel; and whatever `steps` raises.
         """
+        runtime.check_fork()
         patience_s = (self.deadline_ms if deadline_ms is None else deadline_ms) / 1000
         call, own = Call(steps), Line(role, queue)
         line = own if own in self._unanswered else Line(role)
@@ -168,22 +170,26 @@ class RabbitMQStore:
 
     def blocked(self) -> bool:
         """Whether the server has put off its publishers."""
+        runtime.check_fork()
         present = list(self._wires.items())
         return any(wire.blocked for line, wire in present if line.role is Role.PUBLISH)
 
     def later(self, key: object, at: float, action: Callable[[], None]) -> None:
         """Call `action` in the thread of the connections at a monotonic time, once."""
+        runtime.check_fork()
         with self._mutex:
             self._timers[key] = (at, action)
             self._ring()
 
     def tell(self, action: Callable[[], None]) -> None:
         """Have something sent, without waiting for it; not at all when there is no connection."""
+        runtime.check_fork()
         if self._wires:
             self._hand(action)
 
     def close(self) -> None:
         """Send what was handed over and close the connections; the store stays usable."""
+        runtime.check_fork()
         with self._mutex:
             thread, self._closing = self._thread, True
             self._ring()
@@ -217,13 +223,11 @@ class RabbitMQStore:
         with self._mutex:
             if self._thread is None:
                 self._closing = False
-                self._bell = os.pipe()
-                for end in self._bell:
-                    os.set_blocking(end, False)
-                self._thread = threading.Thread(
-                    target=self._work, name="concord-rabbitmq", daemon=True
-                )
-                self._thread.start()
+                if self._bell is None:  # it is left over when no thread could be started
+                    self._bell = os.pipe()
+                    for end in self._bell:
+                        os.set_blocking(end, False)
+                self._thread = runtime.start_thread(self._work, "concord-rabbitmq")
             if not self._handed:
                 self._ring()
             self._handed.append(what)
@@ -361,15 +365,9 @@ class RabbitMQStore:
 _stores: weakref.WeakSet[RabbitMQStore] = weakref.WeakSet()
 
 
-def _forked() -> None:
-    for store in list(_stores):
-        store._forked()
-
-
 def _close_all() -> None:
     for store in list(_stores):
         store.close()
 
 
-os.register_at_fork(after_in_child=_forked)
 atexit.register(_close_all)

@@ -1,6 +1,5 @@
 """Sockets to one Redis: opened by redis-py, used raw, never shared by two processes."""
 
-import os
 import weakref
 from collections.abc import Mapping
 from typing import Any
@@ -98,7 +97,6 @@ class Pool(Idle[Wire, Late]):
 
     def forget(self) -> None:
         """In a forked child: let go of the parent's sockets without a word to the server."""
-        self._pid = os.getpid()
         # redis-py compares pids: here it closes the descriptor and sends no shutdown.
         self.drop()
 

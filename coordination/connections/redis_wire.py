@@ -152,7 +152,9 @@ class Wire:
     def _write(self, data: bytes, until: float) -> int:
         """Write what fits, and wait for room where nothing does; returns how much it was."""
         try:
-            return self._socket.send(data, self._now)
+            if sent := self._socket.send(data, self._now):
+                return sent
+            _await(self._writable(), until)  # gevent's TLS socket returns 0 when it is full
         except ssl.SSLWantReadError:
             _await(self._poll, until)
         except (BlockingIOError, ssl.SSLWantWriteError):

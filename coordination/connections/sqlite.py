@@ -8,17 +8,15 @@ Source: sqlite.org, "How To Corrupt An SQLite Database File", 2.6: a connection,
 remembers of it, must not be carried over a fork. So it is closed before each.
 """
 
-import os
 import random
 import sqlite3
 import threading
 import time
-import weakref
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from coordination import clock
+from coordination import clock, runtime
 from coordination.connections.mounts import network_filesystem
 from coordination.exceptions import NotSupportedByStore, OutcomeUnknown, StoreUnavailable
 
@@ -84,7 +82,12 @@ class Sidecar:
         self._connection: sqlite3.Connection | None = None
         self._opened: tuple[Path, int, int] | None = None
         """Path, device and inode of what is open."""
-        _sidecars.add(self)
+        runtime.register(
+            before_fork=self._before_fork,
+            after_fork_in_parent=self._after_fork,
+            after_fork=self._after_fork_in_child,
+            after_patch=self._replace_mutex,
+        )
 
     def __del__(self) -> None:
         """Other settings leave a store behind, and nobody else closes it."""
@@ -106,6 +109,7 @@ class Sidecar:
         Raises StoreUnavailable when it did not take place, OutcomeUnknown when its end is not
         known, NotSupportedByStore when the file cannot be where it should.
         """
+        runtime.check_fork()
         # Garbage is collected anywhere, and a generator that ends so may give back a lock. SQLite
         # would crash when a connection is used, or closed, in the middle of its own work.
         if self._mutex._is_owned():  # type: ignore[attr-defined]
@@ -131,13 +135,14 @@ class Sidecar:
 
     def close(self) -> None:
         """Close the file; the next call opens it again."""
+        runtime.check_fork()
         with self._mutex:
             self._close()
 
     def _begun(self, until: float, begin: str) -> sqlite3.Connection:
         try:
             connection = self._open(until)
-            _patiently(lambda: connection.execute(begin), until)
+            retry_while_busy(lambda: connection.execute(begin), until)
         except (sqlite3.Error, OSError) as error:
             self._close()
             raise self._unavailable(str(error)) from error
@@ -158,7 +163,7 @@ class Sidecar:
             )
         connection = sqlite3.connect(path, timeout=0, isolation_level=None, check_same_thread=False)
         self._connection = connection
-        _patiently(lambda: connection.execute("PRAGMA journal_mode = WAL"), until)
+        retry_while_busy(lambda: connection.execute("PRAGMA journal_mode = WAL"), until)
         # Not FULL: a power cut that takes the last commits takes all holders, on this host, too.
         connection.execute("PRAGMA synchronous = NORMAL")
         self._migrate(connection, until)
@@ -171,7 +176,7 @@ class Sidecar:
         if _marks(connection) == (self._application, len(self._schema)):
             return
         # Alone: another process may just be making the tables.
-        _patiently(lambda: connection.execute("BEGIN IMMEDIATE"), until)
+        retry_while_busy(lambda: connection.execute("BEGIN IMMEDIATE"), until)
         try:
             for version in self._schema[self._version(connection) :]:
                 for statement in version.split(";\n"):
@@ -241,8 +246,11 @@ class Sidecar:
         with suppress(RuntimeError):  # it was not to be had
             self._mutex.release()
 
-    def _after_fork_in_child(self) -> None:
+    def _replace_mutex(self) -> None:
         self._mutex = threading.RLock()
+
+    def _after_fork_in_child(self) -> None:
+        self._replace_mutex()
         if self._connection is not None:
             _inherited.append(self._connection)  # closing it would be the parent's undoing
             self._connection = self._opened = None
@@ -255,7 +263,7 @@ def _marks(connection: sqlite3.Connection) -> tuple[int, int]:
     return application, version
 
 
-def _patiently(attempt: Callable[[], object], until: float) -> None:
+def retry_while_busy(attempt: Callable[[], object], until: float) -> None:
     """Try again while another process writes. Raises sqlite3.OperationalError at `until`."""
     pause_s = PAUSE_S
     while True:
@@ -279,27 +287,4 @@ def _identity(path: Path) -> tuple[Path, int, int] | None:
     return path, found.st_dev, found.st_ino
 
 
-_sidecars: "weakref.WeakSet[Sidecar]" = weakref.WeakSet()
 _inherited: list[sqlite3.Connection] = []
-_forking: list[Sidecar] = []
-
-
-def _before() -> None:
-    _forking[:] = list(_sidecars)
-    for sidecar in _forking:
-        sidecar._before_fork()
-
-
-def _after() -> None:
-    for sidecar in _forking:
-        sidecar._after_fork()
-    _forking.clear()
-
-
-def _after_in_child() -> None:
-    for sidecar in _forking:
-        sidecar._after_fork_in_child()
-    _forking.clear()
-
-
-os.register_at_fork(before=_before, after_in_parent=_after, after_in_child=_after_in_child)

@@ -5,30 +5,33 @@ waits for others that write no longer than its deadline, or than Django would. T
 take turns: with SQLite alone who has waited longest sleeps longest before he looks again.
 """
 
-import os
 import sqlite3
+import threading
 from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext, suppress
-from threading import Lock
 from typing import Any
 
 import django.db
 from django.db import connections
 
-from coordination import clock
+from coordination import clock, runtime
 from coordination.connections import database
-from coordination.connections.sqlite import is_in_memory, require_supported_version
+from coordination.connections.sqlite import (
+    is_in_memory,
+    require_supported_version,
+    retry_while_busy,
+)
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 
 DJANGO_TIMEOUT_MS = 5_000
 """How long Python's sqlite3 waits for others who write, unless OPTIONS say otherwise."""
 
 
-_turns: defaultdict[str, Lock] = defaultdict(Lock)
+_turns: defaultdict[str, threading.Lock] = defaultdict(lambda: threading.Lock())  # noqa: PLW0108 - gevent may patch it later
 """Of each alias: held by the thread that writes there."""
 # In a child nobody would give back what another thread had.
-os.register_at_fork(after_in_child=_turns.clear)
+runtime.register(reset=_turns.clear)
 
 
 class DjangoFile:
@@ -56,7 +59,11 @@ class DjangoFile:
             with self._patient(raw, deadline_ms), self._joined(connection):
                 yield raw
             return
-        with self._turn(deadline_ms) as left_ms, self._patient(raw, left_ms), self._own(raw):
+        with (
+            self._turn(deadline_ms) as left_ms,
+            self._patient(raw, left_ms) as wait_ms,
+            self._own(raw, wait_ms),
+        ):
             yield raw
 
     @contextmanager
@@ -84,6 +91,7 @@ class DjangoFile:
             raise self._unavailable(error) from error
 
     def _opened(self) -> Any:
+        runtime.check_fork()
         require_supported_version(self._store)
         connection = connections[self._using]
         try:
@@ -104,21 +112,22 @@ class DjangoFile:
             turn.release()
 
     @contextmanager
-    def _patient(self, raw: sqlite3.Connection, deadline_ms: int) -> Iterator[None]:
+    def _patient(self, raw: sqlite3.Connection, deadline_ms: int) -> Iterator[int]:
         options = connections.settings[self._using]["OPTIONS"]
         former_ms = int(float(options.get("timeout", DJANGO_TIMEOUT_MS / 1000)) * 1000)
-        raw.execute(f"PRAGMA busy_timeout = {min(former_ms, deadline_ms)}")
+        wait_ms = min(former_ms, deadline_ms)
+        raw.execute(f"PRAGMA busy_timeout = {wait_ms}")
         try:
-            yield
+            yield wait_ms
         finally:
             with suppress(sqlite3.Error):
                 raw.execute(f"PRAGMA busy_timeout = {former_ms}")
 
     @contextmanager
-    def _own(self, raw: sqlite3.Connection) -> Iterator[None]:
+    def _own(self, raw: sqlite3.Connection, wait_ms: int) -> Iterator[None]:
         try:
             # Not DEFERRED: who reads first, and then may not write, has waited for nothing.
-            raw.execute("BEGIN IMMEDIATE")
+            _execute_waiting(raw, "BEGIN IMMEDIATE", wait_ms)
             yield
         except BaseException as error:
             self._roll_back(raw, error)
@@ -126,7 +135,7 @@ class DjangoFile:
                 raise self._unavailable(error) from error
             raise
         try:
-            raw.execute("COMMIT")
+            _execute_waiting(raw, "COMMIT", wait_ms)
         except sqlite3.Error as error:
             if not raw.in_transaction:
                 # SQLite ended it by itself: its last page may have reached the disk, or not.
@@ -159,3 +168,16 @@ class DjangoFile:
             store=self._store,
             reason=told,
         )
+
+
+def _execute_waiting(raw: sqlite3.Connection, statement: str, wait_ms: int) -> None:
+    """Run a statement that waits for the file's lock, which another greenlet may hold."""
+    if not runtime.uses_greenlets():
+        raw.execute(statement)
+        return
+    # SQLite's own wait would block all greenlets, and so the one that has to commit first.
+    raw.execute("PRAGMA busy_timeout = 0")
+    try:
+        retry_while_busy(lambda: raw.execute(statement), clock.monotonic() + wait_ms / 1000)
+    finally:
+        raw.execute(f"PRAGMA busy_timeout = {wait_ms}")

@@ -12,19 +12,21 @@ import math
 import os
 import sys
 import threading
+import time
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 from enum import StrEnum
+from functools import partial
 from typing import Any
 
 from kazoo.client import KazooClient
 from kazoo.exceptions import AuthFailedError, ZookeeperError
-from kazoo.handlers.threading import KazooTimeoutError
+from kazoo.handlers.threading import KazooTimeoutError, SequentialThreadingHandler
 from kazoo.hosts import collect_hosts
 from kazoo.protocol.serialization import Connect
 from kazoo.protocol.states import KazooState, KeeperState
 
-from coordination import clock
+from coordination import clock, runtime
 from coordination.connections.zookeeper_errors import (
     NOT_ANSWERED,
     ReplyLost,
@@ -102,10 +104,21 @@ class ZooKeeperStore:
         self._heard: list[Heard] = []
         self._start_afresh()
         _stores.add(self)
+        runtime.register(reset=self._forked, pause=self._pause)
 
     def _start_afresh(self) -> None:
         self._mutex = threading.Lock()
         self._life: _Life | None = None
+
+    def _pause(self) -> None:
+        if not runtime.keeps_sessions():
+            self.close()
+        elif self._life is not None:
+            logger.warning(
+                "%r: uWSGI's master holds a lease, so its session stays open while it forks, and "
+                "a worker may hang. Set `py-call-uwsgi-fork-hooks` or `lazy-apps` in uWSGI.",
+                self,
+            )
 
     def listen(self, heard: Heard) -> None:
         """Tell `heard` of every change of the session, in a thread that must not be kept."""
@@ -114,6 +127,7 @@ class ZooKeeperStore:
     @property
     def session(self) -> int | None:
         """Number of the present session; ephemeral nodes with another are not this one's."""
+        runtime.check_fork()
         life = self._life
         client_id = None if life is None else life.client.client_id
         return None if client_id is None else client_id[0]
@@ -121,6 +135,7 @@ class ZooKeeperStore:
     @property
     def opened(self) -> bool:
         """Whether there is a client, connected or not."""
+        runtime.check_fork()
         return self._life is not None
 
     def ask(
@@ -160,6 +175,7 @@ class ZooKeeperStore:
         `ring` is called in another thread as replies come. One that is left behind unanswered is
         looked for by the next.
         """
+        runtime.check_fork()
         life = self._life
         if life is None or life.over or not life.connected.is_set():
             return None
@@ -173,11 +189,13 @@ class ZooKeeperStore:
 
     def check_silence(self) -> None:
         """Give up a connection on which requests get no answer."""
+        runtime.check_fork()
         if (life := self._life) is not None:
             life.check_silence()
 
     def close(self) -> None:
         """End the session; the store stays usable."""
+        runtime.check_fork()
         with self._mutex:
             life, self._life = self._life, None
         if life is not None:
@@ -189,6 +207,7 @@ class ZooKeeperStore:
 
     def _alive(self, until: float, *, opens: bool) -> "_Life":
         """A connected client, waiting for it no longer than allowed."""
+        runtime.check_fork()
         with self._mutex:
             former = life = self._life
             if life is None and not opens:
@@ -277,6 +296,18 @@ class ZooKeeperStore:
             life.forked()
 
 
+class _Handler(SequentialThreadingHandler):  # type: ignore[misc]
+    """Runs kazoo's threads as Concord's own, so that no greenlet of them survives a fork."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.sleep_func = time.sleep  # kazoo bound its own on import, perhaps before gevent's patch
+
+    def spawn(self, func: Callable[..., object], *args: Any, **kwargs: Any) -> threading.Thread:
+        # `retire` waits for them.
+        return runtime.start_thread(partial(func, *args, **kwargs), "concord-kazoo", joined=False)
+
+
 class _Life:
     """One kazoo client, from its start until it is retired."""
 
@@ -284,8 +315,10 @@ class _Life:
         self.client = KazooClient(
             hosts=store.address,
             timeout=store.requested_session_ms / 1000,
-            connection_retry=dict(RECONNECT),
+            connection_retry={**RECONNECT, "sleep_func": time.sleep},
+            command_retry={"sleep_func": time.sleep},
             logger=logger,
+            handler=_Handler(),
         )
         self._session_s = store.session_ms / 1000
         self._store = weakref.ref(store)
@@ -387,9 +420,7 @@ class _Life:
     def retire(self) -> threading.Thread:
         """End the session in a thread of its own: that may take as long as a session."""
         self._retired = True
-        thread = threading.Thread(target=self._end, name="concord-zookeeper-end", daemon=True)
-        thread.start()
-        return thread
+        return runtime.start_thread(self._end, "concord-zookeeper-end")
 
     def forked(self) -> None:
         """Let go, in a forked child, of what belongs to the parent."""
@@ -429,13 +460,9 @@ _SESSIONS = {
 _stores: "weakref.WeakSet[ZooKeeperStore]" = weakref.WeakSet()
 
 
-def _forked() -> None:
-    for store in list(_stores):
-        store._forked()
-
-
 def _close_all() -> None:
     """Close the sessions, so that what this process holds is free at once and not after them."""
+    runtime.check_fork()
     lives = [life for store in list(_stores) if (life := store._life) is not None]
     ends = [life.retire() for life in lives]
     until = clock.monotonic() + END_S
@@ -443,7 +470,6 @@ def _close_all() -> None:
         end.join(max(0.0, until - clock.monotonic()))
 
 
-os.register_at_fork(after_in_child=_forked)
 atexit.register(_close_all)
 
 __all__ = ["Session", "ZooKeeperRefused", "ZooKeeperStore"]

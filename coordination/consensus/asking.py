@@ -5,11 +5,11 @@ handing calls to threads takes longer than the acceptors do. Whatever may take s
 connecting does, is done in a thread.
 """
 
+import queue
 import select
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from queue import Empty, SimpleQueue
 from types import TracebackType
 from typing import Generic, Self, TypeVar
 
@@ -47,7 +47,7 @@ class Asked(Generic[T]):
         self.until = until
         """Monotonic seconds at which nobody listens any more; may be brought forward."""
         self._call = call
-        self._heard: SimpleQueue[Answer[T]] = SimpleQueue()
+        self._heard: queue.SimpleQueue[Answer[T]] = queue.SimpleQueue()
         self._bell = Bell()
         self._in_threads = 0
         self._ask_all(acceptors)
@@ -67,7 +67,7 @@ class Asked(Generic[T]):
         while self._in_threads:
             try:
                 answer = self._heard.get(timeout=max(0.0, self.until - clock.monotonic()))
-            except Empty:
+            except queue.Empty:
                 return
             self._in_threads -= 1
             yield answer
@@ -129,7 +129,7 @@ class Sent(Asked[list[Reply]]):
             while self._in_threads:
                 try:
                     answer = self._heard.get_nowait()
-                except Empty:
+                except queue.Empty:
                     break
                 self._in_threads -= 1
                 yield answer
@@ -181,7 +181,7 @@ class Sent(Asked[list[Reply]]):
 
 
 def _tell(
-    heard: "SimpleQueue[Answer[T]]",
+    heard: "queue.SimpleQueue[Answer[T]]",
     ring: Callable[[], None],
     acceptor: Acceptor,
     call: Callable[[Acceptor, int], T],

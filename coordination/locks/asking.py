@@ -1,9 +1,9 @@
 """What is sent to a store when somebody asks for a resource."""
 
-import os
 import secrets
 from itertools import count
 
+from coordination import runtime
 from coordination.identity import identity
 from coordination.locks import context
 from coordination.locks.options import Options
@@ -31,17 +31,15 @@ class _Calls:
 
     def __init__(self) -> None:
         self._start_afresh()
+        runtime.register(after_fork=self._start_afresh)
 
     def _start_afresh(self) -> None:
-        self._pid = os.getpid()
         self._process = secrets.token_hex(8)
         self._numbers = count(1)
 
     def next(self) -> str:
         """An id that no other call has."""
-        # uWSGI forks without Python's hooks, and two calls of one id would be one grant.
-        if self._pid != os.getpid():
-            self._start_afresh()
+        runtime.check_fork()
         return f"{self._process}{next(self._numbers):08x}"
 
 

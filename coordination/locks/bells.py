@@ -10,7 +10,7 @@ from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from coordination import timeouts
+from coordination import runtime, timeouts
 from coordination.locks.taken import Asked, Taken
 
 EARLY_MAX = 256
@@ -73,6 +73,10 @@ class Bells:
         self._bells: dict[str, Bell] = {}
         self._early: OrderedDict[str, bytes | None] = OrderedDict()
         """Who was rung before his bell hung there: the call that queues him has to return first."""
+        runtime.register(after_fork=self._drop_parents_waiters)
+
+    def _drop_parents_waiters(self) -> None:
+        self._bells.clear()
 
     def __len__(self) -> int:
         return len(self._bells)
@@ -80,6 +84,7 @@ class Bells:
     @contextmanager
     def hung(self, id_: str, bell: Bell | None = None) -> Iterator[Bell]:
         """The bell of one request during the block."""
+        runtime.check_fork()
         bell = self._bells[id_] = bell or Bell()
         if id_ in self._early:
             bell.ring(self._early.pop(id_, None))

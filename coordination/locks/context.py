@@ -5,12 +5,12 @@ what waits for another in a deadlock.
 """
 
 import asyncio
-import threading
 from contextvars import ContextVar
 from typing import Any
 
 from celery.signals import task_postrun, task_prerun
 
+from coordination import runtime
 from coordination.identity import identity
 
 _tasks: ContextVar[tuple[str, ...]] = ContextVar("coordination_tasks", default=())
@@ -21,12 +21,12 @@ Celery's own `current_task` takes longer than all the rest of asking for a lock 
 
 
 def current() -> str:
-    """The Celery task, asyncio task or thread that runs now."""
+    """The Celery task, asyncio task, thread or greenlet that runs now."""
     if tasks := _tasks.get():
         return f"task:{tasks[-1]}"
     if asyncio._get_running_loop() is not None and (running := asyncio.current_task()) is not None:
         return f"async:{identity()}:{running.get_name()}"
-    return f"thread:{identity()}:{threading.get_native_id()}"
+    return f"thread:{identity()}:{runtime.thread_id()}"
 
 
 @task_prerun.connect(dispatch_uid="coordination.locks.context")
@@ -37,3 +37,7 @@ def _begins(task_id: str = "", **_: Any) -> None:
 @task_postrun.connect(dispatch_uid="coordination.locks.context")
 def _ends(**_: Any) -> None:
     _tasks.set(_tasks.get()[:-1])
+
+
+# A child that a task forks is another context, and may wait for a lock of that task.
+runtime.register(after_fork=lambda: _tasks.set(()))

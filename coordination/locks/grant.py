@@ -14,7 +14,7 @@ from dataclasses import replace
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from coordination import clock
+from coordination import clock, runtime
 from coordination.exceptions import CoordinationError, LockLost, NotOwner
 from coordination.kernel.moments import moment
 from coordination.locks import asynchronous
@@ -118,6 +118,7 @@ class Grant:
     @property
     def lost(self) -> str | None:
         """Why it is no longer held, or None. Asks nobody."""
+        runtime.check_fork()
         if self._gone is None and not self._given_back and clock.monotonic() >= self.trusted_until:
             self.hear(patience_s=0)
             if clock.monotonic() >= self.trusted_until:
@@ -320,10 +321,17 @@ def _all_grants() -> "list[Grant]":
 
 
 def _belong_to_the_parent() -> None:
-    for grant in list(_grants):
-        grant._mutex = threading.Lock()
+    _replace_mutexes()
+    for grant in _all_grants():
         grant._renewals = grant._claim = None
         grant.lose("it belongs to the process this one was forked from")
 
 
-os.register_at_fork(after_in_child=_belong_to_the_parent)
+def _replace_mutexes() -> None:
+    for grant in _all_grants():
+        grant._mutex = threading.Lock()
+
+
+runtime.register(
+    after_fork=_belong_to_the_parent, after_patch=_replace_mutexes, holds_leases=held_here
+)

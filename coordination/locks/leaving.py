@@ -15,6 +15,7 @@ from typing import Final
 from django.db import connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
+from coordination import runtime
 from coordination.exceptions import (
     CoordinationError,
     LockLost,
@@ -191,12 +192,25 @@ class _Hook:
         self._leaving.committed(self.transaction)
 
 
-class _Left(threading.local):
+class _Left:
     """What this thread has left: transactions are a thread's own."""
 
     def __init__(self) -> None:
-        # Weak: what nothing is waited for any more has been given back.
-        self.by_kind: weakref.WeakValueDictionary[_Kind, _Leaving] = weakref.WeakValueDictionary()
+        self._local = threading.local()
+        runtime.register(after_patch=self._make_greenlet_local)
+
+    def _make_greenlet_local(self) -> None:
+        by_kind, self._local = self.by_kind, threading.local()
+        self._local.by_kind = by_kind
+
+    @property
+    def by_kind(self) -> "weakref.WeakValueDictionary[_Kind, _Leaving]":
+        try:
+            return self._local.by_kind  # type: ignore[no-any-return]
+        except AttributeError:
+            # Weak: what nothing is waited for any more has been given back.
+            self._local.by_kind = weakref.WeakValueDictionary()
+            return self.by_kind
 
 
 _Kind = tuple[LockStore, Resource, Mode, int]

@@ -5,13 +5,12 @@ renew in time is lost when this process may no longer trust it.
 """
 
 import logging
-import os
 import sys
 import threading
 from collections.abc import Iterable
 from weakref import WeakKeyDictionary
 
-from coordination import clock
+from coordination import clock, runtime
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.locks.grant import SHARE, Grant
 from coordination.locks.store import LockStore
@@ -33,12 +32,15 @@ class Renewals:
 
     def __init__(self) -> None:
         self._start_afresh()
+        runtime.register(
+            after_fork=self._start_afresh,
+            after_patch=self._replace_mutex,
+            pause=self._pause,
+            resume=self._resume,
+        )
 
     def _start_afresh(self) -> None:
-        self._pid = os.getpid()
-        # Reentrant: garbage is collected anywhere, and may give a grant back.
-        self._mutex = threading.RLock()
-        self._changed = threading.Condition(self._mutex)
+        self._replace_mutex()
         # Weak: what nobody can give back any more had better run out.
         self._due: WeakKeyDictionary[Grant, float] = WeakKeyDictionary()
         self._leaving: set[Grant] = set()
@@ -46,11 +48,25 @@ class Renewals:
         self._thread: threading.Thread | None = None
         self._sleeps_until = 0.0
 
+    def _replace_mutex(self) -> None:
+        # Reentrant: garbage is collected anywhere, and may give a grant back.
+        self._mutex = threading.RLock()
+        self._changed = threading.Condition(self._mutex)
+
+    def _pause(self) -> None:
+        with self._mutex:
+            self._changed.notify()
+
+    def _resume(self) -> None:
+        with self._mutex:
+            if self._due:
+                self._wake(min(list(self._due.values()), default=0.0))
+
     def watch(self, grant: Grant) -> None:
         """Renew it from now on."""
         if sys.is_finalizing():
             return  # the thread was stopped wherever it was, and may have kept the mutex
-        self._begin_in_child()
+        runtime.check_fork()
         with self._mutex:
             self._due[grant] = due = grant.due_at
             self._wake(due)
@@ -59,7 +75,7 @@ class Renewals:
         """Let the thread give it back, as soon as the store answers and until its lease ends."""
         if sys.is_finalizing():
             return
-        self._begin_in_child()
+        runtime.check_fork()
         with self._mutex:
             self._leaving.add(grant)
             self._due[grant] = due = clock.monotonic()
@@ -73,15 +89,9 @@ class Renewals:
             self._due.pop(grant, None)
             self._leaving.discard(grant)
 
-    def _begin_in_child(self) -> None:
-        if self._pid != os.getpid():  # uWSGI forks without Python's hooks
-            self._start_afresh()
-
     def _wake(self, due: float) -> None:
         if self._thread is None:
-            thread = threading.Thread(target=self._run, name="concord-renewals", daemon=True)
-            thread.start()
-            self._thread = thread
+            self._thread = runtime.start_thread(self._run, "concord-renewals")
         # Most leases are given back before they are due: it need not hear of every one.
         if due < self._sleeps_until:
             self._sleeps_until = due
@@ -105,7 +115,7 @@ class Renewals:
         """The grants whose turn it is; None when there have been none for a while."""
         idle = False
         with self._mutex:
-            while True:
+            while not runtime.pausing():
                 now = clock.monotonic()
                 due = [grant for grant, at in list(self._due.items()) if at <= now]
                 if due:
@@ -121,8 +131,9 @@ class Renewals:
                 if self._changed.wait(self._sleeps_until - now):
                     idle = False
                 elif idle and not self._due:
-                    self._thread = None
-                    return None
+                    break
+            self._thread = None
+            return None
 
     def _renew(self, due: Iterable[Grant]) -> None:
         by_store: dict[int, tuple[LockStore, list[Grant]]] = {}
@@ -196,5 +207,3 @@ class Renewals:
 
 
 process_renewals = Renewals()
-
-os.register_at_fork(after_in_child=process_renewals._start_afresh)

@@ -6,13 +6,12 @@ evidence and nothing decides from it: what cannot be told within `DEADLINE_MS` i
 """
 
 import logging
-import os
 from dataclasses import dataclass
 from functools import cache
 
 from django.db import connections
 
-from coordination import clock, conf
+from coordination import clock, conf, runtime
 from coordination.connections.postgresql_pool import Pool
 
 logger = logging.getLogger(__name__)
@@ -99,6 +98,7 @@ def tell(write: StaleWrite) -> None:
     Nothing is told where the coordinator's database is not PostgreSQL, which has no records.
     """
     try:
+        runtime.check_fork()
         using = conf.current().transactions.using
         if connections[using].vendor == "postgresql" and _restraint.allows(write, _now()):
             _write(using, write)
@@ -132,4 +132,4 @@ def _begin_anew() -> None:
     _restraint = Restraint()
 
 
-os.register_at_fork(after_in_child=_begin_anew)
+runtime.register(after_fork=_begin_anew)

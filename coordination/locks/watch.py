@@ -7,14 +7,13 @@ so all of it was true between the two.
 """
 
 import logging
-import os
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import timedelta
 
-from coordination import clock
+from coordination import clock, runtime
 from coordination.exceptions import CoordinationError
 from coordination.identity import identity
 from coordination.locks import grant  # not a name of it: whoever imports it first comes here
@@ -47,9 +46,9 @@ class Watch:
 
     def __init__(self) -> None:
         self._start_afresh()
+        runtime.register(reset=self._start_afresh, pause=self._pause)
 
     def _start_afresh(self) -> None:
-        self._pid = os.getpid()
         # Not the condition's own lock: a signal's handler that raises while a condition is entered
         # leaves it locked, and nobody would wait for a lock again.
         self._mutex = threading.Lock()
@@ -58,19 +57,19 @@ class Watch:
         self._thread: threading.Thread | None = None
         self._down: dict[str, float] = {}
 
+    def _pause(self) -> None:
+        with self._mutex:
+            self._changed.notify()
+
     @contextmanager
     def over(self, request: Request, bell: Bell) -> Iterator[Watched]:
         """Watch over a request that waits; its bell rings when it is to give way."""
-        if self._pid != os.getpid():  # uWSGI forks without Python's hooks
-            self._start_afresh()
+        runtime.check_fork()
         watched = Watched(bell)
         with self._mutex:
-            self._watched[request.id] = watched
             if self._thread is None:
-                self._thread = threading.Thread(
-                    target=self._run, name="concord-deadlocks", daemon=True
-                )
-                self._thread.start()
+                self._thread = runtime.start_thread(self._run, "concord-deadlocks")
+            self._watched[request.id] = watched
         try:
             yield watched
         finally:
@@ -88,7 +87,7 @@ class Watch:
         """Whether somebody waits long enough to be looked at; False ends the thread."""
         idle = 0
         with self._mutex:
-            while idle < 5:
+            while idle < 5 and (self._watched or not runtime.pausing()):
                 self._changed.wait(LOOK_S)
                 oldest = min((each.since for each in self._watched.values()), default=None)
                 if oldest is not None and clock.monotonic() - oldest >= AGE_S:
@@ -141,5 +140,3 @@ class Watch:
 
 
 process_watch = Watch()
-
-os.register_at_fork(after_in_child=process_watch._start_afresh)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from types import MappingProxyType
 
-from coordination import clock, registry
+from coordination import clock, registry, runtime
 from coordination.exceptions import ConflictError, CoordinationError, InvalidArgument
 from coordination.kernel.arguments import json_arguments
 from coordination.kernel.names import validate_name
@@ -61,12 +61,13 @@ class Membership:
         self.store = registry.route("ring", name, using=using)
         self.source = self._members = member_store(self.store)
         self.start_afresh()
+        runtime.register(after_fork=self.start_afresh, after_patch=self._replace_mutex)
 
     def start_afresh(self) -> None:
         """In a forked child: its parent is the member, and what it saw is old."""
         self._pid: int | None = None
         """The process that beats for this; None before the first use."""
-        self._mutex = threading.Lock()
+        self._replace_mutex()
         self._ring = Ring.of({})
         self._roster: Mapping[str, Member] = MappingProxyType({})
         self._me: Member | None = None
@@ -76,6 +77,9 @@ class Membership:
         """When the last beat was sent that was answered well, and until when it may be relied on.
         """
         self._watchers: list[_Watcher] = []
+
+    def _replace_mutex(self) -> None:
+        self._mutex = threading.Lock()
 
     def ring(self) -> Ring:
         """Who owns what, as it was heard of last: at most a second ago while the store answers.
@@ -136,6 +140,7 @@ class Membership:
         Raises StoreUnavailable or OutcomeUnknown when the store does not say so. It is asked again
         then until it does, and this process does not regard itself as a member in any case.
         """
+        runtime.check_fork()
         with self._mutex:
             self._trusted = NEVER
             if self._me is not None:

@@ -2,11 +2,11 @@
 
 import atexit
 import logging
-import os
 import threading
 from typing import Protocol
 from weakref import WeakSet
 
+from coordination import runtime
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 
 logger = logging.getLogger(__name__)
@@ -33,20 +33,32 @@ class Beating(Protocol):
     def tell(self) -> None:
         """Call those who want to know of changes."""
 
-    def start_afresh(self) -> None:
-        """Let go of what belongs to the process this one was forked from."""
-
 
 class Beats:
     """The memberships of this process."""
 
     def __init__(self) -> None:
-        self._followed: WeakSet[Beating] = WeakSet()
         self._start_afresh()
+        runtime.register(
+            after_fork=self._start_afresh,
+            after_patch=self._replace_mutex,
+            resume=self._resume,
+            holds_leases=self._has_members,
+        )
+
+    def _has_members(self) -> bool:
+        return bool(self._kept)
+
+    def _replace_mutex(self) -> None:
+        self._mutex = threading.Lock()
+
+    def _resume(self) -> None:
+        for each in list(self._followed):
+            self.follow(each)
 
     def _start_afresh(self) -> None:
-        self._pid = os.getpid()
-        self._mutex = threading.Lock()
+        self._replace_mutex()
+        self._followed: WeakSet[Beating] = WeakSet()
         self._kept: set[Beating] = set()
         """Members: they take part although nobody may have their membership any more."""
         self._silent: WeakSet[Beating] = WeakSet()
@@ -55,14 +67,11 @@ class Beats:
 
     def follow(self, each: Beating) -> None:
         """Beat for it as long as somebody has it."""
-        if self._pid != os.getpid():  # uWSGI forks without Python's hooks
-            self.forked()
+        runtime.check_fork()
         with self._mutex:
             self._followed.add(each)
             if self._thread is None:
-                thread = threading.Thread(target=self._run, name="concord-beats", daemon=True)
-                thread.start()
-                self._thread = thread
+                self._thread = runtime.start_thread(self._run, "concord-beats")
 
     def keep(self, each: Beating) -> None:
         """Beat for it as long as the process lives."""
@@ -80,7 +89,8 @@ class Beats:
 
     def end(self) -> None:
         """Let all members of this process leave, so that others need not wait for their leases."""
-        if self._kept and self._pid == os.getpid():
+        runtime.check_fork()
+        if self._kept:
             thread = threading.Thread(target=self._leave, name="concord-beats-end", daemon=True)
             thread.start()
             thread.join(END_S)
@@ -92,13 +102,6 @@ class Beats:
             except CoordinationError as error:
                 logger.info("%r did not leave: its lease runs out: %s", each, error)
 
-    def forked(self) -> None:
-        """In a forked child: nobody of the parent takes part here."""
-        followed, self._followed = list(self._followed), WeakSet()
-        self._start_afresh()
-        for each in followed:
-            each.start_afresh()
-
     def _run(self) -> None:
         pause = threading.Event()
         while self._turn():
@@ -108,7 +111,7 @@ class Beats:
         """Beat once for each; False when there is none."""
         with self._mutex:
             followed = list(self._followed)
-            if not followed:
+            if not followed or runtime.pausing():
                 self._thread = None
                 return False
         # A store that does not answer is waited for once: leases in others go on meanwhile.
@@ -136,5 +139,3 @@ class Beats:
 
 
 process_beats = Beats()
-
-os.register_at_fork(after_in_child=process_beats.forked)

@@ -9,10 +9,10 @@ from __future__ import annotations
 
 import itertools
 import logging
+import queue as stdlib_queue
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from queue import SimpleQueue
 from typing import TYPE_CHECKING
 
 from django.db import connections
@@ -63,7 +63,7 @@ class Runner:
         self._keeper = LeaseKeeper(queue)
         self._changed = threading.Condition()
         self._active = 0
-        self._begun: SimpleQueue[Delivery | None] = SimpleQueue()
+        self._begun: stdlib_queue.SimpleQueue[Delivery | None] = stdlib_queue.SimpleQueue()
         self._stop = threading.Event()
         self._op = operation_ids.new()
         """Of the next call that takes: made again, until its answer is known."""

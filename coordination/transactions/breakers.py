@@ -18,7 +18,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from coordination import clock, conf
+from coordination import clock, conf, runtime
 from coordination.connections import database
 from coordination.connections.database import UNREACHABLE, Statement, StatementRefused
 from coordination.exceptions import UnknownParticipant
@@ -61,15 +61,20 @@ class Breakers:
     """Those of one process, by name; only those that have failed last take room."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
+        self._replace_lock()
+        runtime.register(reset=self._replace_lock)
         self._failing: OrderedDict[str, tuple[Breaker, str]] = OrderedDict()
         self._blamed: dict[str, set[str]] = {}
         """By store, the participants that have failed since one of them answered."""
         self._look_at_ms = -LOOK_EVERY_MS
 
+    def _replace_lock(self) -> None:
+        self._lock = threading.Lock()
+
     @property
     def all_closed(self) -> bool:
         """Whether nobody has failed lately."""
+        runtime.check_fork()
         return not self._failing
 
     def ask(self, names: Sequence[str], *, using: str) -> Refused | None:

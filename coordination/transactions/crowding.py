@@ -9,7 +9,7 @@ once fewer wait.
 import threading
 from dataclasses import dataclass, field
 
-from coordination import clock
+from coordination import clock, runtime
 from coordination.workers.backlog import backlog
 
 WAITING_MAX = 100
@@ -18,7 +18,7 @@ LOOK_S = 1.0
 """For how long an answer of the broker holds."""
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, weakref_slot=True)
 class Crowding:
     """What this process knows of the queues of workers."""
 
@@ -26,8 +26,13 @@ class Crowding:
     """By queue: until when it holds, and whether it is long."""
     _mutex: threading.Lock = field(default_factory=threading.Lock)
 
+    def replace_mutex(self) -> None:
+        """Use a new lock: the old one may be held by a thread of the parent, or block gevent."""
+        self._mutex = threading.Lock()
+
     def is_long(self, queue: str) -> bool:
         """Whether more wait in it than `WAITING_MAX`; not where the broker does not tell."""
+        runtime.check_fork()
         with self._mutex:
             until, long = self._looked.get(queue, (0.0, False))
             if clock.monotonic() >= until:
@@ -38,3 +43,4 @@ class Crowding:
 
 
 process_crowding = Crowding()
+runtime.register(reset=process_crowding.replace_mutex)

@@ -6,14 +6,13 @@ first of those takes them all along at the next turn, which comes the later the 
 """
 
 import logging
-import os
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Generic, TypeVar
 
-from coordination import clock
+from coordination import clock, runtime
 from coordination.connections import database
 from coordination.connections.database import UNREACHABLE, StatementRefused
 from coordination.failpoints import hit
@@ -69,6 +68,7 @@ class Gathering(Generic[Item]):
 
     def join(self, item: Item) -> bool:
         """Have it done, with others if there are any; False: do it yourself."""
+        runtime.check_fork()
         place = _Place(item)
         try:
             with self._lock:
@@ -167,4 +167,4 @@ def _begin(begun: Sequence[NewTransaction]) -> bool:
 
 
 _beginning = Gathering(_begin, most=MOST, patience_s=PATIENCE_S)
-os.register_at_fork(after_in_child=_beginning.start_afresh)
+runtime.register(reset=_beginning.start_afresh)

@@ -9,16 +9,15 @@ import asyncio
 import json
 import logging
 import math
-import os
 import secrets
 import threading
 import time
-import weakref
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 
-from coordination import clock, conf, registry, timeouts
+from coordination import clock, conf, registry, runtime, timeouts
 from coordination.connections.redis import RedisStore
 from coordination.exceptions import CoordinationError
 from coordination.transactions.types import Outcome
@@ -109,17 +108,27 @@ class Mailbox:
         self._node = node
         self._poll_ms = poll_ms
         self._start_afresh()
-        _mailboxes.add(self)
+        runtime.register(reset=self._start_afresh, pause=self._pause)
 
     def _start_afresh(self) -> None:
         """Become the mailbox of this process; after a fork the parent's waiters are not ours."""
         named = f"concord:{{{self._node}}}:mailbox:{secrets.token_hex(8)}"
-        self.address: str = named if self._store is not None else ""
+        self._address = named if self._store is not None else ""
         self._lock = threading.Lock()
         self._waiters: dict[str, list[Expectation]] = {}
         self._reader: threading.Thread | None = None
         self._deaf = self._store is None
         self._delivers_from = 0.0
+
+    def _pause(self) -> None:
+        if self._reader is not None and self._store is not None:
+            self._push(self._store, {self._address: []})  # ends the reader's BLPOP
+
+    @property
+    def address(self) -> str:
+        """The Redis key that this process reads; empty without a store."""
+        runtime.check_fork()
+        return self._address
 
     @property
     def poll_s(self) -> float:
@@ -129,12 +138,15 @@ class Mailbox:
     @contextmanager
     def expect(self, gid: str) -> Iterator[Expectation]:
         """Be ready for the decision of ``gid`` during the block: enter before it can be sent."""
+        runtime.check_fork()
         expectation = Expectation(self)
         try:
             with self._lock:
                 self._waiters.setdefault(gid, []).append(expectation)
                 if self._reader is None and self._store is not None:
-                    self._reader = self._start_reader(self._store)
+                    self._reader = runtime.start_thread(
+                        partial(self._read, self._store), "concord-mailbox"
+                    )
             yield expectation
         finally:
             with self._lock:
@@ -193,13 +205,6 @@ class Mailbox:
             self._delivers_from = clock.monotonic() + DELIVERY_PAUSE_MS / 1000
             logger.warning("Decisions are not delivered, waiters read the rows: %s", error)
 
-    def _start_reader(self, store: RedisStore) -> threading.Thread:
-        reader = threading.Thread(
-            target=self._read, args=(store,), name="concord-mailbox", daemon=True
-        )
-        reader.start()
-        return reader
-
     def _wake(self, gid: str, decision: Decision) -> None:
         with self._lock:
             waiters = list(self._waiters.get(gid, ()))
@@ -221,7 +226,7 @@ class Mailbox:
                 self._deaf = False
             if reply is not None:
                 self._open(reply[1])
-            elif self._leave_when_idle():
+            if (reply is None or runtime.pausing()) and self._leave_when_idle():
                 return
 
     def _turn_deaf(self, error: CoordinationError) -> None:
@@ -257,14 +262,3 @@ def process_mailbox() -> Mailbox:
     alias = settings.transactions.mailbox
     store = registry.redis_store(alias) if alias is not None else None
     return Mailbox(store, node=settings.node, poll_ms=settings.transactions.poll_ms)
-
-
-_mailboxes: "weakref.WeakSet[Mailbox]" = weakref.WeakSet()
-
-
-def _start_all_afresh() -> None:
-    for mailbox in list(_mailboxes):
-        mailbox._start_afresh()
-
-
-os.register_at_fork(after_in_child=_start_all_afresh)

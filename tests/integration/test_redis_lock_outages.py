@@ -12,7 +12,6 @@ from coordination import lock, multilock
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.locks import asynchronous, waiting
 from coordination.locks.grant import Grant
-from coordination.locks.renewal import process_renewals
 from tests.contract.locks.asking import held, pass_time, until
 from tests.integration.deadlines import within
 from tests.integration.own_redis import OwnRedis, own_redis
@@ -125,15 +124,6 @@ async def test_a_task_that_is_cancelled_on_leaving_gives_back_though_no_thread_h
     await asyncio.wait(asyncio.all_tasks() - {asyncio.current_task()})
     free.set()
     held(await lock("a").aacquire(wait=10))
-
-
-def test_a_child_that_was_forked_without_hooks_gives_back_later_too(durable: OwnRedis) -> None:
-    with lock("a", ttl=20, renew=False):
-        # What uWSGI's child has of its parent: a thread that does not run here.
-        process_renewals._pid, process_renewals._thread = 0, threading.Thread()
-        durable.kill()
-    durable.start()
-    held(lock("a").acquire(wait=10)).release()
 
 
 @pytest.mark.parametrize("acquire", [waits, waits_in_loop])

@@ -49,7 +49,7 @@ def _none_goes(ledgers: None) -> Iterator[None]:
 
 def disconnect_threads() -> None:
     """Close what the threads behind the async twins have open, one task a thread."""
-    pool = threads._threads()
+    pool = threads._threads.executor("all")
     together = threading.Barrier(pool._max_workers)
 
     def close() -> None:

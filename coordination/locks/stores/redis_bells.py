@@ -13,14 +13,13 @@ reads, so one that does not hang any more is nobody's turn.
 """
 
 import logging
-import os
 import secrets
 import threading
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
-from coordination import clock
+from coordination import clock, runtime
 from coordination.connections.redis import RedisStore, Script
 from coordination.connections.redis_subscription import Subscription
 from coordination.exceptions import CoordinationError
@@ -62,11 +61,10 @@ class RedisBells:
         self._heard: list[Subscription] = []
         """One at most."""
         self._start_afresh()
-        _all.add(self)
+        runtime.register(reset=self._start_afresh)
 
     def _start_afresh(self) -> None:
         _close(self._heard)  # the parent's: redis-py sends nothing in another process
-        self._pid = os.getpid()
         self._bells = Bells()
         self._mutex = threading.Lock()
         self._thread: threading.Thread | None = None
@@ -83,14 +81,13 @@ class RedisBells:
     @property
     def channel(self) -> str:
         """What the scripts publish on. A channel is not a key."""
-        # uWSGI forks without Python's hooks.
-        if self._pid != os.getpid():
-            self._start_afresh()
+        runtime.check_fork()
         return self._channel
 
     @contextmanager
     def hung(self, id_: str, claiming: Claiming | None = None) -> Iterator[Bell]:
         """The bell of one request; it rings at once unless somebody listened all the time."""
+        runtime.check_fork()
         bell = RedisBell(self, id_, claiming)
         with self._bells.hung(id_, bell):
             if bell.loop is not None:
@@ -142,9 +139,7 @@ class RedisBells:
         """Let a thread read as soon as nobody else does."""
         with self._mutex:
             if self._thread is None:
-                thread = threading.Thread(target=self._run, name="concord-bells", daemon=True)
-                thread.start()
-                self._thread = thread
+                self._thread = runtime.start_thread(self._run, "concord-bells")
 
     def _run(self) -> None:
         self._own = own = Bell()
@@ -223,14 +218,3 @@ class RedisBell(Bell):
 def _close(heard: list[Subscription]) -> None:
     while heard:
         heard.pop().close()
-
-
-_all: "weakref.WeakSet[RedisBells]" = weakref.WeakSet()
-
-
-def _start_all_afresh() -> None:
-    for each in list(_all):
-        each._start_afresh()
-
-
-os.register_at_fork(after_in_child=_start_all_afresh)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import argparse
 import logging
 import sys
+import threading
 from collections.abc import Callable, Mapping
 from threading import Event as Flag
-from threading import Thread
 from typing import Any
 
 from coordination import conf, registry
@@ -127,7 +127,7 @@ def _run_for_ever() -> None:
             loop.join()
 
 
-def _loops(stop: Flag) -> list[Thread]:
+def _loops(stop: Flag) -> list[threading.Thread]:
     importer, observer, auditor = locks.make_importer(), make_observer(), make_auditor()
     lookout = Lookout(conf.current().transactions.using, importer)
 
@@ -137,9 +137,9 @@ def _loops(stop: Flag) -> list[Thread]:
         pace: Pace,
         stand_by: Callable[[], object] | None = None,
         stand_by_every_s: float = 1.0,
-    ) -> Thread:
+    ) -> threading.Thread:
         more = {"stand_by": stand_by, "stand_by_every_s": stand_by_every_s}
-        return Thread(
+        return threading.Thread(
             target=run, args=(name, step), kwargs={"pace": pace, "stop": stop, **more}, name=name
         )
 

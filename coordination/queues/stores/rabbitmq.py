@@ -11,16 +11,14 @@ confirmed: a process that is killed in between leaves two of the same id, never 
 
 from __future__ import annotations
 
-import os
 import threading
-import weakref
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 from datetime import UTC, datetime
 from types import MappingProxyType
 from typing import Any
 
-from coordination import clock
+from coordination import clock, runtime
 from coordination.connections.rabbitmq import RabbitMQStore
 from coordination.exceptions import (
     OutcomeUnknown,
@@ -78,7 +76,7 @@ class RabbitMQQueues(Unable):
         self._parting = Parting(self._publisher, ledger)
         self._sweeper = Sweeper(store, self._publisher, ledger)
         self._start_afresh()
-        _all.add(self)
+        runtime.register(reset=self._start_afresh)
 
     def _start_afresh(self) -> None:
         self._mutex = threading.Lock()
@@ -227,6 +225,7 @@ class RabbitMQQueues(Unable):
 
     def bell(self, queue: Declaration, op: str) -> AbstractContextManager[Bell]:
         """What rings when there may be a message for the `reserve` with this op."""
+        runtime.check_fork()
         return self._bells.hung(op)
 
     def move(
@@ -373,6 +372,7 @@ class RabbitMQQueues(Unable):
         self._inbox(queue).empty(deadline_ms=patience_ms)
 
     def _inbox(self, queue: Declaration, *, known: bool = True) -> Inbox:
+        runtime.check_fork()
         with self._mutex:
             inbox = self._inboxes.get(queue.name)
             if inbox is None:
@@ -385,15 +385,3 @@ class RabbitMQQueues(Unable):
 def _left_ms(due: float) -> int:
     """Until then, and at least one: what has begun is tried to its end."""
     return max(1, int((due - clock.monotonic()) * 1000))
-
-
-_all: weakref.WeakSet[RabbitMQQueues] = weakref.WeakSet()
-
-
-def _forked() -> None:
-    """What was delivered to the parent is the parent's."""
-    for each in list(_all):
-        each._start_afresh()
-
-
-os.register_at_fork(after_in_child=_forked)

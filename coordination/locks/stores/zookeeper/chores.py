@@ -5,7 +5,7 @@ import sys
 import threading
 from collections.abc import Callable
 
-from coordination import clock
+from coordination import clock, runtime
 from coordination.exceptions import CoordinationError
 
 logger = logging.getLogger(__name__)
@@ -24,6 +24,7 @@ class Chores:
 
     def __init__(self) -> None:
         self.start_afresh()
+        runtime.register(pause=self._pause)
 
     def start_afresh(self) -> None:
         """Forget all, also the thread: in a forked child there is none."""
@@ -33,6 +34,12 @@ class Chores:
         self._changed = threading.Condition(self._mutex)
         self._due: dict[object, tuple[float, Chore]] = {}
         self._thread: threading.Thread | None = None
+
+    def _pause(self) -> None:
+        if not runtime.keeps_sessions():  # the session ends, and its chores with it
+            with self._mutex:
+                self._due.clear()
+                self._changed.notify()
 
     def clear(self) -> None:
         """Forget what was to be done."""
@@ -48,9 +55,7 @@ class Chores:
                 return
             self._due[key] = (clock.monotonic() + delay_s, chore)
             if self._thread is None:
-                thread = threading.Thread(target=self._run, name="concord-chores", daemon=True)
-                thread.start()
-                self._thread = thread
+                self._thread = runtime.start_thread(self._run, "concord-chores")
             self._changed.notify()
 
     def _run(self) -> None:
@@ -65,6 +70,9 @@ class Chores:
                 key = min(list(self._due), key=lambda each: self._due[each][0], default=None)
                 if key is not None and self._due[key][0] <= now:
                     return key, self._due.pop(key)[1]
+                if key is None and runtime.pausing():
+                    self._thread = None
+                    return None
                 left_s = IDLE_S if key is None else self._due[key][0] - now
                 if not self._changed.wait(left_s) and not self._due:
                     self._thread = None

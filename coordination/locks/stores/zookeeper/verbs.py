@@ -5,12 +5,12 @@ serves but those who hold and wait themselves. When the connection is lost, so i
 this process at once: its session may end without a word.
 """
 
-import os
 import weakref
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
+from coordination import runtime
 from coordination.connections.zookeeper import SILENCE_CHECKS, Session, ZooKeeperStore
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.locks.bells import Bell
@@ -54,7 +54,7 @@ class ZooKeeperLocks:
         self.deadline_ms = store.deadline_ms
         self._shared = Shared(store, node=node)
         self._reconciling = Reconciling(self._shared)
-        _made.add(self)
+        runtime.register(reset=self._shared.start_afresh)
         # The connection must not keep these locks alive.
         this = weakref.ref(self)
 
@@ -226,17 +226,3 @@ class ZooKeeperLocks:
             giving.serve_soon(shared, mine.resource, claim.record.mode if claim else None)
         shared.forget_calls(turn)
         return self._tick_s() if shared.has_any else None
-
-    def _forked(self) -> None:
-        self._shared.start_afresh()
-
-
-_made: "weakref.WeakSet[ZooKeeperLocks]" = weakref.WeakSet()
-
-
-def _forked() -> None:
-    for locks in list(_made):
-        locks._forked()
-
-
-os.register_at_fork(after_in_child=_forked)

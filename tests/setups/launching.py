@@ -39,6 +39,7 @@ class Project:
 
     def __init__(self, folder, redis_url, database):
         self.folder = folder
+        self._broker_url = f"{redis_url}/0"
 
         def cache(backend, number, **options):
             return {
@@ -82,6 +83,7 @@ class Project:
             "DJANGO_SETTINGS_MODULE": f"{PACKAGE}.settings",
             "SETUP_SETTINGS": json.dumps(self.settings),
             "PYTHONPATH": os.pathsep.join([str(ROOT), str(self.folder)]),
+            "CELERY_BROKER_URL": self._broker_url,
             "HOME": str(self.folder),
         }
 

@@ -78,6 +78,7 @@ def test_rotating_password(project, tmp_path):
 
 def test_schema_per_tenant(project, tmp_path):
     shared = ["django_tenants", f"{PACKAGE}.tenants", "coordination", "django_tasks"]
+    shared.append("django.contrib.contenttypes")
     project.database["ENGINE"] = "django_tenants.postgresql_backend"
     project.settings |= {
         "SHARED_APPS": shared,

@@ -11,11 +11,13 @@ from contextvars import Context, copy_context
 from functools import partial
 from typing import Protocol, TypeVar
 
-from asgiref.sync import AsyncToSync, _restore_context
+from asgiref.sync import AsyncToSync, _restore_context, sync_to_async
+from django.db import connections
 
 from coordination import runtime, timeouts
 from coordination.connections import tenants
-from coordination.connections.renewing import release_connections
+from coordination.connections.event_loop import blocks_orm_thread, is_in_request
+from coordination.connections.renewing import has_pools, holds_pooled, release_connections
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
 
 GRACE_S = 0.25
@@ -147,6 +149,25 @@ def has_sync_caller() -> bool:
     Then `sync_to_async` runs a call in that code's thread, within its transaction.
     """
     return getattr(AsyncToSync.executors, "current", None) is not None
+
+
+async def orm_thread_holds_pooled_connection() -> bool:
+    """Return whether the request's own thread has an idle connection of Django's pool.
+
+    A call that needs the database should then run there. If each request kept one connection and
+    waited for another, a few concurrent requests would exhaust the pool and wait for each other.
+    """
+    if not has_pools() or blocks_orm_thread() or not (has_sync_caller() or is_in_request()):
+        return False
+    try:
+        return await sync_to_async(_holds_idle_pooled_connection)()
+    except RuntimeError:  # the task has outlived its request, and so that thread
+        return False
+
+
+def _holds_idle_pooled_connection() -> bool:
+    own = connections.all(initialized_only=True)
+    return any(map(holds_pooled, own)) and not any(each.in_atomic_block for each in own)
 
 
 def refuse_in_event_loop(verb: str, instead: str) -> None:

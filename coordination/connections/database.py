@@ -35,6 +35,7 @@ from coordination.connections.pipeline import (
     log_unheard,
     wait,
 )
+from coordination.connections.renewing import holds_pooled
 from coordination.exceptions import NotSupportedByStore, StoreUnavailable
 
 __all__ = [
@@ -147,7 +148,7 @@ def _pipeline(connection: BaseDatabaseWrapper) -> Pipeline:
     raw = _open(connection)
     # The statements that a pipeline has prepared stay with the session, which Django's pool hands
     # from thread to thread. Without a pool, that reference cycle would keep the session open.
-    owner = raw if getattr(raw, "_pool", None) is not None else connection
+    owner = raw if holds_pooled(connection) else connection
     known: Pipeline | None = owner.__dict__.get("concord_pipeline")
     if known is None or known.raw is not raw:
         known = owner.__dict__["concord_pipeline"] = Pipeline(raw)
@@ -155,6 +156,11 @@ def _pipeline(connection: BaseDatabaseWrapper) -> Pipeline:
 
 
 def _open(connection: BaseDatabaseWrapper) -> psycopg.Connection[None]:
+    if connection.in_atomic_block and connection.closed_in_transaction:
+        raise StoreUnavailable(
+            f"the connection to database {connection.alias!r} was closed inside atomic()",
+            store=connection.alias,
+        )
     if connection.connection is None:
         try:
             # Not the wrapper's own attribute: a pipeline under way puts its waiting there.
@@ -166,11 +172,6 @@ def _open(connection: BaseDatabaseWrapper) -> psycopg.Connection[None]:
     raw: psycopg.Connection[None] = connection.connection
     if raw.closed:
         connection.close()
-        if connection.connection is not None:  # Django keeps it until its atomic() is left
-            raise StoreUnavailable(
-                f"the connection to database {connection.alias!r} was closed inside atomic()",
-                store=connection.alias,
-            )
         return _open(connection)
     return raw
 

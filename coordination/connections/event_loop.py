@@ -1,8 +1,21 @@
-"""Access to a thread's own Django connections while an event loop runs in that thread."""
+"""Which thread has the Django connections of a coroutine, and how to reach them."""
 
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
+
+from asgiref.sync import SyncToAsync
+
+
+def is_in_request() -> bool:
+    """Return whether this coroutine serves an ASGI request, which has an ORM thread of its own."""
+    return SyncToAsync.thread_sensitive_context.get(None) is not None
+
+
+def blocks_orm_thread() -> bool:
+    """Return whether this loop runs inside `sync_to_async`, where another such call deadlocks."""
+    outer = getattr(SyncToAsync.threadlocal, "main_event_loop", None)
+    return outer is not None and outer is not asyncio.get_running_loop() and outer.is_running()
 
 
 @contextmanager

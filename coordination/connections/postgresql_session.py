@@ -23,6 +23,7 @@ from psycopg.pq import PollingStatus
 from coordination import clock
 from coordination.connections.deadlines import wait_until
 from coordination.connections.event_loop import outside_event_loop
+from coordination.connections.renewing import without_pool
 
 ADDRESS_KEYS = ("host", "hostaddr", "port")
 
@@ -99,10 +100,9 @@ def one_line(error: Exception) -> str:
 @contextmanager
 def _private_wrapper(alias: str, driver: "_Driver") -> Iterator[Any]:
     """Yield a new connection object of Django's, which is `connections[alias]` meanwhile."""
-    wrapper: Any = connections.create_connection(alias)
-    options = dict(wrapper.settings_dict["OPTIONS"])
-    pool = options.pop("pool", None)
-    wrapper.settings_dict = {**wrapper.settings_dict, "OPTIONS": options, "AUTOCOMMIT": True}
+    wrapper: Any = without_pool(alias)
+    wrapper.settings_dict["AUTOCOMMIT"] = True
+    pool = connections.settings[alias]["OPTIONS"].get("pool")
     # A pool's own class of connections is how psycopg_pool rotates passwords.
     driver.connection_class = pool.get("connection_class") if isinstance(pool, dict) else None
     wrapper.Database = driver

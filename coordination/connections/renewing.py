@@ -32,6 +32,37 @@ def release_connections() -> None:
                 connection.close_if_unusable_or_obsolete()
 
 
+def return_pooled_connections() -> None:
+    """Return this thread's connections to Django's pools before it waits. Others stay open."""
+    for connection in connections.all(initialized_only=True):
+        if holds_pooled(connection) and not connection.in_atomic_block:
+            with suppress(django.db.Error):
+                connection.close_if_unusable_or_obsolete()  # with a pool, CONN_MAX_AGE is 0
+
+
+def holds_pooled(connection: BaseDatabaseWrapper) -> bool:
+    """Return whether this connection object has taken a connection from Django's pool."""
+    return getattr(connection.connection, "_pool", None) is not None
+
+
+def has_pools() -> bool:
+    """Return whether any database uses Django's connection pool."""
+    return any(each["OPTIONS"].get("pool") for each in connections.settings.values())
+
+
+def without_pool(using: str) -> BaseDatabaseWrapper:
+    """Return a new connection object that bypasses Django's pool.
+
+    For a thread that needs a second connection while it holds one: if all holders of the pool's
+    connections asked it for another, they would wait for each other.
+    """
+    connection = connections.create_connection(using)
+    options = dict(connection.settings_dict["OPTIONS"])
+    options.pop("pool", None)
+    connection.settings_dict = {**connection.settings_dict, "OPTIONS": options}
+    return connection
+
+
 def _close_if_standby(connection: BaseDatabaseWrapper) -> None:
     raw = connection.connection
     if raw is None or connection.vendor != "postgresql" or not connection.errors_occurred:

@@ -1,24 +1,24 @@
 """The schema that django-tenants has selected on each of a thread's database connections.
 
 django-tenants keeps the tenant on Django's connection object, which belongs to one thread, so
-work that moves to another thread or process has to take the tenant along. The package itself is
-never imported: its backend is recognized by its `set_tenant` method.
+work that moves to another thread or process has to take the tenant along. The package is
+optional: its backend is recognized by its `set_tenant` method.
 """
 
-import asyncio
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cache
 from typing import Any
 
-from asgiref.sync import SyncToAsync, sync_to_async
+from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.db.utils import load_backend
 
-from coordination.connections.event_loop import outside_event_loop
+from coordination.connections.event_loop import blocks_orm_thread, is_in_request, outside_event_loop
+from coordination.exceptions import InvalidArgument
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,21 +82,10 @@ async def acurrent() -> Tenants:
         return {}
     if own := current():
         return own
-    if _blocks_orm_thread():
+    if blocks_orm_thread():
         return _of_thread()
     of_orm = await sync_to_async(current)()
     return of_orm if of_orm or is_in_request() else _of_thread()
-
-
-def is_in_request() -> bool:
-    """Return whether this coroutine serves an ASGI request, which has an ORM thread of its own."""
-    return SyncToAsync.thread_sensitive_context.get(None) is not None
-
-
-def _blocks_orm_thread() -> bool:
-    """Return whether this loop runs inside `sync_to_async`, where another such call deadlocks."""
-    outer = getattr(SyncToAsync.threadlocal, "main_event_loop", None)
-    return outer is not None and outer is not asyncio.get_running_loop() and outer.is_running()
 
 
 def _of_thread() -> Tenants:
@@ -113,6 +102,47 @@ def activated(tenants: Tenants) -> Iterator[None]:
         yield
     finally:
         _select(previous)
+
+
+def schemas() -> dict[str, str]:
+    """Return the schemas of `current` by alias, for work that another process may run."""
+    return {alias: each.tenant.schema_name for alias, each in current().items()}
+
+
+def resolve(stored: Mapping[str, str]) -> Tenants:
+    """Return the tenants of what `schemas` returned, perhaps in another process.
+
+    Raises InvalidArgument for a schema that is gone: PostgreSQL would use the public one instead.
+    """
+    selected, found = current(), {}
+    for alias, schema in stored.items():
+        if alias in selected and selected[alias].tenant.schema_name == schema:
+            found[alias] = selected[alias]
+        else:
+            found[alias] = Selection(_load(alias, schema), include_public=True)
+    return found
+
+
+def _load(alias: str, schema: str) -> Any:
+    if alias not in aliases():
+        raise InvalidArgument(
+            f"This work belongs to tenant {schema!r}, but database {alias!r} does not use the "
+            "backend of django-tenants here. Give this process the settings of the web servers.",
+            store=alias,
+        )
+    with connections[alias].cursor() as cursor:
+        cursor.execute("SELECT 1 FROM pg_namespace WHERE nspname = %s", [schema])
+        if cursor.fetchone() is None:
+            raise InvalidArgument(
+                f"This work belongs to tenant {schema!r}, but database {alias!r} has no such "
+                "schema. Restore the schema, or discard the work.",
+                store=alias,
+            )
+    from django_tenants.postgresql_backend.base import FakeTenant
+    from django_tenants.utils import get_tenant_database_alias, get_tenant_model
+
+    rows = get_tenant_model()._base_manager.using(get_tenant_database_alias())
+    return rows.filter(schema_name=schema).first() or FakeTenant(schema)
 
 
 def _select(tenants: Tenants) -> None:

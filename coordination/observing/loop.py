@@ -13,6 +13,7 @@ from django.db import connections
 
 from coordination import clock
 from coordination.connections.database import StatementRefused
+from coordination.connections.renewing import return_pooled_connections
 from coordination.exceptions import CoordinationError
 from coordination.observing.fences import Fenced
 from coordination.pauses import pause_ms
@@ -69,6 +70,7 @@ def run(
             logger.warning("%s failed, again in %d ms: %s", name, wait_ms, error, exc_info=surprise)
             connections.close_all()
             pause_s = wait_ms / 1000
+        return_pooled_connections()
         stop.wait(pause_s)
     connections.close_all()
 

@@ -18,7 +18,8 @@ from typing import TYPE_CHECKING
 from django.db import connections
 
 from coordination import clock
-from coordination.connections.renewing import close_old_connections
+from coordination.connections import tenants
+from coordination.connections.renewing import close_old_connections, return_pooled_connections
 from coordination.exceptions import (
     CoordinationError,
     InvalidArgument,
@@ -38,7 +39,7 @@ from coordination.queues.traces import handling
 from coordination.queues.types import Settlement, Verb
 from coordination.queues.waiting import take
 from coordination.stopping import told_to_stop
-from coordination.threads import refuse_in_event_loop
+from coordination.threads import bind_worker, refuse_in_event_loop
 
 if TYPE_CHECKING:
     from coordination.queues.api import Queue
@@ -76,6 +77,7 @@ class Runner:
         Raises InvalidArgument in an event loop, and where the queue was declared otherwise.
         """
         refuse_in_event_loop("run()", "a thread")
+        return_pooled_connections()  # the handlers need them, and this thread does not
         # Its threads end first: leases are kept until their last message is settled.
         with told_to_stop(stop) as self._stop, self._keeper.running(), self._working():
             self._feed(self._stop)
@@ -85,7 +87,7 @@ class Runner:
         """Threads that work on what is begun, and have done so when the block is left."""
         # Of its own: a child that is forked in one of an executor tells its parent that it failed.
         threads = [
-            threading.Thread(target=self._serve, name=f"concord-consumer-{number}")
+            threading.Thread(target=bind_worker(self._serve), name=f"concord-consumer-{number}")
             for number in range(self._concurrency)
         ]
         try:
@@ -100,9 +102,12 @@ class Runner:
                     each.join()
 
     def _serve(self) -> None:
+        of_caller = tenants.current()
         try:
             while (delivery := self._begun.get()) is not None:
-                self._work(delivery)
+                # A tenant that one handler selects must not apply to the next message.
+                with tenants.activated(of_caller):
+                    self._work(delivery)
         finally:
             connections.close_all()
 

@@ -19,7 +19,7 @@ from django.utils import timezone
 
 from coordination import clock, conf, timeouts
 from coordination.connections.deadlines import bounded
-from coordination.connections.renewing import close_old_connections
+from coordination.connections.renewing import close_old_connections, return_pooled_connections
 from coordination.exceptions import CoordinationError
 from coordination.identity import identity
 from coordination.locks.asynchronous import in_thread
@@ -190,8 +190,11 @@ async def _in_database(call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) 
 
     def fresh() -> T:
         close_old_connections()
-        with bounded(conf.current().transactions.using):
-            return call(*args, **kwargs)
+        try:
+            with bounded(conf.current().transactions.using):
+                return call(*args, **kwargs)
+        finally:
+            return_pooled_connections()
 
     return await asyncio.get_running_loop().run_in_executor(_DATABASE, fresh)
 

@@ -18,6 +18,7 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.db import DatabaseError, InterfaceError
 
 from coordination.connections.database import StatementRefused
+from coordination.connections.renewing import return_pooled_connections
 from coordination.exceptions import CoordinationError
 from coordination.management import subcommands
 
@@ -46,6 +47,7 @@ class Command(BaseCommand):
 
     def handle(self, *_args: Any, **options: Any) -> None:
         """Run the chosen subcommand; a status other than 0 ends the process with it."""
+        return_pooled_connections()  # most subcommands only wait for their threads
         try:
             status = subcommand_modules()[options["subcommand"]].handle(options)
             sys.stdout.flush()

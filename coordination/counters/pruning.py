@@ -9,11 +9,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from django.db import transaction
-
 from coordination import conf
 from coordination.connections import database
 from coordination.connections.database import Statement
+from coordination.connections.orm_isolation import read_committed
 from coordination.counters.auditor import AUDIT
 from coordination.counters.foreign import CounterEventSource
 from coordination.counters.import_journal import KIND
@@ -59,7 +58,7 @@ class Pruner:
 
     def step(self) -> int:
         """Prune a batch; returns how much was looked at, 0 at the end of a round."""
-        with transaction.atomic(using=self._using):
+        with read_committed(self._using):
             keys = [row[0] for row in self._run(NEXT, self._after, ROWS_MAX)]
             gone = self._run(DELETE, EVENTS_MAX, keys, self._days, AUDIT)[0][0] if keys else 0
         if not gone:

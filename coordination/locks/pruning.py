@@ -12,11 +12,10 @@ from collections.abc import Sequence
 from itertools import groupby
 from typing import Any
 
-from django.db import transaction
-
 from coordination import conf
 from coordination.connections import database
 from coordination.connections.database import Statement
+from coordination.connections.orm_isolation import read_committed
 from coordination.locks.auditor import AUDIT
 from coordination.locks.projection import RESYNCED, fold
 from coordination.locks.record import state_of
@@ -83,9 +82,9 @@ class Pruner:
 
     def step(self) -> int:
         """Prune a batch; returns how many resources were looked at, 0 at the end of a round."""
-        with transaction.atomic(using=self._using):
+        with read_committed(self._using):
             forgotten = self._forget()
-        with transaction.atomic(using=self._using):
+        with read_committed(self._using):
             keys = self._next()
             again = self._compact(keys)
         if not again:

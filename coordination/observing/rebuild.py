@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from django.db import transaction
-
 from coordination.connections import database
 from coordination.connections.database import Statement
+from coordination.connections.orm_isolation import read_committed
 from coordination.observing.folding import Folding
 from coordination.observing.journal import CURSOR, Journal, Sequenced
 from coordination.observing.projections import Projection, Step
@@ -22,7 +21,7 @@ def rebuild(journal: Journal, projections: Sequence[Projection]) -> int:
     """Rebuild all records in one transaction; returns how many events were folded."""
     folding = Folding(projections)
     folded = 0
-    with transaction.atomic(using=journal.using):
+    with read_committed(journal.using):
         database.run(journal.using, Statement(HOLD_CURSOR, (CURSOR,)))
         for kind, projection in folding.projections.items():
             database.run(journal.using, *projection.clear())

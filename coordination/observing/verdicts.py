@@ -6,6 +6,8 @@ from collections.abc import Sequence
 
 from django.db.models.functions import Now
 
+from coordination import conf
+from coordination.connections.orm_isolation import read_committed
 from coordination.intervening.reasons import require_actor, require_reason
 from coordination.observing.records import Violation
 
@@ -18,7 +20,9 @@ def acknowledge(violations: Sequence[int], *, actor: str, reason: str) -> int:
     """
     require_actor(actor)
     require_reason(reason)
-    still_open = Violation.objects.filter(id__in=violations, acknowledged_at__isnull=True)
-    return still_open.update(
-        acknowledged_at=Now(), acknowledged_by=actor, acknowledged_reason=reason
-    )
+    using = conf.current().transactions.using
+    found = Violation.objects.using(using).filter(id__in=violations)
+    with read_committed(using):
+        return found.filter(acknowledged_at__isnull=True).update(
+            acknowledged_at=Now(), acknowledged_by=actor, acknowledged_reason=reason
+        )

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Protocol
 
+from coordination.exceptions import NotSupportedByStore
 from coordination.locks.bells import Bell
 from coordination.queues.types import (
     Capability,
@@ -19,6 +20,10 @@ from coordination.queues.types import (
     Stats,
     Swept,
 )
+
+
+class StaleSnapshot(NotSupportedByStore):
+    """The caller's transaction cannot see the queue's current state. It is still usable."""
 
 
 class QueueStore(Protocol):

@@ -19,6 +19,7 @@ from django.db import connections
 from coordination import conf
 from coordination.connections import database
 from coordination.connections.database import ConnectionLost, Statement, StatementRefused
+from coordination.connections.orm_isolation import raise_if_conflict
 from coordination.connections.postgresql_pool import CONNECT_MS, DEADLINE_MS, Pool
 from coordination.counters.events import note_of, past
 from coordination.counters.types import (
@@ -109,6 +110,7 @@ class PostgresCounters:
         except StatementRefused as refused:
             if connection.in_atomic_block:
                 connection.needs_rollback = True
+            raise_if_conflict(refused, store=self.alias, using=self.using)
             raise self._unavailable(refused, sqlstate=refused.sqlstate) from refused
         except ConnectionLost as lost:
             # Before the commit, so that nothing of it will ever be applied.

@@ -13,6 +13,8 @@ from coordination.queues.outbox.tables import OutboxMessage
 from coordination.queues.store import QueueStore
 from coordination.queues.types import Outgoing
 
+INSERT_TRIES = 3
+
 
 def write(
     told: tuple[str, Mapping[str, Any]],
@@ -75,7 +77,7 @@ def _entered(row: OutboxMessage, *, using: str) -> bool:
     if not row.content:
         row.save(using=using, force_insert=True)
         return True
-    while True:
+    for _ in range(INSERT_TRIES):
         try:
             with transaction.atomic(using=using):
                 row.save(using=using, force_insert=True)
@@ -87,6 +89,7 @@ def _entered(row: OutboxMessage, *, using: str) -> bool:
                 raise contents.other(queue=row.queue, store=row.store) from None
             return False
         return True
+    return False  # it is there, but newer than the snapshot of a REPEATABLE READ transaction
 
 
 def has_outbox(using: str) -> bool:

@@ -18,12 +18,14 @@ from django.db import connections, transaction
 from coordination import conf
 from coordination.connections import database, testcase
 from coordination.connections.database import ConnectionLost, Statement, StatementRefused
+from coordination.connections.orm_isolation import raise_if_conflict
 from coordination.connections.postgresql_listener import Listener
 from coordination.connections.postgresql_pool import CONNECT_MS, DEADLINE_MS, Pool, Row, Value
-from coordination.exceptions import CoordinationError, NotSupportedByStore, StoreUnavailable
+from coordination.exceptions import CoordinationError, StoreUnavailable
 from coordination.kernel.settings import StoreSettings
 from coordination.locks.bells import Bell, Bells
 from coordination.queues import answers, contents, declaring, options
+from coordination.queues.store import StaleSnapshot
 from coordination.queues.stores import database_records as records
 from coordination.queues.types import (
     EVERYTHING,
@@ -48,6 +50,8 @@ TIDY_SHARE = 0.01
 """Of the calls, how many tidy up, too; each then forgets more than it made."""
 
 NAMES = "SELECT name FROM concord_queue ORDER BY name"
+FIRST_USE = "SELECT set_config('concord.first_use', %s, true)"
+"""Spares the search for an earlier answer: see `sql/0025_queue_answers.sql`."""
 TIDY = "SELECT concord_queue_tidy()"
 # No join: with the queue known beforehand, the first are the first of the index.
 PEEK = f"""
@@ -120,12 +124,12 @@ class PostgresQueues:
 
         def put() -> str:
             if joined:
-                return self._join("publish", queue.name, op, *told)
+                return self._join(queue.name, op, *told, repeatable=bool(content))
             return self._said("publish", queue.name, op, *told, deadline_ms=deadline_ms)
 
         kept = self._known(put, queue)
         if kept == "blind":
-            raise self._blind(queue)
+            raise self._stale_snapshot(queue, "has a max_length, and others may have published")
         answer = contents.answered(kept, content, queue=queue.name, store=self.alias)
         if joined and answer not in {"paused", "full"}:
             self._wake_after_commit(queue.name, len(batch))
@@ -296,7 +300,7 @@ class PostgresQueues:
                 self._declared(each)
             answer = call()
             if answer == "undeclared":
-                raise self._not_joined(f"it does not see queue {queues[0].name!r}: begin it anew")
+                raise self._stale_snapshot(queues[0], "was declared")
         return answer
 
     def _said(self, verb: str, *told: Value, deadline_ms: int | None = None) -> str:
@@ -319,26 +323,30 @@ class PostgresQueues:
             return testcase.run(self._using, sql, values, store=self.alias, deadline_ms=deadline_ms)
         return self._pool.run(sql, params, deadline_ms=deadline_ms)
 
-    def _join(self, verb: str, *told: Value) -> str:
-        """The same within the transaction that the caller has open."""
+    def _join(self, name: str, op: str, *told: Value, repeatable: bool) -> str:
+        """Publish within the transaction that the caller has open.
+
+        `repeatable`: whether the caller gave an op id, which an earlier call may have used.
+        """
         connection = connections[self._using]
         # Of a block that can only be rolled back, what is written would be lost without a word.
         connection.validate_no_broken_transaction()
-        statement = Statement(
-            _function(verb, ["%s"] * (1 + len(told))), (self._node, *map(_clean, told))
-        )
+        params = (self._node, *map(_clean, (name, op, *told)))
+        statements = [] if repeatable else [Statement(FIRST_USE, (op,))]
+        statements.append(Statement(_function("publish", ["%s"] * len(params)), params))
         try:
-            replies = database.run(self._using, statement, deadline_ms=self.deadline_ms)
+            replies = database.run(self._using, *statements, deadline_ms=self.deadline_ms)
         except StatementRefused as refused:
             if connection.in_atomic_block:
                 connection.needs_rollback = True
+            raise_if_conflict(refused, store=self.alias, using=self._using)
             raise self._not_joined(refused) from refused
         except ConnectionLost as lost:
             # Before the commit, so that nothing of it will ever be applied.
             raise self._not_joined(lost) from lost
-        return str(replies[0].rows[0][0])
+        return str(replies[-1].rows[0][0])
 
-    def _not_joined(self, error: Exception | str) -> StoreUnavailable:
+    def _not_joined(self, error: Exception) -> StoreUnavailable:
         return StoreUnavailable(
             f"Store {self.alias!r} in database {self._using!r}: the transaction cannot be "
             f"committed: {error}.",
@@ -346,11 +354,11 @@ class PostgresQueues:
             reason=str(error),
         )
 
-    def _blind(self, queue: Declaration) -> NotSupportedByStore:
-        return NotSupportedByStore(
-            f"Queue {queue.name!r} has a max_length, which a transaction of {self._using!r} in "
-            "REPEATABLE READ or SERIALIZABLE cannot keep: it does not see what others published "
-            "meanwhile. Publish in READ COMMITTED, or after the transaction.",
+    def _stale_snapshot(self, queue: Declaration, what: str) -> StaleSnapshot:
+        return StaleSnapshot(
+            f"Queue {queue.name!r} {what} since this transaction of {self._using!r} began, which "
+            "REPEATABLE READ and SERIALIZABLE do not see. Publish in READ COMMITTED, or with "
+            "tx.publish().",
             name=queue.name,
             store=self.alias,
         )

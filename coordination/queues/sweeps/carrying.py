@@ -10,12 +10,14 @@ import logging
 import threading
 from datetime import timedelta
 
-from django.db import DatabaseError, InterfaceError, transaction
+from django.db import DatabaseError, InterfaceError
+from django.db.models import QuerySet
 from django.utils import timezone
 
 from coordination import conf
 from coordination.clock import monotonic
 from coordination.connections.deadlines import bounded
+from coordination.connections.orm_isolation import read_committed, retry_read_committed
 from coordination.connections.renewing import close_old_connections
 from coordination.exceptions import (
     CoordinationError,
@@ -101,11 +103,11 @@ def _step(op: str) -> _Made | None:
         return None
     repeatable = _repeatable(found.store)
     # Committed before the step: nobody shall take it for one that was never begun.
-    if not repeatable and not rows.filter(stepping=False).update(
-        stepping=True, stepped_at=timezone.now()
+    if not repeatable and not _update(
+        rows.filter(stepping=False), stepping=True, stepped_at=timezone.now()
     ):
         return None
-    with transaction.atomic(using=using):
+    with read_committed(using):
         row = rows.select_for_update(skip_locked=True).first()
         if row is None:
             return None
@@ -171,7 +173,7 @@ def _leave_the_lost(using: str) -> None:
     lost = QueueSweep.objects.using(using).filter(
         state=SweepState.RUNNING, stepping=True, stepped_at__lt=timezone.now() - LOST_AFTER
     )
-    with transaction.atomic(using=using):
+    with read_committed(using):
         ops = list(lost.select_for_update(skip_locked=True).values_list("op", flat=True))
         lost.filter(op__in=ops).update(
             state=SweepState.STOPPED,
@@ -209,7 +211,11 @@ def resume(op: str) -> bool:
 
 def _turn(op: str, before: SweepState, **changed: object) -> bool:
     # Waits for a step that is under way, which would write its own state over this one.
-    return bool(QueueSweep.objects.using(_using()).filter(op=op, state=before).update(**changed))
+    return bool(_update(QueueSweep.objects.using(_using()).filter(op=op, state=before), **changed))
+
+
+def _update(rows: QuerySet[QueueSweep], **changed: object) -> int:
+    return retry_read_committed(lambda: rows.update(**changed), using=rows.db)
 
 
 def _repeatable(alias: str) -> bool:

@@ -4,7 +4,7 @@ import logging
 import threading
 from datetime import timedelta
 
-from django.db import DatabaseError, InterfaceError, connections, transaction
+from django.db import DatabaseError, InterfaceError, connections
 from django.db.models import QuerySet
 from django.db.models.functions import Now
 
@@ -13,7 +13,9 @@ from coordination.caches.tables import CacheRemoval
 from coordination.caches.tiers import Tiers
 from coordination.connections.catalogue import has_table
 from coordination.connections.deadlines import bounded
+from coordination.connections.orm_isolation import read_committed
 from coordination.connections.renewing import close_old_connections
+from coordination.connections.replicas import is_replica
 from coordination.exceptions import CoordinationError
 
 logger = logging.getLogger(__name__)
@@ -36,7 +38,7 @@ def relay(using: str) -> int:
 def _relay(due: QuerySet[CacheRemoval], tiers: Tiers | None) -> int:
     """Carry out the first removals of one cache."""
     done = []
-    with transaction.atomic(using=due.db):
+    with read_committed(due.db):
         rows = due
         if connections[due.db].features.has_select_for_update_skip_locked:
             rows = due.select_for_update(skip_locked=True)
@@ -58,7 +60,7 @@ def relay_all() -> int:
     relayed = 0
     for using in connections.settings:
         try:
-            if has_table(using, CacheRemoval._meta.db_table):
+            if not is_replica(using) and has_table(using, CacheRemoval._meta.db_table):
                 with bounded(using):
                     relayed += relay(using)
         except (DatabaseError, InterfaceError) as error:

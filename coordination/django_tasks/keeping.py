@@ -12,7 +12,7 @@ import django.db
 from django.db import connections
 
 from coordination.connections.deadlines import bounded
-from coordination.connections.renewing import close_old_connections
+from coordination.connections.renewing import close_old_connections, return_pooled_connections
 from coordination.django_tasks import results
 from coordination.django_tasks.tables import TaskRow
 from coordination.stopping import alongside
@@ -66,4 +66,5 @@ class ResultKeeper:
                     self.step()
             except django.db.Error as error:
                 logger.warning("results of tasks are not kept for now: %s", error)
+            return_pooled_connections()
         connections.close_all()

@@ -11,6 +11,8 @@ from django.db import InterfaceError, OperationalError, connections
 
 from coordination import clock
 from coordination.connections.deadlines import bounded
+from coordination.connections.orm_isolation import retry_read_committed
+from coordination.connections.renewing import return_pooled_connections
 
 T = TypeVar("T")
 
@@ -28,7 +30,7 @@ def persistently(write: Callable[[], T], *, using: str) -> T:
     while True:
         try:
             with bounded(using):
-                return write()
+                written = retry_read_committed(write, using=using)
         except AWAY as error:
             connections[using].close()
             if clock.monotonic() > until:
@@ -37,3 +39,6 @@ def persistently(write: Callable[[], T], *, using: str) -> T:
                 logger.warning("results of tasks wait for database %r: %s", using, error)
             told = True
             threading.Event().wait(AGAIN_S)
+        else:
+            return_pooled_connections()  # the task may run for long and need none
+            return written

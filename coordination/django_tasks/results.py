@@ -13,11 +13,12 @@ from datetime import datetime, timedelta
 from traceback import format_exception
 from typing import Any, Final, ParamSpec, TypeVar
 
-from django.db import IntegrityError, transaction
+from django.db import IntegrityError
 from django.db.models import QuerySet
 from django.utils import timezone
 
 from coordination import conf
+from coordination.connections.orm_isolation import read_committed, retry_read_committed
 from coordination.django_tasks.calls import Call, task_of
 from coordination.django_tasks.framework import (
     Task,
@@ -130,7 +131,8 @@ def told(row: TaskRow, task: Task[P, T]) -> TaskResult[P, T]:
 def hear(receipts: Mapping[str, str], *, using: str) -> None:
     """The worker is still at these tasks: receipt → id."""
     rows = TaskRow.objects.using(using).filter(pk__in=receipts.values(), receipt__in=receipts)
-    rows.filter(status=RUNNING).update(heard_until=timezone.now() + HEARD_FOR)
+    running, until = rows.filter(status=RUNNING), timezone.now() + HEARD_FOR
+    retry_read_committed(lambda: running.update(heard_until=until), using=using)
 
 
 def forget(*, using: str, at_most: int) -> int:
@@ -138,7 +140,7 @@ def forget(*, using: str, at_most: int) -> int:
     now = timezone.now()
     old = TaskRow.objects.using(using).filter(forget_at__lt=now)
     old = old.exclude(status=RUNNING, heard_until__gt=now)
-    with transaction.atomic(using=using):
+    with read_committed(using):
         # Any number of workers do so at the same time.
         locked = old.select_for_update(skip_locked=True).order_by("forget_at")
         ids = list(locked.values_list("pk", flat=True)[:at_most])

@@ -14,6 +14,7 @@ from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponse
 from django.template.response import TemplateResponse
 
+from coordination import conf
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.intervening.failures import told
 from coordination.intervening.reasons import (
@@ -97,6 +98,11 @@ class ReadOnlyAdmin(ModelAdmin):
     """Truth is never edited sideways: rows can be looked at, and acted on by operations."""
 
     show_full_result_count = False
+
+    def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
+        """Read the coordinator's database: a router may choose a replica, and actions follow."""
+        found: QuerySet[Any] = super().get_queryset(request)
+        return found.using(conf.current().transactions.using)
 
     def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
         # A MySQL database has none of these tables.

@@ -5,13 +5,13 @@ from typing import Any
 
 from django.db import connections
 
-from coordination.connections import blocks, testcase
+from coordination.connections import blocks, database, testcase
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.reprs import short_repr
 from coordination.queues.message import refuse_heavy
 from coordination.queues.outbox.writing import write
 from coordination.queues.sending import send
-from coordination.queues.store import QueueStore
+from coordination.queues.store import QueueStore, StaleSnapshot
 from coordination.queues.traces import traced
 from coordination.queues.types import Declaration, Outgoing
 
@@ -39,7 +39,12 @@ def publish(
         return write(told, batch, op=op, content=content, store=store, using=inside)
     if inside is not None:
         # A repetition after an error would fail in the doomed transaction.
-        published = store.publish(declared(), batch, op=op, kept_ms=kept_ms, content=content)
+        try:
+            published = store.publish(declared(), batch, op=op, kept_ms=kept_ms, content=content)
+        except StaleSnapshot:
+            if database.commit_is_held(inside):  # a participant's body, which has no on_commit()
+                raise
+            return write(told, batch, op=op, content=content, store=store, using=inside)
     else:
         published = send(store, declared(), batch, op=op, kept_ms=kept_ms, content=content)
     return [each.id for each in published]

@@ -11,7 +11,7 @@ from django.db import connections
 
 from coordination import conf
 from coordination.connections.database import UNREACHABLE, StatementRefused
-from coordination.connections.renewing import close_old_connections
+from coordination.connections.renewing import close_old_connections, return_pooled_connections
 from coordination.exceptions import CoordinationError
 from coordination.kernel.settings import DATABASE
 from coordination.transactions.forgetting import Forgetter
@@ -62,3 +62,5 @@ def _looked(step: Callable[[], int]) -> int:
         logger.warning("could not forget what is old: %s", error)
         close_old_connections()
         return 0
+    finally:
+        return_pooled_connections()

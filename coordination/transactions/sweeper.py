@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 from coordination import clock
 from coordination.connections.database import StatementRefused
-from coordination.connections.renewing import close_old_connections
+from coordination.connections.renewing import close_old_connections, return_pooled_connections
 from coordination.exceptions import CoordinationError
 from coordination.failpoints import hit
 from coordination.transactions import orphans, runner
@@ -55,6 +55,7 @@ def run(stop: threading.Event, *, orphans_every_s: float = ORPHANS_EVERY_S) -> N
             # Votes that last elsewhere end branches while the coordinator's database is down.
             _tried(orphans.sweep)
             orphans_due = clock.monotonic() + orphans_every_s
+        return_pooled_connections()
         if taken is None:
             failures += 1
             stop.wait(min(pause_s_max, pause_s * 2**failures))

@@ -8,7 +8,8 @@ from django.db import connections, transaction
 from pytest_django import Settings
 
 from coordination import Message, queue
-from coordination.exceptions import NotSupportedByStore, QueueFull, StoreUnavailable
+from coordination.exceptions import QueueFull, StoreUnavailable
+from coordination.models import OutboxMessage
 from coordination.queues.api import Queue
 from tests.contract.queues.taking import balanced, drained
 from tests.databases import ALIASES
@@ -84,7 +85,7 @@ def test_the_callers_own_patience_is_as_it_was_after_publishing() -> None:
 
 
 @pytest.mark.parametrize("isolation", ["REPEATABLE READ", "SERIALIZABLE"])
-def test_a_transaction_that_cannot_see_others_messages_keeps_no_bound(isolation: str) -> None:
+def test_transaction_with_an_old_snapshot_publishes_through_the_outbox(isolation: str) -> None:
     q, free = queue("a", max_length=3), queue("b")
     for each in (q, free):
         each.publish("warm")
@@ -99,13 +100,13 @@ def test_a_transaction_that_cannot_see_others_messages_keeps_no_bound(isolation:
         execute("default", "SELECT 1 FROM concord_queue LIMIT 1")
         with ThreadPoolExecutor(1) as pool:
             pool.submit(others).result(20)
-        with pytest.raises(NotSupportedByStore, match="READ COMMITTED"):
-            q.publish_many(range(3, 6))
+        q.publish_many(range(3, 6))
         free.publish("has no bound")
-        with pytest.raises(StoreUnavailable, match="begin it anew"):
-            queue("c").publish("made after it began")
+        queue("c").publish("made after it began")
     assert q.stats().held == 3
+    assert OutboxMessage.objects.filter(queue="a").count() == 3
     assert [each.body for each in drained(free)] == ["has no bound"]
+    assert [each.body for each in drained(queue("c"))] == ["made after it began"]
     with pytest.raises(QueueFull):
         q.publish("more")
     balanced(q)

@@ -4,11 +4,12 @@ from collections.abc import Sequence
 from datetime import timedelta
 from typing import Any
 
-from django.db import connections, models, transaction
+from django.db import connections, models
 from django.db.models import F, Q
 from django.db.models.functions import Now
 
 from coordination import conf
+from coordination.connections.orm_isolation import read_committed, retry_read_committed
 from coordination.exceptions import NotSupportedByStore
 from coordination.locks.continuations.tables import Continuation
 from coordination.locks.continuations.types import State
@@ -37,11 +38,7 @@ def rows() -> "models.QuerySet[Continuation]":
 
 def moved(row: Continuation, state: State, **changes: Any) -> bool:
     """Take it from where it was read to `state`; False when somebody else moved it first."""
-    count = (
-        rows()
-        .filter(id=row.id, state=row.state, attempt=row.attempt)
-        .update(state=state, changed_at=Now(), **{"told": False, **changes})
-    )
+    count = _update(_as_read(row), state=state, changed_at=Now(), **{"told": False, **changes})
     if count:
         row.state = state
         for field, value in changes.items():
@@ -52,12 +49,12 @@ def moved(row: Continuation, state: State, **changes: Any) -> bool:
 
 def told(row: Continuation) -> None:
     """What its state asks for was sent."""
-    rows().filter(id=row.id, state=row.state, attempt=row.attempt).update(told=True)
+    _update(_as_read(row), told=True)
 
 
 def untell(row: Continuation) -> None:
     """What its state asks for is to be sent again."""
-    rows().filter(id=row.id, state=row.state, attempt=row.attempt).update(told=False)
+    _update(_as_read(row), told=False)
 
 
 def again(row: Continuation, why: str) -> bool:
@@ -72,7 +69,7 @@ def again(row: Continuation, why: str) -> bool:
 def claim(keeper: str, *, limit: int = 2_000) -> list[Continuation]:
     """Those that wait or were granted and that this keeper keeps from now on, oldest first."""
     using = conf.current().transactions.using
-    with transaction.atomic(using=using):
+    with read_committed(using):
         open_rows = rows().filter(state__in=[State.WAITING, State.GRANTED])
         mine = list(
             open_rows.filter(Q(keeper=keeper) | Q(keeper_until__lt=Now()))
@@ -87,7 +84,7 @@ def claim(keeper: str, *, limit: int = 2_000) -> list[Continuation]:
 
 def leave(keeper: str) -> None:
     """Let others keep what this keeper kept."""
-    rows().filter(keeper=keeper).update(keeper="", keeper_until=Now())
+    _update(rows().filter(keeper=keeper), keeper="", keeper_until=Now())
 
 
 def untold(*, limit: int) -> Sequence[Continuation]:
@@ -112,4 +109,13 @@ def prune() -> int:
     """Forget those that ended long ago; returns how many."""
     long_ago = Now() - timedelta(days=DAYS)
     ended = [State.DONE, State.FAILED, State.TIMED_OUT]
-    return rows().filter(state__in=ended, changed_at__lt=long_ago).delete()[0]
+    old = rows().filter(state__in=ended, changed_at__lt=long_ago)
+    return retry_read_committed(old.delete, using=old.db)[0]
+
+
+def _as_read(row: Continuation) -> "models.QuerySet[Continuation]":
+    return rows().filter(id=row.id, state=row.state, attempt=row.attempt)
+
+
+def _update(found: "models.QuerySet[Continuation]", **changes: Any) -> int:
+    return retry_read_committed(lambda: found.update(**changes), using=found.db)

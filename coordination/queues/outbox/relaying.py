@@ -9,13 +9,15 @@ import threading
 from collections.abc import Iterable, Sequence
 from datetime import timedelta
 
-from django.db import DatabaseError, InterfaceError, connections, transaction
+from django.db import DatabaseError, InterfaceError, connections
 from django.db.models import BigIntegerField, Exists, OuterRef, Q, QuerySet
 from django.db.models.functions import Coalesce, Now
 
 from coordination import conf
 from coordination.connections.deadlines import bounded
+from coordination.connections.orm_isolation import read_committed
 from coordination.connections.renewing import close_old_connections
+from coordination.connections.replicas import is_replica
 from coordination.exceptions import (
     CoordinationError,
     OutcomeUnknown,
@@ -83,7 +85,7 @@ def relay_all() -> int:
     relayed = 0
     for using in connections.settings:
         try:
-            if has_outbox(using):
+            if not is_replica(using) and has_outbox(using):
                 with bounded(using):
                     relayed += relay(using)
         except (DatabaseError, InterfaceError) as error:
@@ -106,7 +108,7 @@ def _relay_some(using: str, publications: QuerySet[OutboxMessage]) -> int:
         publications = publications.select_for_update(skip_locked=True)
     done: list[str] = []
     relayed = 0
-    with transaction.atomic(using=using):
+    with read_committed(using):
         shut: set[tuple[str, str]] = set()
         for first in publications.order_by("id")[:BATCH]:
             if shut & {(first.store, WHOLE), (first.store, first.queue)}:

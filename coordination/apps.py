@@ -25,6 +25,7 @@ class CoordinationConfig(AppConfig):
         from coordination import (
             checks,  # noqa: F401  registers by import
             schema,
+            tenant_checks,  # noqa: F401
             testmode,
         )
         from coordination.caches import journal_checks  # noqa: F401

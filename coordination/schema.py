@@ -15,6 +15,7 @@ from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.state import ProjectState
 from django.db.models.signals import post_migrate, post_save
 
+from coordination.connections import tenants
 from coordination.queues.tables import QueueMessage, QueueRow
 from coordination.routers import vendor_supports
 
@@ -39,6 +40,8 @@ def _allow_migrate(db: str, app_label: str, **hints: Any) -> bool:
     model_name = hints.get("model_name")
     if app_label == LABEL and model_name and not vendor_supports(db, model_name):
         return False
+    if app_label == LABEL and db in tenants.current():
+        return False  # a copy in a tenant's schema would hide the table in the public one
     return type(router).allow_migrate(router, db, app_label, **hints)
 
 

@@ -15,10 +15,10 @@ from django.db import transaction
 from django.utils import timezone
 
 from coordination import conf, registry
-from coordination.connections import blocks
+from coordination.connections import blocks, tenants
 from coordination.connections.deadlines import bounded
 from coordination.django_tasks import results
-from coordination.django_tasks.calls import found, written
+from coordination.django_tasks.calls import TENANTS_HEADER, found, written
 from coordination.django_tasks.framework import (
     DEFAULT_TASK_QUEUE_NAME,
     TASK_MAX_PRIORITY,
@@ -130,6 +130,8 @@ class QueueBackend(BaseTaskBackend):
     def _options(self, task: Task[..., Any]) -> dict[str, Any]:
         """Of its message."""
         options: dict[str, Any] = {}
+        if schemas := tenants.schemas():
+            options["headers"] = {TENANTS_HEADER: schemas}
         if self.supports_priority:
             options["priority"] = level(task.priority)
         if task.run_after is not None:

@@ -17,6 +17,8 @@ Call = Mapping[str, Any]
 PARTS = frozenset(
     {"task", "args", "kwargs", "backend", "queue", "priority", "run_after", "enqueued_at"}
 )
+TENANTS_HEADER = "concord_tenants"
+"""Header of a task's message: the django-tenants schema of its caller, by database alias."""
 
 
 def written(task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:

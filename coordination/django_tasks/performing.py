@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import logging
 from collections import deque
+from functools import partial
 from typing import Any, Final
 
 from coordination import conf
+from coordination.connections import tenants
 from coordination.django_tasks import results
-from coordination.django_tasks.calls import is_call, task_of
+from coordination.django_tasks.calls import TENANTS_HEADER, is_call, task_of
 from coordination.django_tasks.framework import (
     InvalidTask,
     Task,
@@ -74,7 +76,8 @@ class Performer:
         result = results.told(row, task)
         try:
             task_started.send(sender=type(task.get_backend()), task_result=result)
-            returned = called(lambda: _call(task, result), what=f"task {task.module_path}")
+            call = partial(_call, task, result, delivery.headers.get(TENANTS_HEADER))
+            returned = called(call, what=f"task {task.module_path}")
         except BaseException as error:
             self._fail(row, error, for_good=row.is_last, task=task)
             raise
@@ -102,9 +105,12 @@ class Performer:
             _tell_finished(row, task)
 
 
-def _call(task: Task[..., Any], result: TaskResult[..., Any]) -> Any:
+def _call(
+    task: Task[..., Any], result: TaskResult[..., Any], schemas: dict[str, str] | None
+) -> Any:
     context = [TaskContext(task_result=result)] if task.takes_context else []
-    return task.call(*context, *result.args, **result.kwargs)
+    with tenants.activated(tenants.resolve(schemas) if schemas else tenants.current()):
+        return task.call(*context, *result.args, **result.kwargs)
 
 
 def _checked(returned: Any, task: Task[..., Any]) -> Any:

@@ -17,7 +17,7 @@ from coordination.kernel.gids import branch_gid, is_gid, node_of, parse_branch_g
 from coordination.kernel.http_signatures import Request
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings import HttpCaller
-from coordination.transactions import finishing, runner, traces
+from coordination.transactions import finishing, runner, tenancy, traces
 from coordination.transactions.branches import tcc, witness
 from coordination.transactions.branches.answer import NOT_NOW, InDoubt
 from coordination.transactions.branches.http import CANCEL, COMMIT, PREPARE, VERSION
@@ -170,7 +170,7 @@ def _read(body: bytes) -> Call:
         using="",
         mode=Mode.XA,
         form=Form.PREPARE,
-        args=args,
+        args=tenancy.with_tenant(args),  # of this request, not one that its sender names
         remaining_ms=remaining_ms,
     )
     return Call(phase=phase, work=work)

@@ -337,7 +337,8 @@ class DistributedTransaction:
 
     @property
     def _parts(self) -> list[Enlisted]:
-        return [*self._enlisted, *self._effects.branches]
+        # An async caller's tenant is known only in the thread that submits.
+        return [*map(plan.in_current_tenant, self._enlisted), *self._effects.branches]
 
     @property
     def _last(self) -> int | None:

@@ -11,6 +11,7 @@ from celery import Signature, Task
 from coordination import clock, signatures
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.callables import require_done
+from coordination.transactions import tenancy
 
 if TYPE_CHECKING:
     from coordination.transactions.plan import Enlisted
@@ -50,7 +51,7 @@ class Context:
         """Run a participant's code, which can be told from all other code meanwhile."""
         token = _current.set(self)
         try:
-            require_done(body(self, **args), what="its code")
+            require_done(tenancy.call(body, self, args), what="its code")
         except asyncio.CancelledError as error:
             # Of a loop that it has run. Nothing else is to stop for that, a worker least of all.
             raise RuntimeError("what it ran in asyncio was cancelled") from error

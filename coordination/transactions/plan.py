@@ -3,17 +3,19 @@
 import hashlib
 import json
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from celery import current_app
 from django.db import connections
 
 from coordination import conf
+from coordination.connections import tenants
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.arguments import json_arguments
 from coordination.kernel.names import validate_name
 from coordination.kernel.nearest import unknown_message
+from coordination.transactions import tenancy
 from coordination.transactions.ordering import Order, Rank, Step
 from coordination.transactions.participants import Participant, find, lookup, named
 from coordination.transactions.types import ROW, Form, Mode, NewBranch, Protocol
@@ -48,6 +50,7 @@ def enlisted(participant: str, args: Mapping[str, Any]) -> Enlisted:
     known = find(participant)
     if known is not None and known.place is not None:
         return _placed(known, args)
+    tenancy.reject_key(args, participant=participant)
     args_json = json_arguments(
         args,
         what=f"participant {participant!r}",
@@ -60,7 +63,7 @@ def enlisted(participant: str, args: Mapping[str, Any]) -> Enlisted:
         known.check_arguments(args)
         if known.mode is not Mode.HTTP:
             _require_usable(known.name, known.using, known.mode)
-    return Enlisted(
+    part = Enlisted(
         participant=participant,
         node=settings.node if node is None else node,
         using=known.using if known is not None else "",
@@ -69,6 +72,16 @@ def enlisted(participant: str, args: Mapping[str, Any]) -> Enlisted:
         args_json=args_json,
         undoable=known is None or known.mode is not Mode.SAGA or known.cancel is not None,
     )
+    return in_current_tenant(part)
+
+
+def in_current_tenant(part: Enlisted) -> Enlisted:
+    """Record the caller's tenant in a branch that has none. Other projects have their own."""
+    if not tenants.aliases() or part.mode is Mode.HTTP or part.node != conf.current().node:
+        return part
+    if (known := find(part.participant)) is not None and known.place is not None:
+        return part  # queues and counters are shared by all tenants
+    return replace(part, args_json=tenancy.json_with_tenant(part.args_json))
 
 
 def _placed(known: Participant, args: Mapping[str, Any]) -> Enlisted:

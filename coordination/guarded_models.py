@@ -21,6 +21,21 @@ def keeps(model: type[models.Model], field: str) -> bool:
     return any(each.name == field for each in concrete._meta.local_concrete_fields)
 
 
+def unfiltered(base_qs: Any, using: str) -> models.QuerySet[Any]:
+    """Return the rows for `_do_update`, without the conditions of the model's base manager.
+
+    A plain QuerySet comes from the model's other guard, whose conditions must stay.
+    """
+    if type(base_qs) is models.QuerySet:
+        return base_qs
+    return models.QuerySet(base_qs.model, using=using)
+
+
+def row_key(row: models.Model, home: type[models.Model]) -> Any:
+    """Return the row's primary key in the table of `home`, as the database would return it."""
+    return home._meta.pk.to_python(row._get_pk_val(home._meta))  # type: ignore[attr-defined]
+
+
 def unguarded_managers(
     model: type[models.Model],
     queryset: type[models.QuerySet[Any]],

@@ -2,7 +2,6 @@
 
 from typing import Any
 
-from django.db import transaction
 from django.db.models import Model, QuerySet
 from django.http import HttpRequest
 
@@ -37,7 +36,7 @@ class FencedAdmin:
 
     def delete_queryset(self, request: HttpRequest, queryset: QuerySet[Model]) -> None:
         """Delete the rows of the action."""
-        with transaction.atomic(using=queryset.db), cascading(UNFENCED):
+        with cascading(UNFENCED):
             if issubclass(queryset.model, FencedModel):
                 queryset = queryset.fenced(UNFENCED)  # type: ignore[attr-defined]
             queryset.delete()

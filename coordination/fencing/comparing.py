@@ -5,7 +5,7 @@ committed (READ COMMITTED), so there is no moment between comparing and writing.
 READ the same UPDATE fails with a serialization error instead: nothing is written either.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
 from django.db import models
@@ -20,24 +20,21 @@ from coordination.kernel.reprs import short_repr
 FIELD = "fence_token"
 TRIES = 3
 
+Update = Callable[[QuerySet[Any], Sequence[Assignment]], Any]
+"""Django's `_do_update` for one row: it takes the conditions and the values."""
+
 
 def write(
-    model: type[models.Model],
-    using: str,
-    pk: Any,
-    values: Sequence[Assignment],
-    fence: Fence,
-    *returning: Any,
+    rows: QuerySet[Any], pk: Any, values: Sequence[Assignment], fence: Fence, update: Update
 ) -> Any:
-    """Write `values` into the row, with the token; what `_update` answers, false for no such row.
+    """Write `values` and the token into the row. Return what `update` does, false for no such row.
 
     Raises StaleToken when a newer token stands there.
     """
-    row: Any = QuerySet(model, using=using).filter(pk=pk)
-    field = model._meta.get_field(FIELD)
+    model, using = rows.model, rows.db
     others = [each for each in values if each[0].name != FIELD]
     if fence is Way.UNFENCED:
-        return row._update(others, *returning) if others else [()] * row.count()
+        return update(rows, others)
     if fence is Way.RAW:
         # The token in the fixture may be older than the one that stands: it never falls.
         raised = [
@@ -45,12 +42,11 @@ def write(
             for each in values
             if each[0].name == FIELD
         ]
-        return row._update([*others, *raised], *returning)
+        return update(rows, [*others, *raised])
     for _ in range(TRIES):
-        older = row.filter(**{f"{FIELD}__lte": fence})
-        if written := older._update([*others, (field, None, fence)], *returning):
+        if written := try_write(rows, values, fence, update):
             return written
-        standing = row.values_list(FIELD, flat=True).first()
+        standing = rows.filter(pk=pk).values_list(FIELD, flat=True).first()
         if standing is None:
             return None
         if standing > fence:
@@ -61,6 +57,13 @@ def write(
         name=_row(model, pk),
         store=using,
     )
+
+
+def try_write(rows: QuerySet[Any], values: Sequence[Assignment], fence: int, update: Update) -> Any:
+    """Send one UPDATE of `values` and the token, which matches no row with a newer token."""
+    others = [each for each in values if each[0].name != FIELD]
+    token = (rows.model._meta.get_field(FIELD), None, fence)
+    return update(rows.filter(**{f"{FIELD}__lte": fence}), [*others, token])
 
 
 def claim(model: type[models.Model], using: str, keys: Collection[Any], fence: int) -> None:

@@ -70,9 +70,8 @@ def _before(sender: type[models.Model], instance: models.Model, using: str, **_:
     if deletion is None:
         raise InvalidArgument(
             f"{sender._meta.label} {short_repr(instance.pk)} is fenced and would be deleted "
-            "without a "
-            "token: pass token= to its delete(), call .fenced(grant).delete() on the queryset, or "
-            "delete what it hangs on within `with cascading(grant):`."
+            "without a token: pass token= to its delete(), call .fenced(grant).delete() on the "
+            "queryset, or delete what it hangs on within `with cascading(grant):`."
         )
     key = getattr(instance, table_of(sender, FIELD)._meta.pk.attname)
     deletion.claim(sender, using, [key])

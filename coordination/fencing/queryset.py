@@ -3,11 +3,13 @@
 from collections.abc import Iterable, Mapping
 from typing import Any, Literal, Self, TypeVar
 
+from asgiref.sync import sync_to_async
 from django.db import models
 from django.db.models.utils import resolve_callables
 
 from coordination.connections.deadlines import answering, writing
 from coordination.exceptions import InvalidArgument
+from coordination.fencing import overwrites
 from coordination.fencing.comparing import FIELD, claim
 from coordination.fencing.deleting import cascading, token_of_the_cascade
 from coordination.fencing.telling import telling
@@ -32,6 +34,30 @@ class FencedQuerySet(models.QuerySet[M]):
         clone: Self = self.all()
         clone._token = token
         return clone
+
+    def claim(self, *args: Any, **kwargs: Any) -> M:
+        """As `get`, but first write the token to the row, and read it from the primary database.
+
+        From then on the row refuses every earlier holder, so none can change it before the save.
+        Raises StaleToken when it has a newer token, and DoesNotExist or MultipleObjectsReturned.
+        """
+        fence = self._fence("claim()")
+        rows = self.filter(*args, **kwargs)
+        rows._for_write = True
+        with answering(rows.db):
+            if fence is UNFENCED:
+                return rows.get()
+            name = table_of(self.model, FIELD)._meta.pk.name
+            key = rows.values_list(name, flat=True).get()
+            with telling(self._token):
+                claim(self.model, rows.db, [key], fence)
+            return rows.get(**{name: key})
+
+    async def aclaim(self, *args: Any, **kwargs: Any) -> M:
+        """`claim` from asynchronous code."""
+        return await sync_to_async(self.claim)(*args, **kwargs)
+
+    claim.alters_data = aclaim.alters_data = True  # type: ignore[attr-defined]
 
     def create(self, **kwargs: Any) -> M:
         """Insert a row that has the token."""
@@ -93,21 +119,32 @@ class FencedQuerySet(models.QuerySet[M]):
                 setattr(row, FIELD, fence)
         self._for_write = True
         with answering(self.db):
-            return super().bulk_create(rows, batch_size, ignore_conflicts=ignore_conflicts)
+            created = super().bulk_create(rows, batch_size, ignore_conflicts=ignore_conflicts)
+            for row in created:
+                overwrites.remember(row, self.db, overwrites.written_fields(row), inserted=True)
+        return created
 
     def bulk_update(
         self, objs: Iterable[M], fields: Iterable[str], batch_size: int | None = None
     ) -> int:
-        """Write the fields of all these rows, or of none."""
+        """Write the fields of all these rows, or of none.
+
+        Raises ConflictError when one of the columns has changed since it was read.
+        """
         fence = self._fence("bulk_update()")
         rows, names = list(objs), list(fields)
         self._refuse_the_token(names)
         self._for_write = True
+        columns = overwrites.written_fields(rows[0], names) if rows else []
         with writing(self.db):
+            if fence is not UNFENCED:
+                with telling(self._token):
+                    overwrites.check(rows, self.db, columns, fence)
             written = super().bulk_update(rows, names, batch_size)
-        if fence is not UNFENCED:
-            for row in rows:
+        for row in rows:
+            if fence is not UNFENCED:
                 setattr(row, FIELD, fence)
+            overwrites.remember(row, self.db, overwrites.written_fields(row, [*names, FIELD]))
         return written
 
     def update(self, **kwargs: Any) -> int:
@@ -116,6 +153,7 @@ class FencedQuerySet(models.QuerySet[M]):
         Django calls this itself where a row is deleted that others point to (SET_NULL): then it is
         the token of `cascading`, and without any it is refused only if there are such rows.
         """
+        self._for_write = True
         if self._token is None:
             cascade = token_of_the_cascade()
             if cascade is not None:
@@ -124,7 +162,6 @@ class FencedQuerySet(models.QuerySet[M]):
                 return 0
         fence = self._fence("update()")
         self._refuse_the_token(kwargs)
-        self._for_write = True
         if fence is UNFENCED:
             with answering(self.db):
                 return super().update(**kwargs)

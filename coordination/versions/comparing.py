@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from typing import Any
+from typing import Any, cast
 
 from django.db import models
 from django.db.models import F, QuerySet, Value
@@ -10,39 +10,20 @@ from django.db.models.functions import Greatest
 
 from coordination.exceptions import ConflictError, InvalidArgument
 from coordination.guarded_models import Assignment, table_of
+from coordination.guards import baselines, snapshots
+from coordination.guards.snapshots import Snapshot
 from coordination.kernel.reprs import short_repr
 
-FIELD = "version"
+FIELD = baselines.VERSION
 
 
-def write(
-    model: type[models.Model],
-    using: str,
-    pk: Any,
-    values: Sequence[Assignment],
-    version: int,
-    *returning: Any,
-) -> Any:
-    """Write `values` and the next version into the row, if it has `version`.
-
-    Returns what `_update` answers, false if it had not.
-    """
-    row: Any = QuerySet(model, using=using).filter(pk=pk, **{FIELD: version})
-    field = model._meta.get_field(FIELD)
-    others = [each for each in values if each[0].name != FIELD]
-    return row._update([*others, (field, None, version + 1)], *returning)
-
-
-def overwrite(
-    model: type[models.Model], using: str, pk: Any, values: Sequence[Assignment], *returning: Any
-) -> Any:
-    """As `write`, whatever the version; it rises all the same. For `loaddata`."""
-    row: Any = QuerySet(model, using=using).filter(pk=pk)
+def overwriting(model: type[models.Model], values: Sequence[Assignment]) -> list[Assignment]:
+    """Return a fixture's `values` with a version that is newer than the row's. For `loaddata`."""
     field = model._meta.get_field(FIELD)
     given = [each[2] for each in values if each[0].name == FIELD]
     version = Greatest(F(FIELD) + 1, Value(max([0, *(each or 0 for each in given)])))
     others = [each for each in values if each[0].name != FIELD]
-    return row._update([*others, (field, None, version)], *returning)
+    return [*others, (cast("models.Field[Any, Any]", field), None, version)]
 
 
 def bump(model: type[models.Model], using: str, rows: Iterable[models.Model]) -> None:
@@ -55,7 +36,7 @@ def bump(model: type[models.Model], using: str, rows: Iterable[models.Model]) ->
     key = home._meta.pk.attname
     found: dict[int, list[Any]] = defaultdict(list)
     for row in rows:
-        found[version_read(row)].append(getattr(row, key))
+        found[version_read(row, using)].append(getattr(row, key))
     for version, keys in sorted(found.items()):
         standing: QuerySet[Any] = QuerySet(home, using=using).filter(pk__in=keys)
         bumped = standing.filter(**{FIELD: version}).update(**{FIELD: version + 1})
@@ -63,8 +44,13 @@ def bump(model: type[models.Model], using: str, rows: Iterable[models.Model]) ->
             raise _one_of(home, using, keys, version=version)
 
 
-def version_read(row: models.Model) -> int:
-    """The version this object was read with. Raises InvalidArgument when it was read without."""
+def version_read(row: models.Model, using: str) -> int:
+    """Return the version that this instance was read with.
+
+    Raises InvalidArgument if it was read without one, and ConflictError if the row has that version
+    with other values than the instance saw.
+    """
+    baselines.resolve(row)
     if FIELD not in row.__dict__:
         # Reading it now would find a version whose other fields this object has never seen.
         raise InvalidArgument(
@@ -75,10 +61,29 @@ def version_read(row: models.Model) -> int:
     if isinstance(version, bool) or not isinstance(version, int) or version < 0:
         raise InvalidArgument(
             f"{row._meta.label} {short_repr(row.pk)} has the version {short_repr(version)}: it is "
-            "the number "
-            "that was read, and not to be set."
+            "the number that was read, and not to be set."
         )
+    if unconfirmed := baselines.of(row).unconfirmed:
+        _confirm(row, using, unconfirmed, version=version)
     return version
+
+
+def _confirm(row: models.Model, using: str, seen: Snapshot, *, version: int) -> None:
+    # No lock is needed: the UPDATE that follows requires the same version.
+    rows: QuerySet[Any] = QuerySet(type(row), using=using).filter(pk=row.pk, **{FIELD: version})
+    names = [name for name in seen if name != FIELD]
+    stored = rows.values(*names).first()
+    if stored is None:
+        raise conflict(type(row), using, row.pk, version=version)
+    if not all(snapshots.equal(seen[name], stored[name]) for name in names):
+        label = f"{row._meta.label} {short_repr(row.pk)}"
+        raise ConflictError(
+            f"{label} has other values at version {version} than this instance read; nothing was "
+            "written. Read the row again.",
+            name=label,
+            store=using,
+            reason="changed after it was read",
+        )
 
 
 def conflict(model: type[models.Model], using: str, pk: Any, *, version: int) -> ConflictError:

@@ -9,6 +9,7 @@ from django.db.models import F, QuerySet
 from coordination.connections.deadlines import answering, writing
 from coordination.exceptions import InvalidArgument
 from coordination.guarded_models import keeps, table_of
+from coordination.versions import uncommitted
 from coordination.versions.comparing import FIELD, bump
 
 M = TypeVar("M", bound=models.Model)
@@ -31,11 +32,13 @@ class VersionedQuerySet(models.QuerySet[M]):
         self._for_write = True
         if keeps(self.model, FIELD):
             with answering(self.db):
+                uncommitted.note_updated(self.model, self.db)
                 return super().update(**kwargs, **{FIELD: F(FIELD) + 1})
         # In a parent's table Django would compute no F(); the rows are locked by their versions.
         home = table_of(self.model, FIELD)
         key = home._meta.pk.name
         with writing(self.db):
+            uncommitted.note_updated(self.model, self.db)
             keys = list(self.order_by().values_list(key, flat=True))
             moved: QuerySet[Any] = QuerySet(home, using=self.db).filter(pk__in=keys)
             moved.update(**{FIELD: F(FIELD) + 1})
@@ -56,8 +59,9 @@ class VersionedQuerySet(models.QuerySet[M]):
         with writing(self.db):
             bump(self.model, self.db, rows)
             written = super(VersionedQuerySet, bumped).bulk_update(rows, names, batch_size)
-        for row in rows:
-            setattr(row, FIELD, getattr(row, FIELD) + 1)
+        # Read first: an instance may be in the list twice.
+        for row, version in [(row, getattr(row, FIELD)) for row in rows]:
+            uncommitted.advance(row, self.db, version=version)
         return written
 
     def bulk_create(
@@ -77,7 +81,9 @@ class VersionedQuerySet(models.QuerySet[M]):
             )
         self._for_write = True
         with answering(self.db):
-            return super().bulk_create(objs, batch_size, ignore_conflicts=ignore_conflicts)
+            rows = super().bulk_create(objs, batch_size, ignore_conflicts=ignore_conflicts)
+            uncommitted.note_inserted(rows, self.db)
+        return rows
 
     update.alters_data = bulk_update.alters_data = True  # type: ignore[attr-defined]
     bulk_create.alters_data = True  # type: ignore[attr-defined]

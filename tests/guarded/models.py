@@ -2,7 +2,24 @@
 
 from django.db import models
 
+from coordination.fencing.queryset import FencedManager
 from coordination.models import FencedModel, VersionedModel
+from coordination.versions.queryset import VersionedManager
+
+
+class Label:
+    """A mutable value without `__eq__`."""
+
+    def __init__(self, text=""):
+        self.text = text
+
+
+class LabelField(models.CharField):
+    def from_db_value(self, value, expression, connection):
+        return Label(value)
+
+    def get_prep_value(self, value):
+        return value.text
 
 
 class Key(models.Model):
@@ -52,6 +69,8 @@ class Vault(Owner, FencedModel):
 
     gold = models.IntegerField(default=0)
 
+    objects = FencedManager()
+
     class Meta:
         app_label = "guarded"
 
@@ -90,9 +109,54 @@ class Letter(Document):
         app_label = "guarded"
 
 
+class Author(Owner, VersionedModel):
+    """A second table, which has the version; the first is not versioned."""
+
+    objects = VersionedManager()
+
+    class Meta:
+        app_label = "guarded"
+
+
 class Note(Document):
     class Meta:
         proxy = True
+        app_label = "guarded"
+
+
+class Profile(FencedModel):
+    """Columns that SQL cannot compare, or that the database does not store as they are given."""
+
+    id = models.BigAutoField(primary_key=True)
+    data = models.JSONField(default=dict)
+    price = models.DecimalField(max_digits=8, decimal_places=2, default=0)
+    ratio = models.FloatField(null=True)
+    avatar = models.FileField(default="")
+    blob = models.BinaryField(default=b"")
+    label = LabelField(max_length=20, default=Label)
+    changed_at = models.DateTimeField(auto_now=True)
+
+    class Meta:
+        app_label = "guarded"
+
+
+class Contract(FencedModel, VersionedModel):
+    """Both guards."""
+
+    id = models.BigAutoField(primary_key=True)
+    amount = models.IntegerField(default=0)
+
+    class Meta:
+        app_label = "guarded"
+
+
+class Invoice(VersionedModel, FencedModel):
+    """Both guards, in the other order."""
+
+    id = models.BigAutoField(primary_key=True)
+    amount = models.IntegerField(default=0)
+
+    class Meta:
         app_label = "guarded"
 
 
@@ -114,4 +178,4 @@ class LooseDocument(VersionedModel):
         app_label = "guarded_loosely"
 
 
-TABLES = (Owner, Account, Savings, Vault, Document, Letter)
+TABLES = (Owner, Account, Savings, Vault, Document, Letter, Author, Profile, Contract, Invoice)

@@ -119,9 +119,9 @@ def test_of_many_writers_no_older_one_follows_a_newer(using: str) -> None:
     account.save(token=1, using=using)
 
     def write(token: int) -> bool:
-        mine = Account.objects.using(using).get(pk=account.pk)
-        mine.balance = token
         try:
+            mine = Account.objects.using(using).fenced(token).claim(pk=account.pk)
+            mine.balance = token
             mine.save(token=token)
         except StaleToken:
             return False

@@ -11,7 +11,7 @@ from django.db import connections, transaction
 from django.db.models import F
 
 from coordination.exceptions import ConflictError, InvalidArgument
-from tests.guarded.models import Document, Letter, Note
+from tests.guarded.models import Author, Document, Letter, Note
 
 
 def made(using: str, **values: Any) -> Document:
@@ -141,16 +141,6 @@ def test_a_version_that_is_no_number_is_refused_before_anything_is_sent(using: s
             document.save()
 
 
-def test_after_a_rollback_the_object_has_to_be_read_again(using: str) -> None:
-    document = made(using)
-    with pytest.raises(ZeroDivisionError), transaction.atomic(using=using):
-        document.save()
-        _ = 1 / 0
-
-    with pytest.raises(ConflictError, match="read at version 2 and is now at version 1"):
-        document.save()
-
-
 def test_a_child_table_is_compared_by_the_version_of_its_parent(using: str) -> None:
     letter = Letter(title="a", to="x")
     letter.save(using=using)
@@ -171,6 +161,15 @@ def test_a_child_table_is_compared_by_the_version_of_its_parent(using: str) -> N
         late_parent.save()
     letter.refresh_from_db()
     assert letter.delete()[0] == 2
+
+
+def test_deleted_row_with_an_unversioned_parent_does_not_come_back(using: str) -> None:
+    rows = Author.objects.using(using)
+    author = rows.create()
+    rows.all().delete()
+    with pytest.raises(ConflictError, match="deleted meanwhile"):
+        author.save()
+    assert not rows.exists()
 
 
 def test_a_proxy_is_the_same_row(using: str) -> None:

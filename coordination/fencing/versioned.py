@@ -1,0 +1,25 @@
+"""The manager of a model that is both fenced and versioned."""
+
+from typing import TypeVar
+
+from django.db import models
+
+from coordination.fencing.queryset import FencedManager, FencedQuerySet
+from coordination.versions.queryset import VersionedManager, VersionedQuerySet
+
+M = TypeVar("M", bound=models.Model)
+
+
+class FencedVersionedQuerySet(FencedQuerySet[M], VersionedQuerySet[M]):
+    """Writes need a token and advance the version."""
+
+
+FencedVersionedManager = models.Manager.from_queryset(FencedVersionedQuerySet)
+
+
+def combine_managers(model: type[models.Model]) -> None:
+    """Replace an inherited `objects` that has only one of the two guards."""
+    inherited = model._meta.managers_map.get("objects")
+    is_own = any(manager.name == "objects" for manager in model._meta.local_managers)
+    if not is_own and type(inherited) in (FencedManager, VersionedManager):
+        model.add_to_class("objects", FencedVersionedManager())

@@ -1,0 +1,1 @@
+"""What fenced and versioned models share: the state an instance read, and rollbacks of it."""

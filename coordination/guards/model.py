@@ -1,0 +1,105 @@
+"""`GuardedModel`: the common base of `FencedModel` and `VersionedModel`."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from typing import Any, Self
+
+from django.db import connections, models, router
+
+from coordination.guarded_models import table_of
+from coordination.guards import baselines
+
+_loaded: ContextVar[list[Any] | None] = ContextVar("concord_refreshed", default=None)
+"""Collects the instances that are loaded during `refresh_from_db`."""
+
+
+class GuardedModel(models.Model):
+    """A model whose instances keep a baseline: the state of the row that they last saw."""
+
+    class Meta:
+        abstract = True
+
+    def __getstate__(self) -> dict[str, Any]:
+        dumped = baselines.dump(self)
+        state: dict[str, Any] = super().__getstate__()
+        setattr(state["_state"], baselines.ATTRIBUTE, dumped)
+        return state
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        own: Any = super()
+        own.__setstate__(state)
+        dumped = getattr(self._state, baselines.ATTRIBUTE, None)
+        if isinstance(dumped, dict):
+            baselines.load(self, dumped)
+
+    def refresh_from_db(
+        self, using: Any = None, fields: Any = None, *args: Any, **kwargs: Any
+    ) -> None:
+        """As Django's. The reloaded values become the ones that the next save is based on."""
+        loaded: list[Any] = []
+        baselines.apply_outcomes(self)
+        reset = _loaded.set(loaded)
+        try:
+            super().refresh_from_db(using, fields, *args, **kwargs)
+        finally:
+            _loaded.reset(reset)
+        # The first is the row itself; the others come from select_related().
+        if loaded:
+            self._refreshed(loaded[0])
+
+    @classmethod
+    def from_db(cls, *args: Any, **kwargs: Any) -> Self:
+        """As Django's."""
+        instance = super().from_db(*args, **kwargs)
+        if (loaded := _loaded.get()) is not None:
+            loaded.append(instance)
+        return instance
+
+    def _refreshed(self, fresh: "GuardedModel") -> None:
+        """Update the baseline after `refresh_from_db` has copied the values of `fresh`."""
+        baseline, theirs = baselines.of(self), baselines.of(fresh)
+        if self.get_deferred_fields() >= fresh.get_deferred_fields():
+            baseline.snapshot = theirs.snapshot
+            baseline.undo, baseline.unconfirmed = theirs.undo, None
+            return
+        baseline.snapshot = baseline.snapshot | theirs.snapshot
+        baseline.undo = tuple(
+            each
+            if each.snapshot is None
+            else each._replace(snapshot=each.snapshot | theirs.snapshot)
+            for each in baseline.undo
+        )
+
+    def _comes_from(self, using: str) -> bool:
+        """Return whether the instance was read from the database `using` or a replica of it."""
+        source = self._state.db
+        if source is None or source == using:
+            return source is not None
+        mirrored = connections.settings.get(source, {}).get("TEST", {}).get("MIRROR")
+        return using in (mirrored, router.db_for_write(type(self), instance=self))
+
+    def _was_read(self, using: str) -> bool:
+        return not self._state.adding and self._comes_from(using)
+
+    def _lost_parent(self, parent: type[models.Model], using: str, guard: str) -> bool:
+        """After an UPDATE of `parent` matched no row: return whether the guarded row was deleted.
+
+        Django would insert the parent again, and then its children without any comparison.
+        """
+        return self._was_read(using) and issubclass(table_of(type(self), guard), parent)
+
+    @contextmanager
+    def _saving_to(self, using: str) -> Iterator[None]:
+        baselines.resolve(self)
+        source = self._state.db
+        if source == using or not self._was_read(using):
+            yield
+            return
+        # Django would otherwise load the deferred fields from the replica and write them back.
+        self._state.db = using
+        try:
+            yield
+        except BaseException:
+            self._state.db = source
+            raise

@@ -155,7 +155,7 @@ def check_database_stores(settings: Settings) -> Iterator[CheckMessage]:
             yield Error(
                 f"{where} is {store.using!r}, a {vendor} database.",
                 hint="Database stores need PostgreSQL 15 or later, or SQLite. With another "
-                "database, list only Redis, ZooKeeper or RabbitMQ stores in COORDINATION['STORES'].",
+                "database, list only Redis, ZooKeeper or RabbitMQ in COORDINATION['STORES'].",
                 id="concord.E016",
             )
         elif vendor == _SQLITE:

@@ -1,0 +1,22 @@
+"""Creates the table of task results where an earlier `CoordinationRouter` left it out.
+
+That happened in a SQLite coordinator database that is not also a store.
+"""
+
+from django.apps.registry import Apps
+from django.db import migrations, router
+from django.db.backends.base.schema import BaseDatabaseSchemaEditor
+
+
+def create(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
+    connection, model = schema_editor.connection, apps.get_model("coordination", "TaskRow")
+    if not router.allow_migrate_model(connection.alias, model):
+        return
+    if model._meta.db_table not in connection.introspection.table_names():
+        schema_editor.create_model(model)
+
+
+class Migration(migrations.Migration):
+    dependencies = [("coordination", "0024_tasks")]
+    # MySQL refuses DDL inside a transaction.
+    operations = [migrations.RunPython(create, migrations.RunPython.noop, atomic=False)]

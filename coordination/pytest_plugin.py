@@ -1,16 +1,29 @@
-"""The pytest plugin: collects contracts of participants under any name.
+"""The pytest plugin: provides the fixture `concord` and collects participant contracts.
 
-Without one it does nothing. It is loaded in every run of pytest where Concord is installed, so it
-imports nothing of Django.
+It is loaded in every run of pytest where Concord is installed, so it imports Django only when a
+test asks for the fixture.
 """
 
-from typing import Any
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
 
 import pytest
+
+if TYPE_CHECKING:
+    from coordination.testing import Sandbox
 
 pytest.register_assert_rewrite("coordination.testing")
 
 CONTRACT = "is_participant_contract"
+
+
+@pytest.fixture
+def concord(db: None) -> Iterator["Sandbox"]:
+    """Give the test its own locks, counters, queues and caches. Needs pytest-django."""
+    from coordination.testing.sandbox import sandbox
+
+    with sandbox() as isolated:
+        yield isolated
 
 
 def pytest_configure(config: pytest.Config) -> None:

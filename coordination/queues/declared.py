@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from coordination import clock, conf
+from coordination.connections import namespace
 from coordination.exceptions import (
     CoordinationError,
     InvalidArgument,
@@ -42,6 +43,7 @@ _known: dict[tuple[str, str], _Known] = {}
 """By alias of the store and name. At most one a name, so it does not outgrow the queues there are.
 """
 conf.when_changed(_known.clear)
+namespace.on_switch(_known.clear)
 
 
 def declared(store: QueueStore, name: str, given: Mapping[str, Any]) -> Declaration:

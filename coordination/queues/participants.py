@@ -17,7 +17,7 @@ from coordination.kernel.nearest import unknown_message
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings import DATABASE
 from coordination.queues import declared as declarations
-from coordination.queues import declaring, options
+from coordination.queues import declaring, options, publication_log
 from coordination.queues.api import Queue
 from coordination.queues.api import queue as queue_of
 from coordination.queues.holding import QueueHolds
@@ -104,6 +104,7 @@ def confirm(
     state = _holds(store).apply(_known(store, queue), traced(batch), branch=ctx.branch)
     hit("effect.applied")
     require_applied(state, what=f"queue {queue!r} on {store!r}")
+    publication_log.record(store, queue, batch)
 
 
 def cancel(
@@ -178,7 +179,9 @@ def _first(name: str, given: Mapping[str, Any]) -> Declaration:
 def _publish(ctx: Context, store: str, known: Declaration, batch: Sequence[Outgoing]) -> None:
     """In the branch's own transaction: its witness makes it once."""
     try:
-        queue_store(store).publish(known, traced(batch), op=batch[0].id, kept_ms=KEPT_MS)
+        publication_log.publish(
+            queue_store(store), known, traced(batch), op=batch[0].id, kept_ms=KEPT_MS
+        )
     except StoreUnavailable as error:
         if isinstance(error.__cause__, ConnectionLost):
             raise

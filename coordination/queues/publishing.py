@@ -8,6 +8,7 @@ from django.db import connections
 from coordination.connections import blocks, database, testcase
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.reprs import short_repr
+from coordination.queues import publication_log
 from coordination.queues.message import refuse_heavy
 from coordination.queues.outbox.writing import write
 from coordination.queues.sending import send
@@ -40,7 +41,9 @@ def publish(
     if inside is not None:
         # A repetition after an error would fail in the doomed transaction.
         try:
-            published = store.publish(declared(), batch, op=op, kept_ms=kept_ms, content=content)
+            published = publication_log.publish(
+                store, declared(), batch, op=op, kept_ms=kept_ms, content=content
+            )
         except StaleSnapshot:
             if database.commit_is_held(inside):  # a participant's body, which has no on_commit()
                 raise

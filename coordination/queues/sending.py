@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 
+from coordination.queues import publication_log
 from coordination.queues.store import QueueStore
 from coordination.queues.types import Declaration, Outgoing, Published
 from coordination.repeating import repeated
@@ -18,8 +19,8 @@ def send(
 ) -> list[Published]:
     """Publish at once, and ask again when the answer was lost."""
     return repeated(
-        lambda deadline_ms: store.publish(
-            declared, batch, op=op, kept_ms=kept_ms, content=content, deadline_ms=deadline_ms
+        lambda deadline_ms: publication_log.publish(
+            store, declared, batch, op=op, kept_ms=kept_ms, content=content, deadline_ms=deadline_ms
         ),
         deadline_ms=store.deadline_ms,
     )

@@ -12,6 +12,7 @@ confirmed: a process that is killed in between leaves two of the same id, never 
 from __future__ import annotations
 
 import threading
+import weakref
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 from datetime import UTC, datetime
@@ -19,6 +20,7 @@ from types import MappingProxyType
 from typing import Any
 
 from coordination import clock, runtime
+from coordination.connections import namespace
 from coordination.connections.rabbitmq import RabbitMQStore
 from coordination.exceptions import (
     OutcomeUnknown,
@@ -76,6 +78,7 @@ class RabbitMQQueues(Unable):
         self._parting = Parting(self._publisher, ledger)
         self._sweeper = Sweeper(store, self._publisher, ledger)
         self._start_afresh()
+        _instances.add(self)
         runtime.register(reset=self._start_afresh)
 
     def _start_afresh(self) -> None:
@@ -385,3 +388,16 @@ class RabbitMQQueues(Unable):
 def _left_ms(due: float) -> int:
     """Until then, and at least one: what has begun is tried to its end."""
     return max(1, int((due - clock.monotonic()) * 1000))
+
+
+_instances: weakref.WeakSet[RabbitMQQueues] = weakref.WeakSet()
+
+
+def _disconnect_all() -> None:
+    """Drop the connections, and with them the consumers and the cached declarations."""
+    for each in list(_instances):
+        each._store.close()
+        each._start_afresh()
+
+
+namespace.on_switch(_disconnect_all)

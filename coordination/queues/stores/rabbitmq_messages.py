@@ -104,8 +104,8 @@ def source(headers: Mapping[str, Any]) -> str:
         return str(headers[SOURCE])
     for death in headers.get("x-death") or ():
         queue = str(death.get("queue", ""))
-        if queue.startswith(topology.QUEUE):
-            return queue.removeprefix(topology.QUEUE)
+        if queue.startswith(prefix := topology.queue_name("")):
+            return queue.removeprefix(prefix)
     return ""
 
 

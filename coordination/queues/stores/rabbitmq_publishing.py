@@ -134,7 +134,7 @@ class Publisher:
     def _to(self, queue: Declaration) -> Prepared:
         def prepared(wire: Wire) -> Steps[str]:
             yield from topology.declare(wire, queue, store=self._store.alias)
-            return topology.QUEUES
+            return topology.server_name(topology.QUEUES)
 
         return prepared
 

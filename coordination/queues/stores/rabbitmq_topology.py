@@ -11,6 +11,7 @@ own when its time is over: messages of one delay leave in order, those of severa
 from collections.abc import Callable
 from typing import Any, TypeVar
 
+from coordination.connections import namespace
 from coordination.connections.rabbitmq import (
     NOT_FOUND,
     PRECONDITION_FAILED,
@@ -39,7 +40,19 @@ RUNG_MS_MAX = 32 * 86_400_000
 
 def queue_name(name: str) -> str:
     """What the server calls it."""
-    return QUEUE + name
+    return server_name(QUEUE + name)
+
+
+def server_name(name: str) -> str:
+    """Return the name of a queue or exchange, in the namespace of the isolated test if any."""
+    test = namespace.current
+    return name if test is None else name.replace(".", f".{test.name}.", 1)
+
+
+def _note_for_cleanup(store: str, *, queues: list[str], exchanges: list[str]) -> None:
+    if (test := namespace.current) is not None:
+        test.rabbitmq_queues.update((store, name) for name in queues)
+        test.rabbitmq_exchanges.update((store, name) for name in exchanges)
 
 
 def rung_ms(delay_ms: int) -> int:
@@ -64,16 +77,18 @@ def declare(wire: Wire, queue: Declaration, *, store: str) -> Steps[None]:
     if known in wire.known:
         return
     names = [queue.name] if queue.dead_letter is None else [queue.name, queue.dead_letter]
+    queues, dead = server_name(QUEUES), server_name(DEAD)
+    _note_for_cleanup(store, queues=[queue_name(name) for name in names], exchanges=[queues, dead])
     # Its own channel: what the server refuses closes it.
     channel = yield from wire.channel()
     try:
-        yield channel.declare_exchange(QUEUES, "direct")
-        yield channel.declare_exchange(DEAD, "direct")
+        yield channel.declare_exchange(queues, "direct")
+        yield channel.declare_exchange(dead, "direct")
         for name in names:
-            yield channel.declare(queue_name(name), _arguments(DEAD, key=name))
-            yield channel.bind(queue_name(name), QUEUES, name)
+            yield channel.declare(queue_name(name), _arguments(dead, key=name))
+            yield channel.bind(queue_name(name), queues, name)
         if queue.dead_letter is not None:
-            yield channel.bind(queue_name(queue.dead_letter), DEAD, queue.name)
+            yield channel.bind(queue_name(queue.dead_letter), dead, queue.name)
     except RabbitMQRefused as error:
         raise _refusal(error, queue.name, store=store) from error
     wire.known.add(known)
@@ -121,7 +136,7 @@ def unbind_dead(wire: Wire, name: str, dead_letter: str, *, store: str) -> Steps
     """The server's own dead letters of a queue no longer go there."""
     channel = yield from wire.channel()
     try:
-        yield channel.unbind(queue_name(dead_letter), DEAD, name)
+        yield channel.unbind(queue_name(dead_letter), server_name(DEAD), name)
     except RabbitMQRefused as error:
         raise _refusal(error, name, store=store) from error
     yield channel.close_it()
@@ -129,14 +144,15 @@ def unbind_dead(wire: Wire, name: str, dead_letter: str, *, store: str) -> Steps
 
 def declare_rung(wire: Wire, delay_ms: int, *, store: str) -> Steps[str]:
     """Make the queue of a delay; the exchange that leads there."""
-    name = f"{DELAY}{delay_ms}"
+    name, queues = server_name(f"{DELAY}{delay_ms}"), server_name(QUEUES)
     if name not in wire.known:
+        _note_for_cleanup(store, queues=[name], exchanges=[name, queues])
         channel: Channel = yield from wire.channel()
         try:
-            yield channel.declare_exchange(QUEUES, "direct")
+            yield channel.declare_exchange(queues, "direct")
             yield channel.declare_exchange(name, "fanout")
             # Without a routing key of its own it keeps the one it was published with.
-            yield channel.declare(name, _arguments(QUEUES) | {"x-message-ttl": delay_ms})
+            yield channel.declare(name, _arguments(queues) | {"x-message-ttl": delay_ms})
             yield channel.bind(name, name, "")
         except RabbitMQRefused as error:
             raise _refusal(error, name, store=store) from error

@@ -17,6 +17,6 @@ def create(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
 
 
 class Migration(migrations.Migration):
-    dependencies = [("coordination", "0024_tasks")]
+    dependencies = [("coordination", "0025_queue_answers")]
     # MySQL refuses DDL inside a transaction.
     operations = [migrations.RunPython(create, migrations.RunPython.noop, atomic=False)]

@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from itertools import islice
 from typing import Any
 
 from django.core.checks import CheckMessage, Warning  # noqa: A004
@@ -11,7 +12,8 @@ from coordination.connections import database
 from coordination.connections.database import UNREACHABLE, Statement, StatementRefused
 from coordination.kernel.gids import parse_branch_gid
 from coordination.probes import Probe
-from coordination.transactions import remains, situations
+from coordination.transactions import orphans, remains, situations
+from coordination.transactions.branches import ownership
 from coordination.transactions.explaining import Explanation, Radius
 from coordination.transactions.forgetting import Candidate, Kept, candidates
 from coordination.transactions.types import Outcome
@@ -66,6 +68,7 @@ def probe() -> Probe:
     detail = f"the oldest began {days:.1f} days ago" if count else "none is remembered"
     messages = (
         *(_orphaned(each) for each in orphaned),
+        *islice(_unfinishable(), SHOWN_MAX),
         *_broken(broken.rows),
         *_stuck(stuck),
         *_late(*late.rows[0]),
@@ -88,6 +91,24 @@ def _orphaned(found: Radius) -> CheckMessage:
         "ended so.",
         id="concord.W143",
     )
+
+
+def _unfinishable() -> Iterator[CheckMessage]:
+    """Name the prepared branches that a process with this database user cannot finish."""
+    for using in orphans.aliases():
+        try:
+            branches = ownership.foreign_branches(using, f"cc:{conf.current().node}-")
+        except (StatementRefused, *UNREACHABLE):
+            continue  # the probe of that database reports it
+        oldest_by_owner = {branch.owner: branch for branch in reversed(branches)}
+        for branch in oldest_by_owner.values():
+            if (reason := ownership.obstacle(using, branch)) is not None:
+                yield Warning(
+                    f"This process cannot finish a prepared branch: {reason}.",
+                    hint="The sweeper and the workers must be able to finish every branch. Until "
+                    "they can, such a branch keeps its row locks after a crash of its process.",
+                    id="concord.W100",
+                )
 
 
 def _broken(rows: Sequence[tuple[Any, ...]]) -> Iterator[CheckMessage]:

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from coordination import clock
+from coordination.connections import namespace
 from coordination.connections.redis_cluster import Cluster, is_elsewhere
 from coordination.connections.redis_errors import (
     READONLY,
@@ -129,7 +130,9 @@ class RedisStore:
         for server in self._servers(self._until(None)):
             cursor = b"0"
             while True:
-                command = ("SCAN", cursor, "MATCH", pattern, "COUNT", PAGE, *kind)
+                command: Command = ("SCAN", cursor, "MATCH", pattern, "COUNT", PAGE, *kind)
+                if namespace.current is not None:
+                    (command,) = namespace.current.redis_commands(self, (command,))
                 cursor, found = self._only(server.exchange((command,), self._until(None)))
                 if found:
                     yield found
@@ -141,6 +144,8 @@ class RedisStore:
 
         All of them go where the key of the first is.
         """
+        if namespace.current is not None:
+            commands = namespace.current.redis_commands(self, commands)
         cluster = self._cluster
         server = self._server if cluster is None else cluster.server_of(slot_of(commands[0]))
         return server.begin(commands)
@@ -209,6 +214,8 @@ class RedisStore:
         return translate_reply(reply, self.alias)
 
     def _exchange(self, commands: Sequence[Command], until: float) -> list[Any]:
+        if namespace.current is not None:
+            commands = namespace.current.redis_commands(self, commands)
         if self._cluster is not None:
             return self._cluster.exchange(commands, until)
         replies = self._server.exchange(commands, until)
@@ -235,6 +242,8 @@ class RedisStore:
 
     def _send(self, commands: Sequence[Command], until: float) -> tuple[Server, Wire]:
         """Send commands where the key of the first is; their replies are still to be read."""
+        if namespace.current is not None:
+            commands = namespace.current.redis_commands(self, commands)
         if self._cluster is not None:
             return self._cluster.send(slot_of(commands[0]), commands, until)
         return self._server, self._server.send(commands, until)

@@ -27,6 +27,8 @@ from kazoo.protocol.serialization import Connect
 from kazoo.protocol.states import KazooState, KeeperState
 
 from coordination import clock, runtime
+from coordination.connections import namespace
+from coordination.connections.namespace_zookeeper import namespaced, restored
 from coordination.connections.zookeeper_errors import (
     NOT_ANSWERED,
     ReplyLost,
@@ -258,6 +260,8 @@ class ZooKeeperStore:
             ) from error
         except ZookeeperError as error:
             raw = error
+        if namespace.current is not None and isinstance(raw, list):
+            raw = [restored(result) for result in raw]
         return reply_of(request, raw, store=self.alias)
 
     def _failed(
@@ -350,6 +354,9 @@ class _Life:
 
     def send(self, request: Request, pending: Pending) -> None:
         """Send it; `pending` is told of the reply."""
+        if (test := namespace.current) is not None and (store := self._store()) is not None:
+            test.zookeeper_stores.add(store)
+            request = namespaced(request, root=store.root, name=test.name)
         # The same call as kazoo's own methods make, for requests that it has no method for.
         self.client._call(encoded(request), pending)
 

@@ -17,7 +17,7 @@ from coordination.connections.postgresql_lending import (
     mixes_prepared_statements,
 )
 from coordination.probes import Probe
-from coordination.routers import has_locks
+from coordination.routers import has_locks, vendor_supports
 
 VERSION_MIN = 150_000
 LACKS_TABLES = "concord.W123"
@@ -72,7 +72,7 @@ class Facts:
 def needs_of(alias: str) -> frozenset[str]:
     """Return what Concord does in a database: of ``coordinator``, a mode, ``locks``."""
     found = {str(one.mode) for one in participants_by_alias().get(alias, ())}
-    if alias == conf.current().transactions.using:
+    if alias == conf.current().transactions.using and vendor_supports(alias, "transaction"):
         found.add("coordinator")
     if has_locks(alias):
         found.add("locks")

@@ -64,11 +64,12 @@ def policy_of(backend: type[CoherentCache]) -> str:
 
 def watched() -> list[WatchedCache]:
     """Of entries that are the same cache, the first."""
-    found: dict[tuple[str, str], WatchedCache] = {}
+    found: dict[tuple[str, int, str], WatchedCache] = {}
     for alias in settings.CACHES:
         cache = caches[alias]
         if isinstance(cache, CoherentCache):
-            key = cache.tiers.values.store.address, cache.tiers.name
+            store = cache.tiers.values.store
+            key = store.address, store.database, cache.tiers.name
             found.setdefault(key, WatchedCache(alias, cache))
     return list(found.values())
 

@@ -22,7 +22,7 @@ SHARDS = 16
 PAGE = 1_000
 HEAD_BYTES = 48
 """The version at the begin of a value takes less."""
-ABSENT = "absent"
+ABSENT, PRESENT = "absent", "present"
 _PARTS = ("set", "delete", "standing", "sparing", "number")
 _HERE = Path(__file__).parent
 
@@ -76,7 +76,9 @@ class RedisValues:
         self.alias = store.alias
         self.deadline_ms = store.deadline_ms
         self.prefix = prefix_of(name)
-        self.channel = f"{self.prefix}changes"
+        # Pub/Sub ignores database numbers. Earlier releases use the channel without the number:
+        # each side finds the other's writes by its sync probes, within the staleness bound.
+        self.channel = f"{self.prefix}changes:db{store.database}"
         self._value = f"{self.prefix}value:".encode()
         self._numbers = [f"{self.prefix}number:{shard}" for shard in range(SHARDS)]
         self._cleared = [f"{self.prefix}cleared:{shard}" for shard in range(SHARDS)]
@@ -97,12 +99,20 @@ class RedisValues:
 
     def read(self, keys: Sequence[bytes], *, deadline_ms: int | None = None) -> list[Stored | None]:
         """The values of these keys, in one round trip, each with what is left of its life."""
+        replies = self.store.pipeline(self.read_commands(keys), deadline_ms=deadline_ms)
+        return self.read_replies(replies)
+
+    def read_commands(self, keys: Sequence[bytes]) -> list[Command]:
+        """Return the commands that read these keys."""
         commands: list[Command] = []
         for key in keys:
             value = self._value + key
             commands.append(("MGET", self._cleared[shard_of(key)], value))
             commands.append(("PTTL", value))
-        replies = self.store.pipeline(commands, deadline_ms=deadline_ms)
+        return commands
+
+    def read_replies(self, replies: Sequence[Any]) -> list[Stored | None]:
+        """Return the values in the replies to `read_commands`."""
         return [
             read_stored(cleared, value, left_ms)
             for (cleared, value), left_ms in zip(replies[::2], replies[1::2], strict=True)
@@ -125,7 +135,7 @@ class RedisValues:
             payload: the value.
             life_ms: how long it lives; None is until it is evicted.
             told: whether others are sent the value, or only that it changed.
-            only_if: `ABSENT`, or the number of the version that must still stand.
+            only_if: `ABSENT`, `PRESENT`, or the number of the version that must still stand.
             lease: the token of one that must not have ended.
         """
         call = self._writing(key, payload, life_ms=life_ms, told=told, only_if=only_if)

@@ -8,7 +8,7 @@
 -- ARGV[2] life     milliseconds; '' is until it is evicted
 -- ARGV[3] channel  where changes are told
 -- ARGV[4] opening  of the message, up to the version; see telling.py
--- ARGV[5] if       '' always; 'absent'; or the number that the value must still have
+-- ARGV[5] if       '' always; 'absent'; 'present'; or the number that the value must still have
 -- ARGV[6] key      as the message tells it
 --   → "number seconds microseconds", or false when the condition did not hold
 --
@@ -17,7 +17,7 @@ if ARGV[5] ~= '' then
 --#standing
     if ARGV[5] == 'absent' then
         if stored then return false end
-    elseif not stored or since ~= tonumber(ARGV[5]) then
+    elseif not stored or ARGV[5] ~= 'present' and since ~= tonumber(ARGV[5]) then
         return false
     end
 end

@@ -11,7 +11,9 @@ import threading
 import time
 import uuid
 
-from coordination import clock
+from django.core.exceptions import ImproperlyConfigured
+
+from coordination import clock, runtime
 from coordination.caches.near import Near
 from coordination.caches.reporting import Reporter
 from coordination.caches.stores.redis import RedisValues
@@ -47,7 +49,8 @@ class Listener:
     def _start_afresh(self) -> None:
         self._own = f"{self._values.channel}:{uuid.uuid4().hex}"
         self._mutex = threading.Lock()
-        self._closed = threading.Event()
+        self._is_closed = False
+        self._stop = threading.Event()
         self._thread: threading.Thread | None = None
         self._subscription: Subscription | None = None
         self._asked: dict[int, float] = {}
@@ -56,12 +59,12 @@ class Listener:
 
     def ask(self) -> None:
         """See to it that the copies become fresh, without waiting for that."""
+        runtime.check_fork()
         if not self._mutex.acquire(blocking=False):
             return
         try:
             if self._thread is None:
-                if not self._closed.is_set():
-                    self._start()
+                self._start()
             elif self._subscription is not None and not self._is_asking():
                 question = self._question()
                 # Where no connection is idle the next read asks: this one may be in an event loop.
@@ -72,11 +75,17 @@ class Listener:
 
     def close(self) -> None:
         """End the thread; the copies are not fresh any more."""
-        self._closed.set()
-        if self._subscription is not None:
-            self._subscription.shut()
-        if self._thread is not None:
-            self._thread.join(timeout=LOOK_S * 2)
+        self._is_closed = True
+        thread = self._thread
+        self.pause()
+        if thread is not None:
+            thread.join(timeout=LOOK_S * 2)
+
+    def pause(self) -> None:
+        """Ask the thread to end. The next read starts another."""
+        self._stop.set()
+        if (subscription := self._subscription) is not None:
+            subscription.shut()
 
     def forked(self) -> None:
         """In a child, where the thread is not: the connection is the parent's."""
@@ -85,12 +94,16 @@ class Listener:
         self._start_afresh()
 
     def _start(self) -> None:
-        thread = threading.Thread(target=self._run, name="concord-cache", daemon=True)
+        self._stop.clear()
+        if self._is_closed or runtime.pausing():
+            return
         try:
-            thread.start()
+            self._thread = runtime.start_thread(self._run, "concord-cache")
         except RuntimeError:
             return  # the process ends, or may have no more threads: reads go to Redis
-        self._thread = thread
+        except ImproperlyConfigured as error:
+            self._is_closed = True
+            logger.warning("Every read of %s goes to Redis. %s", self._values.alias, error)
 
     def _is_asking(self) -> bool:
         newest = max(self._asked.values(), default=0.0)
@@ -103,7 +116,7 @@ class Listener:
 
     def _run(self) -> None:
         failures = 0
-        while not self._closed.is_set():
+        while not self._stop.is_set():
             try:
                 if self._listen():
                     break
@@ -114,7 +127,9 @@ class Listener:
                 failures += 1
                 logger.exception("the thread that listens for changes of a cache goes on")
             wait_ms = pause_ms(failures or 1, base_ms=AGAIN_MS, cap_ms=AGAIN_MS_MAX)
-            self._closed.wait(wait_ms / 1000)
+            self._stop.wait(wait_ms / 1000)
+        if runtime.pausing():
+            self._on_pause()
         # Whoever reads from now on begins another.
         with self._mutex:
             self._thread = None
@@ -131,7 +146,7 @@ class Listener:
             # It brings the script to a server that lacks it.
             self._values.echo(self._own, self._question())
             listening_since = clock.monotonic()
-            while not self._closed.is_set():
+            while not self._stop.is_set():
                 self._tick()
                 messages = subscription.messages(self.look_s)
                 if subscription.cut or (not messages and self.is_silent(LOOK_S)):
@@ -150,6 +165,9 @@ class Listener:
 
     def _tick(self) -> None:
         """What else is to be done now and then, at least every `look_s`."""
+
+    def _on_pause(self) -> None:
+        """Clean up in the thread, before it ends for a fork."""
 
     def is_silent(self, seconds: float) -> bool:
         """Whether a question has waited so long: half a connection looks like a quiet one."""

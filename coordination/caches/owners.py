@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from coordination import clock
+from coordination import clock, runtime
 from coordination.caches.listening import IDLE_S, Listener
 from coordination.caches.near import NEVER, Held, Near
 from coordination.caches.options import CacheOptions
@@ -97,15 +97,14 @@ class OwnersTiers(Tiers):
 
     def close(self) -> None:
         """See `Tiers.close`. Nobody has to wait for the end of its lease."""
+        runtime.check_fork()  # a child must not end its parent's lease
         self.listener.close()  # it would prolong that
-        if self.ownership.until != NEVER:
-            self.ownership.until = NEVER
-            with suppress(CoordinationError):
-                self.values.leave(deadline_ms=LEAVE_MS)
+        self.listener.end_lease()
         super().close()
 
     def _own(self, key: bytes) -> Held | None:
         """The value in Redis, where this process owns it and has it."""
+        runtime.check_fork()
         now = clock.monotonic()
         number = self.ownership.newest(key, now)
         held = self.near.held.get(key)
@@ -166,6 +165,16 @@ class OwnersListener(Listener):
             with suppress(CoordinationError):  # the lease ends by itself
                 self._owned.leave()
 
+    def end_lease(self) -> None:
+        """Stop being a node, so that other writers need not wait for the lease to expire."""
+        if self._ownership.until != NEVER:
+            self._ownership.until = NEVER
+            with suppress(CoordinationError):
+                self._owned.leave(deadline_ms=LEAVE_MS)
+
+    def _on_pause(self) -> None:
+        self.end_lease()
+
     def _tick(self) -> None:
         now = clock.monotonic()
         if now < self._renew_at or now - self._ownership.used_at > IDLE_S:
@@ -207,7 +216,10 @@ class OwnersListener(Listener):
             with suppress(CoordinationError):  # the next read brings it
                 self._fetch([key])
         elif message == DRAIN:
-            self.drain()
+            # Pub/Sub ignores database numbers, so the request may be for another cache.
+            with suppress(CoordinationError):  # the next renewal finds out
+                if self._owned.is_drained():
+                    self.drain()
         else:
             super().hear(message)
 

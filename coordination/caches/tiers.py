@@ -3,14 +3,12 @@
 Django makes a backend object for each thread or request; what they share is here, once a process.
 """
 
-import os
-import weakref
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextvars import ContextVar
 from typing import Any, ClassVar
 
-from coordination import clock
+from coordination import clock, runtime
 from coordination.caches.codec import Codec, made
 from coordination.caches.computing import Computing
 from coordination.caches.listening import Listener
@@ -73,7 +71,7 @@ class Tiers:
         """When the next echo is asked for, so that no read has to wait for it."""
         self.listener = self.listener_of(patience_s=self.stale_s / 4)
         self.computing = Computing(self)
-        _all.add(self)
+        runtime.register(reset=self.forked, pause=self.listener.pause)
 
     def values_in(self, store: RedisStore) -> RedisValues:
         """The values themselves."""
@@ -386,14 +384,3 @@ def _copy(
         since=asked_at,
         expires=ending(asked_at, life_ms),
     )
-
-
-_all: "weakref.WeakSet[Tiers]" = weakref.WeakSet()
-
-
-def _forked() -> None:
-    for tiers in list(_all):
-        tiers.forked()
-
-
-os.register_at_fork(after_in_child=_forked)

@@ -3,6 +3,7 @@
 from collections import OrderedDict
 from typing import Any, ClassVar
 
+from coordination import runtime
 from coordination.caches.backend import CoherentCache
 from coordination.caches.near import Held
 from coordination.caches.owners import OwnersTiers
@@ -25,6 +26,7 @@ class WriteMigrateCache(CoherentCache):
     @property
     def node(self) -> str:
         """What this process is called as an owner."""
+        runtime.check_fork()
         return self.tiers.ownership.node
 
     def owner(self, key: Any, version: int | None = None) -> str | None:

@@ -192,6 +192,10 @@ class OwnedValues(RedisValues):
         """Be a node for so long from now, unless it was drained."""
         return Standing(self._join(self._lease_of(self.ownership.node), (lease_ms,)))
 
+    def is_drained(self) -> bool:
+        """Return whether this node was asked to drain in this database."""
+        return bool(self.store.call("EXISTS", self._lease_of(self.ownership.node)[1]))
+
     def leave(self, *, deadline_ms: int | None = None) -> None:
         """Be no node any more: what it owned is anybody's."""
         self.store.call("DEL", *self._lease_of(self.ownership.node), deadline_ms=deadline_ms)

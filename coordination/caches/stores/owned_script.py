@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import zip_longest
 from typing import Any
 
-from coordination import clock
+from coordination import clock, runtime
 from coordination.caches.owning import Line, Ownership
 from coordination.caches.stores.redis import Changing, source
 from coordination.connections.redis import Argument, RedisStore, Script
@@ -105,6 +105,7 @@ class OwnedScript(Changing):
 
     def _ask(self, calls: Iterable[Call], deadline_ms: int | None) -> list[tuple[bytes, Any]]:
         """Send the calls once; of each the state, as owned.lua declares it, and the reply."""
+        runtime.check_fork()
         owned, node, is_change = self._ownership, self._ownership.node, self._is_change
         asked_at = clock.monotonic()
         is_node = asked_at < owned.until

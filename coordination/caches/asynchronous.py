@@ -1,14 +1,13 @@
 """Django's cache API for asyncio: what is here is read at once, the rest in threads of our own."""
 
-from collections.abc import Callable, Iterable, Sized
-from contextvars import copy_context
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeVar
 
-from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
+from django.core.cache.backends.base import DEFAULT_TIMEOUT
 
 from coordination.caches.computing import Steps, acompute
+from coordination.caches.keys import KeyedCache
 from coordination.caches.stores.redis import PAGE
-from coordination.caches.tiers import Tiers
 from coordination.caches.types import Entry
 from coordination.threads import Threads
 
@@ -16,13 +15,11 @@ THREADS = 32
 """Calls of one cache that asyncio may have under way."""
 
 T = TypeVar("T")
-_threads = Threads("cache", of_each=THREADS)
+_threads = Threads("cache", of_each=THREADS, needs_tenant=True)
 
 
-class AsynchronousCache(BaseCache):
+class AsynchronousCache(KeyedCache):
     """The twins of a backend's methods. Django's own read and write where they should add."""
-
-    tiers: Tiers
 
     def get_entry(self, key: Any, version: int | None = None) -> Entry | None:
         """See `CoherentCache.get_entry`."""
@@ -35,7 +32,7 @@ class AsynchronousCache(BaseCache):
     async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         """See `get_many`."""
         wanted = list(keys)
-        return await self.in_thread(lambda: self.get_many(wanted, version), calls=_calls(wanted))
+        return await self._with_keys(wanted, version, lambda: self.get_many(wanted, version))
 
     async def aset(
         self,
@@ -45,7 +42,7 @@ class AsynchronousCache(BaseCache):
         version: int | None = None,
     ) -> None:
         """See `set`."""
-        await self.in_thread(lambda: self.set(key, value, timeout, version))
+        await self._with_keys([key], version, lambda: self.set(key, value, timeout, version))
 
     async def aadd(
         self,
@@ -55,7 +52,7 @@ class AsynchronousCache(BaseCache):
         version: int | None = None,
     ) -> bool:
         """See `add`."""
-        return await self.in_thread(lambda: self.add(key, value, timeout, version))
+        return await self._with_keys([key], version, lambda: self.add(key, value, timeout, version))
 
     async def aget_or_set(
         self,
@@ -67,7 +64,12 @@ class AsynchronousCache(BaseCache):
         """See `get_or_set`; `default` may be a coroutine function."""
         if not callable(default):
             return await super().aget_or_set(key, default, timeout, version)
-        return await acompute(self.steps_to(key, timeout, version), default, self.in_thread)
+        if self._has_fixed_keys:
+            steps = self.steps_to(key, timeout, version)
+        else:
+            with self._pinning([key], version, await self._make_names([key], version)):
+                steps = self.steps_to(key, timeout, version)
+        return await acompute(steps, default, self.in_thread)
 
     async def aset_many(
         self,
@@ -76,17 +78,18 @@ class AsynchronousCache(BaseCache):
         version: int | None = None,
     ) -> list[Any]:
         """See `set_many`."""
-        calls = _calls(data)
-        return await self.in_thread(lambda: self.set_many(data, timeout, version), calls=calls)
+        return await self._with_keys(
+            list(data), version, lambda: self.set_many(data, timeout, version)
+        )
 
     async def adelete(self, key: Any, version: int | None = None) -> bool:
         """See `delete`."""
-        return await self.in_thread(lambda: self.delete(key, version))
+        return await self._with_keys([key], version, lambda: self.delete(key, version))
 
     async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
         """See `delete_many`."""
         gone = list(keys)
-        await self.in_thread(lambda: self.delete_many(gone, version), calls=_calls(gone))
+        await self._with_keys(gone, version, lambda: self.delete_many(gone, version))
 
     async def atouch(
         self,
@@ -95,15 +98,15 @@ class AsynchronousCache(BaseCache):
         version: int | None = None,
     ) -> bool:
         """See `touch`."""
-        return await self.in_thread(lambda: self.touch(key, timeout, version))
+        return await self._with_keys([key], version, lambda: self.touch(key, timeout, version))
 
     async def aincr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
         """See `incr`: atomic, unlike Django's own."""
-        return await self.in_thread(lambda: self.incr(key, delta, version))
+        return await self._with_keys([key], version, lambda: self.incr(key, delta, version))
 
     async def adecr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
         """See `decr`."""
-        return await self.in_thread(lambda: self.decr(key, delta, version))
+        return await self._with_keys([key], version, lambda: self.decr(key, delta, version))
 
     async def aclear(self) -> None:
         """See `clear`."""
@@ -111,15 +114,18 @@ class AsynchronousCache(BaseCache):
 
     async def aget_entry(self, key: Any, version: int | None = None) -> Entry | None:
         """See `get_entry`."""
-        return await self.in_thread(lambda: self.get_entry(key, version))
+        return await self._with_keys([key], version, lambda: self.get_entry(key, version))
 
     async def in_thread(self, call: Callable[[], T], *, calls: int = 1) -> T:
         """`call()`, which asks Redis so many times at most."""
-        # How fresh reads have to be is known by context.
-        context = copy_context()
-        return await _threads.run(lambda: context.run(call), store=self.tiers.values, calls=calls)
+        return await _threads.run(call, store=self.tiers.values, calls=calls)
 
-
-def _calls(keys: Sized) -> int:
-    """How many round trips they take."""
-    return 1 + len(keys) // PAGE
+    async def _with_keys(
+        self, keys: Sequence[Any], version: int | None, call: Callable[[], T], *, calls: int = 1
+    ) -> T:
+        """Run `call`, which uses these keys, in a thread, with the names that the caller means."""
+        calls += len(keys) // PAGE
+        if self._has_fixed_keys:
+            return await self.in_thread(call, calls=calls)
+        with self._pinning(keys, version, await self._make_names(keys, version)):
+            return await self.in_thread(call, calls=calls)

@@ -1,12 +1,13 @@
 """Django's cache API over the two tiers; what the three protocols have in common."""
 
+import sys
 from collections import OrderedDict
 from collections.abc import Iterable, Mapping
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, ClassVar, NoReturn
 
 from django.conf import settings
-from django.core.cache.backends.base import DEFAULT_TIMEOUT, memcache_key_warnings
+from django.core.cache.backends.base import DEFAULT_TIMEOUT
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 
@@ -17,9 +18,11 @@ from coordination.caches.near import Held
 from coordination.caches.options import UNNAMED, parse_options
 from coordination.caches.reading import Ticket, reading
 from coordination.caches.stores.redis import ABSENT
-from coordination.caches.tiers import NAMES_MAX, Tiers
+from coordination.caches.tiers import Tiers
 from coordination.caches.types import Entry
+from coordination.caches.unsupported import missing_attribute
 from coordination.clock import monotonic
+from coordination.connections.redis_django import CacheConnection, connection_of
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings_rules import SettingsFault
@@ -58,16 +61,17 @@ class CoherentCache(AsynchronousCache):
             """Of a cache that is not valid nothing is there: say why."""
             if fault := vars(self).get("_fault"):
                 raise ImproperlyConfigured(fault)
-            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
+            caller = sys._getframe(1).f_globals.get("__name__", "")
+            raise missing_attribute(type(self).__name__, name, caller=caller)
 
     def stand_on(self, tiers: Tiers) -> None:
         """Take these tiers, which other backend objects may share."""
         self.tiers = tiers
         self._reading = tiers.reading
-        self._names = tiers.names[self.key_prefix, self.version, self.key_func]
+        self._choose_memo()
         self._near = tiers.near
         # Bound once: to look a method up takes a tenth of a read.
-        self._known, self._here = self._names.get, self.readable().get
+        self._here = self.readable().get
         self._asked = tiers.reading.get
         self._soon_s = tiers.soon_s
         self._copy = tiers.codec.copy
@@ -92,14 +96,22 @@ class CoherentCache(AsynchronousCache):
                 held.read_at = now
                 payload = held.payload
                 return held.value if payload is None else self._copy(payload)
+        return self._find(key, default, version)
+
+    def _find(self, key: Any, default: Any, version: int | None) -> Any:
         return self._given(self.tiers.find(self._name(key, version)), default)
 
     async def aget(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         """See `get`; a copy in this process is read without a thread."""
-        held = self.tiers.here(self._name(key, version))
+        if self._has_fixed_keys:
+            name = self._name(key, version)
+        else:
+            (name,) = await self._make_names([key], version)
+        held = self.tiers.here(name)
         if held is not None:
             return self._given(held, default)
-        return await self.in_thread(lambda: self.get(key, default, version))
+        with self._pinning([key], version, [name]):
+            return await self.in_thread(lambda: self.get(key, default, version))
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         """The values there are; those that are not here come a thousand a round trip."""
@@ -229,22 +241,6 @@ class CoherentCache(AsynchronousCache):
         """
         return reading(self._reading, level, ticket)
 
-    def name_of(self, key: Any, version: int | None = None) -> bytes:
-        """What a key is in the store, and what others of the same beginning begin with."""
-        return self._name(key, version)
-
-    def _name(self, key: Any, version: int | None) -> bytes:
-        """What a key is in the store. Warns of keys that others would refuse, as Django does."""
-        if version is None and type(key) is str and (known := self._names.get(key)):
-            return known
-        name: bytes = self.make_and_validate_key(key, version=version).encode()
-        # 1, 1.0 and True are equal, and make different keys. What is warned of is so each time.
-        if version is None and type(key) is str and not any(memcache_key_warnings(name.decode())):
-            if len(self._names) >= NAMES_MAX:
-                self._names.clear()
-            self._names[key] = name
-        return name
-
     def _given(self, held: Held | None, default: Any) -> Any:
         return default if held is None else self.tiers.codec.given(held)
 
@@ -278,22 +274,24 @@ def tiers_of(location: str, params: Mapping[str, Any], *, kind: type[Tiers]) -> 
         return _tiers[known]
     where = _where(location, params)
     try:
+        raw = params.get("OPTIONS") or {}
+        connection = _connection(location, raw, where)
         options = parse_options(
-            params.get("OPTIONS") or {}, more=kind.OPTIONS, where=f"{where}['OPTIONS']"
+            raw, more=kind.OPTIONS, where=f"{where}['OPTIONS']", connection=connection.options
         )
-        if not isinstance(location, str) or not location:
-            # Not the value: there may be passwords in it.
-            raise InvalidArgument(
-                f"it is a {type(location).__name__}" if location else "it is empty"
-            )
-        made = kind(location, name=name_of(params), options=options)
+        made = kind(connection.location, name=name_of(params), options=options)
     except SettingsFault as fault:
         raise ImproperlyConfigured(str(fault).replace(UNNAMED, where)) from None
-    except InvalidArgument as fault:
-        message = f"{where}['LOCATION'] must be the URL of one Redis, as redis://host/2: {fault}"
-        raise ImproperlyConfigured(message) from None
     # Of two threads that come first, one keeps its own.
     return _tiers.setdefault(known, made)
+
+
+def _connection(location: object, options: object, where: str) -> CacheConnection:
+    try:
+        return connection_of({"LOCATION": location, "OPTIONS": options}, where=where)
+    except SettingsFault as fault:
+        culprit = f"{where}['LOCATION'] or a connection option is not valid: "
+        raise SettingsFault(str(fault).replace(f"{where}: ", culprit, 1)) from None
 
 
 def _where(location: str, params: Mapping[str, Any]) -> str:

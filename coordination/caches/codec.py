@@ -1,10 +1,13 @@
 """Values as bytes and back. Whole numbers are stored as digits, to which the store can add."""
 
+import inspect
 import pickle
 from collections.abc import Callable, Mapping
 from typing import Any, Protocol
 
+from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
+from django_redis.exceptions import CompressorError
 
 from coordination.caches.near import Held
 from coordination.exceptions import InvalidArgument
@@ -128,22 +131,26 @@ class Codec:
     def _decompressed(self, stored: bytes) -> bytes:
         if self._compressor is None:
             return stored
-        from django_redis.exceptions import CompressorError
-
         try:
             return self._compressor.decompress(stored)
         except CompressorError:
             return stored  # it was too short to be worth it
 
 
-def made(path: str, *, what: str) -> Any:
+def made(path: str, options: Mapping[str, object], *, what: str) -> Any:
     """A serializer or compressor of django-redis, or of the project, by its dotted path.
 
     Raises SettingsFault where there is none; `what` names the option.
     """
     try:
-        return import_string(path)({})
-    except (ImportError, TypeError) as error:
+        kind = import_string(path)
+        # django-redis passes the options by name; a class written for Concord may name them freely.
+        parameters = inspect.signature(kind).parameters
+        by_name = "options" in parameters or any(
+            each.kind is each.VAR_KEYWORD for each in parameters.values()
+        )
+        return kind(options=dict(options)) if by_name else kind(dict(options))
+    except (ImportError, TypeError, ValueError, ImproperlyConfigured) as error:
         raise SettingsFault(
             f"OPTIONS[{what!r}] is {path!r}, which cannot be made: {error}"
         ) from None

@@ -3,13 +3,16 @@
 Django makes a backend object for each thread or request; what they share is here, once a process.
 """
 
+import math
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from contextvars import ContextVar
+from datetime import timedelta
+from numbers import Number
 from typing import Any, ClassVar
 
 from coordination import clock, runtime
-from coordination.caches.codec import Codec, made
+from coordination.caches.codec import DIGITS_BITS_MAX, Codec, made
 from coordination.caches.computing import Computing
 from coordination.caches.listening import Listener
 from coordination.caches.near import Held, Near, ending
@@ -18,11 +21,16 @@ from coordination.caches.reading import Reading, written
 from coordination.caches.stores.redis import SHARDS, Inexact, RedisValues, pages, shard_of
 from coordination.caches.types import Entry, Level, Notify, OnStale, Stored, Version
 from coordination.connections.redis import RedisStore
-from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
+from coordination.exceptions import (
+    CoordinationError,
+    InvalidArgument,
+    OutcomeUnknown,
+    StoreUnavailable,
+)
+from coordination.kernel.reprs import short_repr
 
 TOLD_BYTES_MAX = 4_096
 """What `Notify.AUTO` sends along with the news."""
-NAMES_MAX = 50_000
 
 
 class Tiers:
@@ -43,13 +51,18 @@ class Tiers:
             "connect_ms": options.connect_ms,
             "deadline_ms": options.deadline_ms,
             "protocol": options.protocol,
+            "objects": options.connection_objects,
         }
         store = RedisStore(f"cache {name}", location, options=limits)
         self.name = name
+        self.location = location
+        """With the password, and with what django-redis's options add to LOCATION."""
         self.options = options
         self.codec = Codec(
-            serializer=made(options.serializer, what="SERIALIZER"),
-            compressor=made(options.compressor, what="COMPRESSOR") if options.compressor else None,
+            serializer=made(options.serializer, options.raw, what="SERIALIZER"),
+            compressor=made(options.compressor, options.raw, what="COMPRESSOR")
+            if options.compressor
+            else None,
             frozen=options.copy is Copy.FROZEN,
             bytes_max=options.value_bytes_max,
         )
@@ -306,8 +319,12 @@ class Tiers:
         """Add to a value and return the sum; None where there is no value.
 
         Whole numbers are added by the store; others here, again whenever somebody was quicker.
+        Raises InvalidArgument if `amount` is not a finite number.
         """
-        if type(amount) is int:
+        is_finite = not isinstance(amount, float) or math.isfinite(amount)
+        if not isinstance(amount, int | Number | timedelta) or not is_finite:
+            raise InvalidArgument(f"delta must be a finite number, not {short_repr(amount)}.")
+        if type(amount) is int and amount.bit_length() <= DIGITS_BITS_MAX:
             try:
                 added = self.values.add(key, amount)
             except Inexact:
@@ -340,7 +357,7 @@ class Tiers:
         self.values.store.close()
 
     def forked(self) -> None:
-        """In a child, whose copies nobody keeps right."""
+        """Start again after a fork, or after gevent has patched this process."""
         self.near.forked()
         self.computing = Computing(self)
         self.listener.forked()

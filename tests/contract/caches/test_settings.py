@@ -46,7 +46,7 @@ def test_a_wrong_option_is_refused_with_its_value_and_rule(
     "location",
     [
         *("", "localhost:6379", "redis://host/1?colour=red", "redis://host/cache"),
-        *(["redis://:secret@a/1", "redis://b/1"], "redis://a/1,redis://:secret@b/1"),
+        *(["redis://:secret@a/cache", "redis://b/1"], [], [["redis://:secret@a/1"]]),
     ],
 )
 def test_a_location_is_the_url_of_one_redis(backend: str, location: Any) -> None:

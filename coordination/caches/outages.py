@@ -1,0 +1,79 @@
+"""django-redis's IGNORE_EXCEPTIONS: while Redis is down, reads miss and writes are dropped."""
+
+import inspect
+import logging
+from collections.abc import Callable
+from functools import wraps
+from typing import Any, TypeVar, cast
+
+from django.conf import settings
+
+from coordination.caches.computing import Compute, Steps
+from coordination.connections.redis_errors import RedisReplyError
+from coordination.exceptions import OutcomeUnknown, StoreUnavailable
+
+OUTAGES = (StoreUnavailable, OutcomeUnknown, RedisReplyError)
+
+Method = TypeVar("Method", bound=Callable[..., Any])
+
+
+def log_ignored(error: Exception) -> None:
+    """Log an ignored error, if django-redis's settings ask for that."""
+    if getattr(settings, "DJANGO_REDIS_LOG_IGNORED_EXCEPTIONS", False):
+        name = getattr(settings, "DJANGO_REDIS_LOGGER", "django_redis.cache")
+        logging.getLogger(name).error("Exception ignored", exc_info=error)
+
+
+def ignorable(method: Method, fallback: Callable[..., Any] = lambda *_, **__: None) -> Method:
+    """Wrap a backend's method, sync or async, to return `fallback(arguments)` in an outage."""
+
+    @wraps(method)
+    def call(self: Any, *args: Any, **kwargs: Any) -> Any:
+        try:
+            return method(self, *args, **kwargs)
+        except OUTAGES as error:
+            if not self.ignores_outages:
+                raise
+            log_ignored(error)
+            return fallback(*args, **kwargs)
+
+    @wraps(method)
+    async def acall(self: Any, *args: Any, **kwargs: Any) -> Any:
+        try:
+            return await method(self, *args, **kwargs)
+        except OUTAGES as error:
+            if not self.ignores_outages:
+                raise
+            log_ignored(error)
+            return fallback(*args, **kwargs)
+
+    return cast("Method", acall if inspect.iscoroutinefunction(method) else call)
+
+
+def compute_despite_outage(steps: Steps) -> Steps:
+    """Take the steps of `get_or_set`; in an outage, return the computed value without storing it.
+
+    The value is computed once, and an error of the caller's own function is never ignored.
+    """
+    computed: list[Any] = []
+    own_error = None
+    send, reply = steps.send, None
+    while True:
+        try:
+            step = send(reply)
+        except StopIteration as end:
+            return end.value
+        except OUTAGES as error:
+            if error is own_error:
+                raise
+            log_ignored(error)
+            break
+        try:
+            send, reply = steps.send, (yield step)
+        except BaseException as error:  # noqa: BLE001  the steps raise it again
+            send, reply = steps.throw, error
+            own_error = error if isinstance(step, Compute) else own_error
+        else:
+            if isinstance(step, Compute):
+                computed.append(reply)
+    return computed[0] if computed else (yield Compute())

@@ -1,35 +1,30 @@
-"""Calls in threads of our own, which leave no connection to a database behind."""
+"""Calls outside the caller's transaction: in another thread, with its context and tenant."""
 
-import os
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
-from functools import cache
 from typing import TypeVar
 
 from django.db import connections
 
+from coordination.threads import Threads, bind
+
 THREADS = 4
 
 T = TypeVar("T")
+_threads = Threads("cache-apart", of_each=THREADS)
 
 
-def apart(call: Callable[[], T]) -> T:
-    """`call()` on database connections of its own, not in the transaction that is open here."""
-    return _threads().submit(tidy, call).result()
+def apart(call: Callable[[], T], *, using: str) -> T:
+    """`call()` on a connection of its own to a database, not in the transaction that is open."""
+    return _threads.executor(using).submit(_without_pool, bind(call), using).result()
 
 
-def tidy(call: Callable[[], T]) -> T:
-    """`call()`, in a thread for whose connections no request's end sees to."""
+def _without_pool(call: Callable[[], T], using: str) -> T:
+    # Each waiting caller holds a pooled connection, so together they may hold all of them.
+    connection = connections[using]
+    options = connection.settings_dict["OPTIONS"]
+    if options.get("pool"):
+        connection.settings_dict = connection.settings_dict | {"OPTIONS": options | {"pool": False}}
     try:
         return call()
     finally:
         connections.close_all()
-
-
-@cache
-def _threads() -> ThreadPoolExecutor:
-    return ThreadPoolExecutor(THREADS, thread_name_prefix="concord-cache-apart")
-
-
-# The parent's threads are not in a child.
-os.register_at_fork(after_in_child=_threads.cache_clear)

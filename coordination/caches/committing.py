@@ -15,14 +15,16 @@ from types import MethodType
 from typing import TYPE_CHECKING
 from weakref import WeakSet
 
-from django.db import DatabaseError, InterfaceError, connections, transaction
+from django.db import DEFAULT_DB_ALIAS, DatabaseError, InterfaceError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
+from coordination.connections import tenants
 from coordination.connections.catalogue import has_table
 from coordination.connections.database import commit_is_held
 from coordination.connections.testcase import is_innermost
 from coordination.exceptions import CoordinationError, InvalidArgument, NotSupportedByStore
 from coordination.failpoints import hit
+from coordination.kernel.reprs import short_repr
 
 if TYPE_CHECKING:
     from coordination.caches.tables import CacheRemoval
@@ -70,7 +72,8 @@ class Removal:
             return
         try:
             self.tiers.delete_many(self.names, token=self.row.token)
-            self.row.delete()
+            with tenants.activated({}):
+                self.row.delete(using=self.row._state.db)
         except (CoordinationError, DatabaseError, InterfaceError) as error:
             logger.warning("left to concord sweep: %s of cache %s", error, self.tiers.name)
             self.silent.add(self.tiers)
@@ -85,8 +88,19 @@ def delete_on_commit(tiers: "Tiers", names: Sequence[bytes]) -> None:
 
     Raises InvalidArgument where a project commits by hand: nobody would tell of that commit.
     """
+    for name in names:
+        if b"\0" in name:
+            raise InvalidArgument(
+                f"The cache key {short_repr(name.decode())} has a NUL character, which "
+                "delete_on_commit() cannot store in the database. Use a key without it.",
+                store=tiers.name,
+            )
     begun = [each for each in connections.all(initialized_only=True) if each.connection is not None]
-    opened = [each for each in begun if each.in_atomic_block and not is_innermost(each.alias)]
+    opened = [
+        each
+        for each in begun
+        if each.in_atomic_block and not is_innermost(each.alias) and not _is_read_only(each)
+    ]
     for each in begun:
         if not each.autocommit and not each.in_atomic_block:
             raise InvalidArgument(
@@ -97,11 +111,21 @@ def delete_on_commit(tiers: "Tiers", names: Sequence[bytes]) -> None:
     if not opened:
         tiers.delete_many(names)
     for connection in opened:
-        row = _write(tiers, names, using=connection.alias)
+        with tenants.activated({}):  # `concord sweep` reads the public schema
+            row = _write(tiers, names, using=connection.alias)
         if commit_is_held(connection.alias):
             continue  # whoever commits what is prepared knows of no caches: `relaying` does
         _mark_before_commit(connection)
         transaction.on_commit(Removal(tiers, names, row), using=connection.alias, robust=True)
+
+
+def _is_read_only(connection: BaseDatabaseWrapper) -> bool:
+    """Return whether this is a replica, on which ATOMIC_REQUESTS may have opened a transaction."""
+    if connection.alias == DEFAULT_DB_ALIAS or connection.vendor != "postgresql":
+        return False
+    with connection.cursor() as cursor:
+        cursor.execute("SHOW transaction_read_only")
+        return bool(cursor.fetchone() == ("on",))
 
 
 def _write(tiers: "Tiers", names: Sequence[bytes], *, using: str) -> "CacheRemoval":

@@ -23,6 +23,7 @@ from coordination.caches.stores.redis import SHARDS
 from coordination.connections.deadlines import reaching, writing
 from coordination.exceptions import ConflictError
 from coordination.identity import identity
+from coordination.kernel.texts import storable
 
 if TYPE_CHECKING:
     from coordination.caches.tables import CacheWatermark
@@ -77,7 +78,7 @@ class Refused(NamedTuple, Generic[C]):
     @property
     def reason(self) -> str:
         """What the database is to keep of it."""
-        return f"{type(self.fault).__name__}: {self.fault}".replace("\0", "")
+        return storable(f"{type(self.fault).__name__}: {self.fault}")
 
 
 class Flusher:
@@ -160,9 +161,9 @@ class Flusher:
             for key, letter in tried.items():
                 if key in refused:
                     letter.attempts += 1
-                    letter.save(update_fields=["attempts"])
+                    letter.save(using=letters.db, update_fields=["attempts"])
                 else:
-                    letter.delete()
+                    letter.delete(using=letters.db)
         given_up = [key for key in refused if tried[key].attempts >= ATTEMPTS_MAX]
         # Who met the conflict may have died before he said so.
         self._forget([*_overtaken(faults), *given_up])
@@ -277,6 +278,8 @@ class Flusher:
                 number=each.change.number,
                 payload=each.change.payload,
                 reason=each.reason,
+                # A key with NUL is stored escaped, and a retry would write to that other key.
+                attempts=ATTEMPTS_MAX if b"\0" in each.change.key else 1,
             )
             for each in refused
         )

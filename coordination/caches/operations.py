@@ -21,6 +21,8 @@ from coordination.caches.write_migrate import WriteMigrateCache
 from coordination.exceptions import InvalidArgument
 from coordination.intervening.reasons import require_actor, require_reason
 from coordination.kernel.nearest import unknown_message
+from coordination.kernel.reprs import short_repr
+from coordination.kernel.texts import unstorable_reason
 
 logger = logging.getLogger(__name__)
 
@@ -198,3 +200,5 @@ def _remove_below(cache: CoherentCache, beginning: str, remove: Remove) -> Remov
 def _require_key(key: str) -> None:
     if not 0 < len(key) <= KEY_MAX:
         raise InvalidArgument(f"a key has 1 to {KEY_MAX} characters, not {len(key)}.")
+    if reason := unstorable_reason(key):
+        raise InvalidArgument(f"The key {short_repr(key)} has {reason}. Remove that character.")

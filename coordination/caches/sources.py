@@ -127,7 +127,7 @@ class ModelSource:
     def _known(self, key: str) -> Any:
         """The value of the unique field that a key names; None where it names none."""
         found = self._pattern.fullmatch(key)
-        if found is None:
+        if found is None or "\0" in key:  # PostgreSQL rejects NUL even in a query
             return None
         try:
             value = self._unique.to_python(found[1])

@@ -11,18 +11,20 @@ from django.core.cache.backends.base import default_key_func
 from django.db import Error as DatabaseError
 
 from coordination import clock
-from coordination.caches.apart import apart, tidy
+from coordination.caches.apart import apart
 from coordination.caches.backend import CoherentCache
 from coordination.caches.behind import Behind
 from coordination.caches.durability import CachePromise
 from coordination.caches.flushing import Flusher
 from coordination.caches.journal_options import KEYS, Durability, parse_journal
 from coordination.caches.options import CacheOptions
+from coordination.caches.schemas import key_layout
 from coordination.caches.stores.journal import Journal
 from coordination.caches.stores.journalled import JournalledValues
 from coordination.caches.stores.redis import SHARDS, pages, prefix_of, shard_of
 from coordination.caches.tiers import Tiers
 from coordination.caches.types import Entry
+from coordination.connections import tenants
 from coordination.connections.database import in_transaction
 from coordination.connections.redis import RedisStore
 from coordination.connections.testcase import is_innermost
@@ -134,12 +136,14 @@ class WriteBackTiers(Tiers):
     def _help(self, flusher: Flusher, shards: Collection[int]) -> int:
         """Flush what no other flusher has."""
         step = partial(flusher.step, shards)
-        return apart(step) if self._in_transaction() else step()
+        # As `concord flush` does: the journal holds the changes of other tenants too.
+        with tenants.activated({}):
+            return apart(step, using=self.behind.using) if self._in_transaction() else step()
 
     def _load(self, keys: Sequence[bytes]) -> Mapping[bytes, bytes]:
         # What a transaction has not committed is nobody else's business.
         load = partial(self.behind.load, keys)
-        return apart(load) if self._in_transaction() else load()
+        return apart(load, using=self.behind.using) if self._in_transaction() else load()
 
     def _in_transaction(self) -> bool:
         # Another connection would not see the rows of a TestCase, which never commits.
@@ -165,6 +169,10 @@ class WriteBackCache(CoherentCache):
         self.tiers.journalled.loaded_life_ms = super()._life_ms(self.default_timeout) or None
         if self.key_func is default_key_func:
             self.tiers.behind.prefix = f"{self.key_prefix}:"
+        if not self._inherits("make_key"):
+            self.tiers.behind.version = str(self.version)
+        if (layout := key_layout(self.key_func, self.key_prefix)) is not None:
+            self.tiers.behind.tenant_keys = layout
 
     def delete_on_commit(self, *keys: Any, version: int | None = None) -> None:
         """As for every cache; not where it would delete the rows themselves."""
@@ -185,7 +193,7 @@ class WriteBackCache(CoherentCache):
 
     async def aforget(self, *keys: Any) -> None:
         """See `forget`."""
-        await self.in_thread(lambda: self.forget(*keys))
+        await self._with_keys(keys, None, lambda: self.forget(*keys))
 
     def flush(self, keys: Sequence[Any] | None = None, wait: Any = None) -> bool:
         """Bring what was written until now into the database; whether it is there.
@@ -203,12 +211,15 @@ class WriteBackCache(CoherentCache):
     async def aflush(self, keys: Sequence[Any] | None = None, wait: Any = None) -> bool:
         """See `flush`."""
         calls = self._calls(self._wait_ms(wait))
-        return await self.in_thread(lambda: self.flush(keys, wait), calls=calls)
+        wanted = None if keys is None else list(keys)
+        return await self._with_keys(
+            wanted or (), None, lambda: self.flush(wanted, wait), calls=calls
+        )
 
     async def in_thread(self, call: Callable[[], T], *, calls: int = 1) -> T:
         """As for every cache; there the source may be asked, or room waited for."""
         calls += self._calls(self.tiers.journal_options.wait_ms)
-        return await super().in_thread(lambda: tidy(call), calls=calls)
+        return await super().in_thread(call, calls=calls)
 
     def _wait_ms(self, wait: Any) -> int:
         if wait is None:

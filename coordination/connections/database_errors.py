@@ -9,6 +9,7 @@ from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 UNDEFINED_OBJECT = "42704"
 NOT_IN_PREREQUISITE_STATE = "55000"
 READ_ONLY = "25006"
+SERIALIZATION_FAILURE = "40001"
 
 CONNECTION_FAILURES = ("08", "57P01", "57P02", "57P03", "57P05", "25P03", "25P04")
 """SQLSTATE prefixes after which nothing is known about the statement in flight."""
@@ -49,9 +50,15 @@ def left_standby(connection: BaseDatabaseWrapper) -> bool:
     reported = (b"in_hot_standby", b"default_transaction_read_only")
     if all(raw.pgconn.parameter_status(each) != b"on" for each in reported):
         return False
-    raw.close()  # else a pool of psycopg's would keep it
-    connection.close()
+    discard(connection)
     return True
+
+
+def discard(connection: BaseDatabaseWrapper) -> None:
+    """Close a PostgreSQL connection for good: `close()` alone would return it to Django's pool."""
+    if connection.connection is not None:
+        connection.connection.close()
+    connection.close()
 
 
 def translate(
@@ -69,7 +76,7 @@ def translate(
     # Without a SQLSTATE it is psycopg's own word, or a body's that raised such an error itself.
     unanswered = not sqlstate and isinstance(cause, psycopg.OperationalError)
     if unanswered or sqlstate.startswith(CONNECTION_FAILURES) or broken:
-        connection.close()
+        discard(connection)
         return ConnectionLost(
             f"connection to {connection.alias!r} lost: {error}", store=connection.alias
         )

@@ -3,6 +3,9 @@
 Source: PostgreSQL manual, "Pipeline Mode". An exchange is some statements and a Sync, hence one
 round trip and, outside a transaction, one transaction. The next may be sent before the one in front
 of it is answered, so a call whose answer is not needed yet costs no waiting.
+
+An exchange that is its own transaction runs at READ COMMITTED, which Concord's SQL relies on,
+whatever the session's default is.
 """
 
 import itertools
@@ -12,7 +15,7 @@ import select
 from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 import psycopg
@@ -24,7 +27,13 @@ from psycopg.pq.abc import PGresult
 from psycopg.types.datetime import TimestamptzLoader
 
 from coordination import clock
-from coordination.connections.database_errors import ConnectionLost, translate
+from coordination.connections import isolation
+from coordination.connections.database_errors import (
+    SERIALIZATION_FAILURE,
+    ConnectionLost,
+    discard,
+    translate,
+)
 from coordination.exceptions import CoordinationError
 
 logger = logging.getLogger(__name__)
@@ -36,6 +45,8 @@ FORGOTTEN = ("26000", "0A000")
 """A prepared statement is gone (DISCARD), or its tables have changed: prepare it anew."""
 
 IN_BLOCK = (TransactionStatus.INTRANS, TransactionStatus.INERROR)
+STANDALONE = ("COMMIT PREPARED", "ROLLBACK PREPARED")
+"""Commands that PostgreSQL refuses after another statement of the same transaction."""
 
 Prepared = tuple[bytes, tuple[int, ...]]
 """A statement as PostgreSQL prepares it: its text and the types of its parameters."""
@@ -69,8 +80,9 @@ class Exchange:
     """Nobody will ask for its replies, so an error is logged."""
     error: Exception | None = None
     collected: list[Reply] = field(default_factory=list)
-    wanted: deque[bool] = field(default_factory=deque)
-    """For each result to come, whether it belongs to one of the caller's statements."""
+    wanted: deque[bool | None] = field(default_factory=deque)
+    """For each result to come, whether it belongs to one of the caller's statements. None: it is
+    the session's default isolation level."""
     preparing: list[Prepared] = field(default_factory=list)
 
     def fail(self, error: Exception) -> None:
@@ -151,6 +163,8 @@ class Pipeline:
             if begins:
                 exchange.wanted.append(False)
                 self._pgconn.send_query_params(_begin(self.raw), None)
+            elif not self._in_block and not isolation.default_is_read_committed(self.raw):
+                self._force_read_committed(exchange, statements)
             for query, values in queries:
                 self._send(exchange, query, values)
             self._pgconn.pipeline_sync()
@@ -196,8 +210,24 @@ class Pipeline:
         )
         lost.__cause__ = error
         if connection.connection is self.raw:
-            connection.close()
+            discard(connection)
         self._end(lost)
+
+    def _finish_and_close(self, connection: BaseDatabaseWrapper) -> None:
+        """Wait for the replies first: a pool discards a connection that is returned busy."""
+        connection.__dict__.pop("close", None)
+        if self._under_way and not self.raw.closed:
+            wait(self._under_way[-1])
+        connection.close()
+
+    def _force_read_committed(self, exchange: Exchange, statements: Sequence[Statement]) -> None:
+        if not statements or statements[0].sql.startswith(STANDALONE):
+            return
+        exchange.wanted.append(False)
+        self._pgconn.send_query_params(isolation.SET_READ_COMMITTED.encode(), None)
+        if isolation.default_is_read_committed(self.raw) is None:
+            exchange.wanted.append(None)
+            self._pgconn.send_query_params(isolation.SHOW_DEFAULT.encode(), None)
 
     def _enter(self, connection: BaseDatabaseWrapper) -> bool:
         """Whether what is sent next is outside of any transaction."""
@@ -206,6 +236,8 @@ class Pipeline:
         self._in_block = self._pgconn.transaction_status != TransactionStatus.IDLE
         # Whoever wants the connection for himself asks for this first, Django's cursors included.
         connection.ensure_connection = self.finish  # type: ignore[method-assign]
+        if connection.settings_dict["OPTIONS"].get("pool"):
+            connection.close = partial(self._finish_and_close, connection)  # type: ignore[method-assign]
         self._pgconn.enter_pipeline_mode()
         return not self._in_block
 
@@ -246,8 +278,12 @@ class Pipeline:
                 self._end(None)
         elif status == ExecStatus.FATAL_ERROR:
             self._refused(exchange, result)
-        elif exchange.error is None and exchange.wanted.popleft() and not exchange.unheard:
-            exchange.collected.append(self._reply(result, status))
+        elif exchange.error is None:
+            wanted = exchange.wanted.popleft()
+            if wanted is None:
+                isolation.remember_default(self.raw, self._reply(result, status).rows[0][0])
+            elif wanted and not exchange.unheard:
+                exchange.collected.append(self._reply(result, status))
 
     def _refused(self, exchange: Exchange, result: PGresult) -> None:
         connection = self._connection
@@ -257,6 +293,8 @@ class Pipeline:
             self._prepared.pop(query, None)  # behind the refusal it was never prepared
         if error.sqlstate in FORGOTTEN:
             self._prepared.clear()
+        elif error.sqlstate == SERIALIZATION_FAILURE:
+            isolation.forget_default(self.raw)
         translated = translate(error, connection=connection)
         translated.__cause__ = error
         if isinstance(translated, CoordinationError):
@@ -271,6 +309,7 @@ class Pipeline:
         self.due = math.inf
         if self._connection is not None:
             self._connection.__dict__.pop("ensure_connection", None)
+            self._connection.__dict__.pop("close", None)
             self._connection = None
 
     def _reply(self, result: PGresult, status: int) -> Reply:

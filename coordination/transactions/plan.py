@@ -16,6 +16,7 @@ from coordination.kernel.arguments import json_arguments
 from coordination.kernel.names import validate_name
 from coordination.kernel.nearest import unknown_message
 from coordination.transactions import tenancy
+from coordination.transactions.coordinator import store
 from coordination.transactions.ordering import Order, Rank, Step
 from coordination.transactions.participants import Participant, find, lookup, named
 from coordination.transactions.types import ROW, Form, Mode, NewBranch, Protocol
@@ -223,10 +224,13 @@ def digest(protocol: Protocol, parts: Sequence[Enlisted], ranks: Sequence[Rank] 
 def _forms(parts: Sequence[Enlisted], coordinator: str) -> list[Form]:
     forms = [Form.PREPARE] * len(parts)
     local = [index for index, part in enumerate(parts) if _may_be_last(part, coordinator)]
-    if local and all(part.inline for part in parts):
+    decides = local and (len(parts) == 1 or all(part.inline for part in parts))
+    # A last agent updates the coordinator's rows inside its own transaction. Above READ COMMITTED
+    # that would conflict with the sweeper and with unrelated transactions.
+    if decides and store().atomic_is_read_committed():
         forms[local[-1]] = Form.LAST
     elif len(parts) == 1 and parts[0].mode is Mode.XA and _shares_our_tables(parts[0]):
-        forms[0] = Form.LAST if local else Form.ONE_PHASE
+        forms[0] = Form.ONE_PHASE
     return forms
 
 

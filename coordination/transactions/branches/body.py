@@ -9,14 +9,14 @@ entered.
 
 import json
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 
 from django.db import DatabaseError, InterfaceError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from coordination.connections import blocks, database, tracing
+from coordination.connections import blocks, database, isolation, tracing
 from coordination.connections.database import (
     UNREACHABLE,
     Exchange,
@@ -24,7 +24,7 @@ from coordination.connections.database import (
     StatementRefused,
 )
 from coordination.transactions import traces
-from coordination.transactions.branches import blocked, confinement
+from coordination.transactions.branches import blocked, confinement, session_state
 from coordination.transactions.branches.answer import Busy, InDoubt, Refusal
 from coordination.transactions.context import Context, VotedNo
 from coordination.transactions.enlisting import enlist
@@ -37,7 +37,18 @@ UNLIMITED = """
 """Since version 17 a server may have a limit for whole transactions, and ends the connection at it,
 which is no answer to anything. A body has its deadline."""
 ENTER = f"""
-SELECT concord_enter(%s, %s, %s),
+SELECT concord_enter(%s, %s, %s), {session_state.COLUMNS},
+    set_config('idle_in_transaction_session_timeout', %s, true), {UNLIMITED}"""
+# Reading the witness inside a SERIALIZABLE transaction would make it conflict with every branch
+# that inserts one, and under REPEATABLE READ the snapshot is older than the lock. There the two
+# halves of `concord_enter` are separate transactions. If another attempt ends between them, the
+# witness's primary key stops this one.
+CHECK_WITNESS = "SELECT concord_enter(%s, '', %s)"
+ENTER_WITHOUT_READING = f"""
+SELECT CASE WHEN NOT pg_try_advisory_xact_lock(hashtextextended(%s, 0)) THEN 'B' END,
+    {session_state.COLUMNS},
+    set_config('concord.branch', %s, true), set_config('concord.committed', %s, false),
+    set_config('lock_timeout', %s, true), set_config('statement_timeout', %s, true),
     set_config('idle_in_transaction_session_timeout', %s, true), {UNLIMITED}"""
 SEAL = "SELECT concord_seal(%s, %s, %s::jsonb, %s)"
 COMMITTED_ITSELF = "SELECT current_setting('concord.committed', true) = %s"
@@ -102,6 +113,8 @@ class Attempt:
         self.kept = False
         self._mark = f"{self.branch_gid}/{secrets.token_hex(6)}"
         self._entering: Exchange | None = None
+        self._checks_first = False
+        self._session_state: Sequence[str] = ()
         self._stack = ExitStack()
         self._confirm = confirm
         self._span: tracing.Span | None = None
@@ -132,10 +145,18 @@ class Attempt:
 
     def enter(self) -> None:
         """Ask the database for the branch, in the transaction that `open` has opened."""
-        limit = f"{self._statement_ms}ms"
-        idle = f"{DECIDED_IDLE_MS}ms" if self.work.form is Form.FORWARD else limit
+        using, (limit, idle) = self.work.using, self._timeouts()
         entering = Statement(ENTER, (self.branch_gid, self._mark, limit, idle))
-        self._entering = database.start(self.work.using, entering)
+        if isolation.atomic_is_read_committed(using):
+            self._entering = database.start(using, entering)
+        elif self.participant.place is not None:
+            # Concord's own participants, for counters and queues, are written for this level.
+            level = Statement(isolation.SET_READ_COMMITTED)
+            self._entering = database.start(using, level, entering)
+        else:
+            self._checks_first = True
+            check = Statement(CHECK_WITNESS, (self.branch_gid, limit))
+            self._entering = database.start(using, check, alone=True)
 
     def run(self) -> None:
         """Run the body once `enter` is answered, if nothing known of the branch forbids it."""
@@ -143,7 +164,7 @@ class Attempt:
             return
         database.wait(self._entering)
         try:
-            known = self._entering.replies()[0].rows[0][0]
+            known = self._entered(self._entering)
             if known == BUSY:
                 self.trouble = Busy(self.branch_gid)
             elif known is not None:
@@ -178,10 +199,12 @@ class Attempt:
 
         A participant that usually writes nothing is asked before, since the server logs a refusal.
         """
-        assert self.runs
+        if not self.runs:
+            raise RuntimeError(f"branch {self.branch_gid} has no work that may be made durable")
+        restoring = session_state.restore(self._session_state)
         if self.participant.name in _read_only:
-            return database.start(self.work.using, self._seal(must=False))
-        return database.start(self.work.using, self._seal(must=True), *ending)
+            return database.start(self.work.using, *restoring, self._seal(must=False))
+        return database.start(self.work.using, *restoring, self._seal(must=True), *ending)
 
     def sealed(self, sealing: Exchange, *ending: Statement) -> list[database.Reply]:
         """Take the answer to `seal`: sets `kept`, or `wrote` to False, or `refusal`.
@@ -189,7 +212,7 @@ class Attempt:
         Returns the replies to `ending`, none unless it is kept.
         """
         try:
-            replies = sealing.replies()
+            replies = sealing.replies()[session_state.RESTORE_STATEMENTS :]
             if len(replies) == 1:
                 if not replies[0].rows[0][0]:
                     return self._wrote_nothing()
@@ -209,7 +232,9 @@ class Attempt:
     def leave(self) -> None:
         """Close the transaction as it is: kept, or rolled back."""
         if self.kept:
-            self._stack.close()
+            # Django reconnects here if the connection was lost; the work is durable either way.
+            with suppress(DatabaseError, InterfaceError):
+                self._stack.close()
         else:
             self.abandon()
         if self._span is not None:
@@ -218,7 +243,7 @@ class Attempt:
     def abandon(self) -> None:
         """Roll back whatever is open. Safe to call at any time."""
         error = Unusable("not kept")
-        with suppress(DatabaseError):
+        with suppress(DatabaseError, InterfaceError):
             self._stack.__exit__(Unusable, error, None)
 
     # Inside
@@ -230,6 +255,22 @@ class Attempt:
             return decided_ms(self.work)
         left_ms = int((self.context.remaining or 0) * 1000)
         return min(max(1, left_ms), TIMEOUT_MS_MAX)
+
+    def _timeouts(self) -> tuple[str, str]:
+        """Return the statement timeout and the idle timeout, with their unit."""
+        limit = f"{self._statement_ms}ms"
+        return limit, f"{DECIDED_IDLE_MS}ms" if self.work.form is Form.FORWARD else limit
+
+    def _entered(self, entering: Exchange) -> str | None:
+        """Return what `concord_enter` found; None means that this attempt holds the branch."""
+        row = entering.replies()[-1].rows[0]
+        if self._checks_first and row[0] is None:
+            limit, idle = self._timeouts()
+            params = (self.branch_gid, self._mark, self._mark, limit, limit, idle)
+            row = database.run(self.work.using, Statement(ENTER_WITHOUT_READING, params))[0].rows[0]
+        self._session_state = row[1 : 1 + session_state.COUNT]
+        known: str | None = row[0]
+        return known
 
     def _end(self, span: tracing.Span) -> None:
         """Tell OpenTelemetry what it came to."""
@@ -285,8 +326,8 @@ class Attempt:
             mark = Statement(COMMITTED_ITSELF, (self._mark,))
             rows = database.run(self.work.using, mark)[0].rows
             reason = self.context.refusal or words(error) + blocked.afterthought(self.work, error)
-        except UNREACHABLE as unreachable:
-            self._doubt(unreachable)
+        except (StatementRefused, *UNREACHABLE) as failure:
+            self._doubt(failure)
             return
         if rows[0][0]:
             self.refusal = Refusal(

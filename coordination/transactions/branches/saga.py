@@ -7,6 +7,7 @@ to do. Behind the pivot a branch of any mode has no vote: it is done, and ended,
 
 from coordination.transactions.branches import tcc, xa
 from coordination.transactions.branches.answer import Busy, NotDone
+from coordination.transactions.branches.barrier import Rows
 from coordination.transactions.branches.body import words
 from coordination.transactions.branches.tcc import Call
 from coordination.transactions.context import Context
@@ -67,11 +68,11 @@ def _forward_prepared(work: Work, participant: Participant) -> Result:
     return xa.finish(work, Outcome.COMMITTED)
 
 
-def _stand(work: Work, gid: str, call: Call, participant: Participant) -> Actual:
-    return Actual.COMMITTED if tcc.reserved(work) else Actual.HEURISTIC_ROLLBACK
+def _stand(work: Work, rows: Rows, call: Call, participant: Participant) -> Actual:
+    return Actual.COMMITTED if rows.is_reserved() else Actual.HEURISTIC_ROLLBACK
 
 
-def _undo(work: Work, gid: str, call: Call, participant: Participant) -> Actual:
-    if work.form is not Form.PREPARE and tcc.reserved(work):
+def _undo(work: Work, rows: Rows, call: Call, participant: Participant) -> Actual:
+    if work.form is not Form.PREPARE and rows.is_reserved():
         return Actual.HEURISTIC_COMMIT  # aborted by force; there is no way back behind the pivot
-    return tcc.cancel(work, gid, call, participant)
+    return tcc.cancel(work, rows, call, participant)

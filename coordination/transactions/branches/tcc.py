@@ -29,7 +29,7 @@ from coordination.transactions.branches.answer import (
     NotDone,
     Unanswered,
 )
-from coordination.transactions.branches.barrier import CANCEL, CONFIRM, TRY
+from coordination.transactions.branches.barrier import CANCEL, CONFIRM, TRY, Rows
 from coordination.transactions.branches.body import Unusable, decided_ms, words
 from coordination.transactions.context import Context, VotedNo
 from coordination.transactions.enlisting import enlist
@@ -86,9 +86,8 @@ def reserve(
     Raises what the body raises, VotedNo or Unusable when its work may not be kept, Busy when
     another attempt is at it. Nothing is left then.
     """
-    gid = context.branch
-    with _transaction(work, context, limit_ms):
-        if not barrier.put(work.using, gid, TRY, TRY):
+    with _transaction(work, context, limit_ms) as rows:
+        if not rows.put(TRY, TRY):
             return False
         hit("branch.prepare.before")
         confinement.run(participant, work, context)
@@ -97,31 +96,23 @@ def reserve(
         if context.remaining == 0:
             raise Unusable("its body returned after the deadline")
         enlist(work, context)
-        barrier.require_kept(work.using, gid, TRY)
+        rows.require_kept(TRY)
         if context.signatures:
-            kept = json.dumps(context.signatures)
-            barrier.execute(work.using, barrier.KEEP_SIGNATURES, kept, gid)
+            rows.keep_signatures(json.dumps(context.signatures))
     return True
 
 
 @contextmanager
-def _transaction(work: Work, context: Context, limit_ms: int | None = None) -> Iterator[None]:
+def _transaction(work: Work, context: Context, limit_ms: int | None = None) -> Iterator[Rows]:
     """That of a step. `limit_ms`: how long each statement may take; None: it is decided."""
     statement_ms = decided_ms(work) if limit_ms is None else limit_ms
     lock_ms = barrier.FINISH_LOCK_MS if limit_ms is None else limit_ms
     guard = blocked.guard(work, context, statement_ms)
     atomic = transaction.atomic(using=work.using, durable=True)
     with blocks.ended(work.using), guard, atomic:
-        barrier.take(
+        yield barrier.take(
             work.using, context.branch, lock_ms=lock_ms, statement_ms=statement_ms, idle_ms=limit_ms
         )
-        yield
-
-
-def reserved(work: Work) -> bool:
-    """Whether its work is there and was not undone."""
-    row = barrier.one(work.using, barrier.RESERVED, work.branch_gid)
-    return row is not None and row[0] == TRY
 
 
 def give_up(work: Work, reason: str, participant: Participant | None) -> Ballot:
@@ -142,15 +133,15 @@ def _refuse_late_reserve(using: str, gid: str) -> bool:
         atomic = transaction.atomic(using=using, durable=True)
         with blocks.ended(using), deadlines.bounded(using), atomic:
             limit_ms = barrier.FINISH_LOCK_MS
-            barrier.take(using, gid, lock_ms=limit_ms, statement_ms=limit_ms)
-            return barrier.put(using, gid, TRY, CANCEL)
+            rows = barrier.take(using, gid, lock_ms=limit_ms, statement_ms=limit_ms)
+            return rows.forbid_reserve()
     except (DatabaseError, InterfaceError) as error:
         barrier.unreachable(using, error)
         raise InDoubt(str(error)) from error
 
 
 Call = Callable[[Callable[..., Any]], Any]
-Step = Callable[[Work, str, Call, Participant], Actual]
+Step = Callable[[Work, Rows, Call, Participant], Actual]
 
 
 def finish(work: Work, outcome: Outcome, participant: Participant) -> Result:
@@ -163,8 +154,8 @@ def end(work: Work, participant: Participant, step: Step) -> Result:
     gid = work.branch_gid
     context = Context(gid=work.gid, branch=gid)
     try:
-        with _transaction(work, context):
-            actual = step(work, gid, partial(_call, work, context), participant)
+        with _transaction(work, context) as rows:
+            actual = step(work, rows, partial(_call, work, context), participant)
         if actual is Actual.COMMITTED and participant.ended is not None:
             hit("branch.ended.before")
             # Before the end is recorded, so that somebody calls it whoever dies here.
@@ -202,31 +193,28 @@ def _contradicted(work: Work, gid: str, told: EndedOtherwise) -> Result:
     return Result(seq=work.seq, actual=told.actual, reason=str(told))
 
 
-def _confirm(work: Work, gid: str, call: Call, participant: Participant) -> Actual:
-    row = barrier.one(work.using, barrier.RESERVED, gid)
-    if row is None or row[0] != TRY:
+def _confirm(work: Work, rows: Rows, call: Call, participant: Participant) -> Actual:
+    if not rows.is_reserved():
         return Actual.HEURISTIC_ROLLBACK
-    if barrier.put(work.using, gid, CONFIRM, CONFIRM):
+    if rows.put(CONFIRM, CONFIRM):
         assert participant.confirm is not None
         call(participant.confirm)
-        barrier.require_kept(work.using, gid, CONFIRM)
+        rows.require_kept(CONFIRM)
     return Actual.COMMITTED
 
 
-def cancel(work: Work, gid: str, call: Call, participant: Participant) -> Actual:
+def cancel(work: Work, rows: Rows, call: Call, participant: Participant) -> Actual:
     """Undo what was reserved, and refuse a reserve that is late. A step of `end`."""
     # Never reserved, and now never will.
-    unreserved = barrier.put(work.using, gid, TRY, CANCEL)
-    row = barrier.one(work.using, barrier.REASON, gid, TRY)
-    unreserved = unreserved or (row is not None and row[0] == CANCEL)
+    unreserved = rows.forbid_reserve()
     if unreserved and not participant.elsewhere:
         return Actual.ABORTED
-    if barrier.one(work.using, barrier.REASON, gid, CONFIRM) is not None:
+    if rows.reason(CONFIRM) is not None:
         return Actual.HEURISTIC_COMMIT
-    if barrier.put(work.using, gid, CANCEL, CANCEL):
+    if rows.put(CANCEL, CANCEL):
         assert participant.cancel is not None
         call(participant.cancel)
-        barrier.require_kept(work.using, gid, CANCEL)
+        rows.require_kept(CANCEL)
     return Actual.ABORTED
 
 
@@ -243,7 +231,12 @@ def _failed(work: Work, gid: str, reason: str, participant: Participant) -> Ball
 
     A no without a barrier would let a repeated message reserve for a branch that has ended.
     """
-    if _refuse_late_reserve(work.using, gid):
+    try:
+        unreserved = _refuse_late_reserve(work.using, gid)
+    except InDoubt:
+        # Idempotent. A later attempt would find the barrier, but not the reason for it.
+        unreserved = _refuse_late_reserve(work.using, gid)
+    if unreserved:
         return _no(work, reason, participant)
     if work.form is Form.PIVOT:
         return _repeated(work, gid, participant)  # by now it has acted, which nothing undoes

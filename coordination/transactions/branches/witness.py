@@ -8,7 +8,7 @@ prepared, and what the witness says then is final.
 from typing import Any
 
 from coordination.connections import database
-from coordination.connections.database import Statement
+from coordination.connections.database import ConnectionLost, Statement
 from coordination.transactions.branches.answer import Busy
 
 COMMITTED, TOMBSTONE = "W", "A"
@@ -46,9 +46,12 @@ def bury(using: str, branch_gid: str) -> str:
 
     Raises Busy while an attempt runs or is prepared.
     """
-    replies = database.run(
-        using, Statement(BURY, (branch_gid, branch_gid)), Statement(READ, (branch_gid,))
-    )
+    statements = Statement(BURY, (branch_gid, branch_gid)), Statement(READ, (branch_gid,))
+    try:
+        replies = database.run(using, *statements)
+    except ConnectionLost:
+        # Idempotent. A later attempt would find the tombstone, but not the reason for it.
+        replies = database.run(using, *statements)
     if not replies[1].rows:
         raise Busy(branch_gid)
     kind: str = replies[1].rows[0][0]

@@ -17,7 +17,7 @@ from coordination.connections.database import (
     StatementRefused,
 )
 from coordination.failpoints import hit
-from coordination.transactions.branches import witness
+from coordination.transactions.branches import ownership, witness
 from coordination.transactions.branches.answer import Busy, InDoubt, Refusal
 from coordination.transactions.branches.body import PREPARED, Attempt
 from coordination.transactions.participants import Participant
@@ -121,15 +121,20 @@ def finish(work: Work, outcome: Outcome) -> Result:
 
 def start_finish(work: Work, outcome: Outcome) -> Exchange:
     """Send the end of a prepared branch without waiting for it."""
+    return database.start(work.using, _finish_statement(work, outcome))
+
+
+def _finish_statement(work: Work, outcome: Outcome) -> Statement:
     verb = "COMMIT" if outcome is Outcome.COMMITTED else "ROLLBACK"
-    prepared = literal(work.branch_gid)
-    return database.start(work.using, Statement(f"{verb} PREPARED {prepared}"))
+    return Statement(f"{verb} PREPARED {literal(work.branch_gid)}")
 
 
 def finished(work: Work, outcome: Outcome, ending: Exchange) -> Result:
     """Take the answer to `start_finish`. Raises as `finish` does."""
     gid = work.branch_gid
     try:
+        if getattr(ending.error, "sqlstate", None) == ownership.INSUFFICIENT_PRIVILEGE:
+            ending = ownership.finish_as_owner(work.using, gid, _finish_statement(work, outcome))
         ending.replies()
     except StatementRefused as error:
         if error.sqlstate == NOT_IN_PREREQUISITE_STATE:

@@ -10,8 +10,9 @@ import logging
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any
 
-from coordination.connections import database
-from coordination.connections.database import ConnectionLost, Exchange, Statement
+from coordination.connections import database, isolation
+from coordination.connections.database import ConnectionLost, Exchange, Statement, StatementRefused
+from coordination.exceptions import StoreUnavailable
 from coordination.transactions import traces
 from coordination.transactions.stores.rows import (
     begun_of,
@@ -80,6 +81,10 @@ TODAY = "SELECT floor(extract(epoch FROM clock_timestamp()) / 86400)::int"
 TRACEPARENT = """
 SELECT coalesce(data #>> '{branches,0,traceparent}', '') FROM concord_event
 WHERE object = 'transaction' AND name = %s AND version = 1"""
+REFUSAL = """
+SELECT participant || ' voted no: ' || reason FROM concord_branch
+WHERE transaction_id = %s AND vote = 'no' AND NOT starts_with(reason, 'never asked for')
+ORDER BY voted_at, seq LIMIT 1"""
 THEN_SIGNATURE = "SELECT then_signature FROM concord_transaction WHERE gid = %s"
 
 
@@ -90,13 +95,21 @@ class DatabaseStore:
         self.using = using
         self.patience_ms = patience_ms
 
-    def begin(self, new: NewTransaction) -> Begun:
+    def begin(self, new: NewTransaction, *, maybe_applied: bool = False) -> Begun:
         """Make the transaction and its branches durable, or say what stands under its gid.
 
-        Raises OutcomeUnknown (as ConnectionLost) when two attempts lost their reply.
+        `maybe_applied`: an earlier attempt may have taken effect. Raises as `_commit`.
         """
-        statement = self._begin_statement(new)
-        return begun_of(self._ask(statement.sql, *statement.params))
+        return begun_of(self._commit(self._begin_statement(new), maybe_applied=maybe_applied))
+
+    def atomic_is_read_committed(self) -> bool:
+        """Return whether `atomic()` is READ COMMITTED here; may query a new connection once."""
+        if isolation.atomic_is_read_committed(self.using) is None:
+            try:
+                self._ask("SELECT 1")
+            except ConnectionLost as error:
+                raise StoreUnavailable(str(error), store=self.using) from error
+        return bool(isolation.atomic_is_read_committed(self.using))
 
     def today(self) -> int:
         """The day by its clock, from 1970: registers elsewhere are forgotten by days."""
@@ -200,7 +213,7 @@ class DatabaseStore:
         """
         why, who = _storable(reason), _storable(by)[:ACTOR_LENGTH_MAX]
         asked = (gid, outcome, why, force, self.patience_ms, who, held)
-        return standing_of(self._ask(DECIDE, *asked))
+        return standing_of(self._commit(Statement(DECIDE, asked)))
 
     def precommitted(self, gid: str, seqs: Sequence[int], *, by: str) -> Standing | None:
         """Record which participants know that every vote is yes."""
@@ -304,6 +317,11 @@ class DatabaseStore:
         """Transactions that have not ended, in gid order, behind `after`."""
         return [row[0] for row in self._ask(UNFINISHED, after, limit)]
 
+    def refusal(self, gid: str) -> str | None:
+        """Return the first no vote with its reason, or None if no branch has voted no."""
+        rows = self._ask(REFUSAL, gid)
+        return rows[0][0] if rows else None
+
     def then_signature(self, gid: str) -> dict[str, Any] | None:
         """The continuation of a transaction, if it has one."""
         rows = self._ask(THEN_SIGNATURE, gid)
@@ -313,6 +331,26 @@ class DatabaseStore:
         """The span that has begun a transaction; empty if there was none."""
         rows = self._ask(TRACEPARENT, gid)
         return rows[0][0] if rows else ""
+
+    def _commit(
+        self, statement: Statement, *, maybe_applied: bool = False
+    ) -> list[tuple[Any, ...]]:
+        """Run a statement as its own transaction, and once more if the reply is lost.
+
+        After a lost reply any failure is raised as ConnectionLost (outcome unknown): the failure
+        of a retry does not show that the first attempt had no effect.
+        """
+        exchange = database.answered(database.start(self.using, statement, alone=True))
+        if isinstance(exchange.error, ConnectionLost):
+            maybe_applied = True
+            exchange = database.answered(database.start(self.using, statement, alone=True))
+        if maybe_applied and isinstance(exchange.error, StatementRefused | StoreUnavailable):
+            raise ConnectionLost(
+                f"a reply of database {self.using!r} was lost and the retry failed, so the "
+                f"statement may have taken effect: {exchange.error}",
+                store=self.using,
+            ) from exchange.error
+        return exchange.replies()[0].rows
 
     def _ask(self, sql: str, *params: Any) -> list[tuple[Any, ...]]:
         return self._ask_all(Statement(sql, params))[0]

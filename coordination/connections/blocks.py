@@ -70,6 +70,26 @@ def ended(using: str) -> Iterator[None]:
             del connections[using]  # and with it all that Django thinks of it
 
 
+@contextmanager
+def outside_transaction(using: str) -> Iterator[None]:
+    """Run the block in autocommit mode, on a temporary connection if a transaction is open.
+
+    That connection is not from Django's pool, whose last connection this thread may be holding.
+    """
+    if not in_transaction(using):
+        yield
+        return
+    own, temporary = connections[using], connections.create_connection(using)
+    options = {**own.settings_dict["OPTIONS"], "pool": None}
+    temporary.settings_dict = {**own.settings_dict, "AUTOCOMMIT": True, "OPTIONS": options}
+    try:
+        connections[using] = temporary
+        yield
+    finally:
+        connections[using] = own
+        temporary.close()
+
+
 def _is_open(connection: BaseDatabaseWrapper) -> bool:
     """Whether a transaction is, by Django's word or by the driver's: one may know it too late."""
     raw = connection.connection

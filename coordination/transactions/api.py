@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Any, Literal, Self
 from celery import Signature, Task
 
 from coordination import clock, conf
+from coordination.connections import blocks
+from coordination.connections.database import StatementRefused
 from coordination.exceptions import InvalidArgument
 from coordination.kernel import durations, gids, names
 from coordination.kernel.texts import note_text
@@ -33,7 +35,7 @@ from coordination.transactions.options import (
 from coordination.transactions.ordering import Order, Rank, Step, with_last
 from coordination.transactions.plan import Enlisted
 from coordination.transactions.threads import in_thread
-from coordination.transactions.types import ROW, NewTransaction, Outcome, Protocol, Standing
+from coordination.transactions.types import ROW, NewTransaction, Protocol, Standing
 
 if TYPE_CHECKING:
     from coordination.counters.api import Counter
@@ -167,9 +169,7 @@ class DistributedTransaction:
         self._open = False
         if not self._sent:
             return None
-        standing = runner.decide(self.gid, Outcome.ABORTED, reason=reason)
-        if standing is not None and standing.decided_now:
-            runner.advance(self.gid)
+        standing = runner.cancel(self.gid, reason=reason)
         return standing.outcome if standing is not None else None
 
     def result(self, until: Until = "decided", wait: Seconds = 10) -> str:
@@ -179,7 +179,10 @@ class DistributedTransaction:
         it was not submitted.
         """
         refuse_in_event_loop("result()", "await aresult()")
-        return self._following.result(until, self._due(until, wait))
+        due = self._due(until, wait)
+        # The snapshot of the caller's transaction may never show the decision.
+        with blocks.outside_transaction(store().using):
+            return self._following.result(until, due)
 
     # Context managers
 
@@ -269,7 +272,12 @@ class DistributedTransaction:
         self._refuse_atomic_coordinator()
         if not self._parts:
             raise InvalidArgument(f"transaction {self.name!r} is empty: enlist participants first.")
-        new = self._new()
+        try:
+            self._begin(self._new())
+        except StatementRefused as error:
+            raise runner.refused_by(store().using, f"begin {self.name!r}", error) from error
+
+    def _begin(self, new: NewTransaction) -> None:
         self._sent = True
         if gathering.may_gather(new):
             gathering.begin(new)
@@ -280,6 +288,7 @@ class DistributedTransaction:
             return
         try:
             self._following.standing = inline.begin(beginning)
+            self._following.refusal = beginning.refusal
         finally:
             self._open = beginning.begun is None
 

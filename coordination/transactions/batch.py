@@ -16,6 +16,7 @@ from django.db import connections
 
 from coordination import clock, conf
 from coordination.connections.database import StatementRefused
+from coordination.connections.renewing import release_connections
 from coordination.transactions import dispatch, runner, together
 from coordination.transactions.branches.answer import NOT_NOW
 from coordination.transactions.pace import Votes
@@ -98,6 +99,7 @@ class Batch:
                 if self._prepared and clock.monotonic() >= self._vote_due + VOTES_WAIT_S:
                     self._vote()
                     Batch.pace = self.pace.disturbed()
+                    release_connections()  # the next body may need it from a small pool
                 if clock.monotonic() >= due:
                     self._pass_on()
         finally:

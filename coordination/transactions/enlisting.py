@@ -6,12 +6,9 @@ run again, it has to enlist the same again.
 
 import json
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from django.db import connections
-
-from coordination.connections import database
+from coordination.connections import blocks
 from coordination.failpoints import hit
 from coordination.transactions import messages
 from coordination.transactions.context import Context
@@ -41,11 +38,8 @@ def enlist(work: Work, context: Context) -> None:
             f"its body begins a transaction, which protocol {work.protocol.value!r} cannot take "
             "in: who votes, and when, is fixed before it begins"
         )
-    if database.in_transaction(store().using):
-        # On this thread's connection it would last only if the branch does.
-        with ThreadPoolExecutor(1) as thread:
-            joined = thread.submit(_apart, work, context.enlisted).result()
-    else:
+    # Inside the branch's transaction it would last only if the branch does.
+    with blocks.outside_transaction(store().using):
         joined = _enlist(work, context.enlisted)
     if isinstance(joined, str):
         context.vote_no(joined)
@@ -56,13 +50,6 @@ def enlist(work: Work, context: Context) -> None:
 def _is_fixed(protocol: Protocol) -> bool:
     """Whether all branches have to be known before the first is asked."""
     return protocol.in_turn or protocol is Protocol.PAXOS
-
-
-def _apart(work: Work, parts: Sequence[Enlisted]) -> tuple[int, ...] | str:
-    try:
-        return _enlist(work, parts)
-    finally:
-        connections.close_all()
 
 
 def _enlist(work: Work, parts: Sequence[Enlisted]) -> tuple[int, ...] | str:

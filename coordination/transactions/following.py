@@ -44,6 +44,8 @@ class Following:
     """Whether the rows could be read when they were last looked at."""
     addressed: bool = True
     """Whether whoever decides tells this process: not of what another one has begun."""
+    refusal: str = ""
+    """The reason for an abort that is read from the quorum, which stores no reasons."""
 
     def known(self) -> Decision | None:
         """The decision, if it was heard of."""
@@ -101,7 +103,7 @@ class Following:
         """Look for it in the row, or where a quorum keeps it."""
         try:
             standing = store().standing(self.gid)
-        except database.UNREACHABLE:
+        except (database.StatementRefused, *database.UNREACHABLE):
             self.readable = False
             return self._voted()  # or keep waiting: the message or a later look may still come
         self.readable = True
@@ -122,6 +124,9 @@ class Following:
             outcome = alone.outcome(self.gid, self.electorate)
         except CoordinationError:
             return None
+        if outcome is Outcome.ABORTED:
+            unread = "its quorum decided so; the coordinator's database has the reason, and is down"
+            return Decision(outcome=outcome, reason=self.refusal or unread)
         return None if outcome is None else Decision(outcome=outcome)
 
     def applied(self, due: float) -> str:
@@ -152,7 +157,7 @@ class Following:
         """The outcome, once it is applied everywhere."""
         try:
             standing = store().standing(self.gid)
-        except database.UNREACHABLE:
+        except (database.StatementRefused, *database.UNREACHABLE):
             return None
         if standing is None or not standing.ended or standing.outcome is None:
             return None

@@ -10,11 +10,13 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from coordination import clock, runtime
 from coordination.connections import database
-from coordination.connections.database import UNREACHABLE, StatementRefused
+from coordination.connections.database import UNREACHABLE, Exchange, StatementRefused
+from coordination.exceptions import StoreUnavailable
 from coordination.failpoints import hit
 from coordination.transactions import messages
 from coordination.transactions.coordinator import store
@@ -123,6 +125,15 @@ class Gathering(Generic[Item]):
             self._waiting[0].called.release()
 
 
+@dataclass(slots=True)
+class _Request:
+    """One caller's transaction in a group commit."""
+
+    new: NewTransaction
+    maybe_applied: bool = False
+    """Whether the group commit may have written its rows."""
+
+
 def may_gather(new: NewTransaction) -> bool:
     """Whether nothing of it happens here, and nobody else may have begun it.
 
@@ -134,8 +145,9 @@ def may_gather(new: NewTransaction) -> bool:
 
 def begin(new: NewTransaction) -> None:
     """Make its rows durable and ask for its branches. Raises as `DatabaseStore.begin` does."""
-    if not _beginning.join(new):
-        store().begin(new)
+    request = _Request(new)
+    if not _beginning.join(request):
+        store().begin(new, maybe_applied=request.maybe_applied)
         messages.send_first(new, foreign=False)
         messages.send_first(new, foreign=True)
 
@@ -145,11 +157,22 @@ def heard(answer_s: float) -> None:
     _beginning.turns = _beginning.turns.heard(answer_s * 1000)
 
 
-def _begin(begun: Sequence[NewTransaction]) -> bool:
+def _begin(requests: Sequence[_Request]) -> bool:
+    begun = [request.new for request in requests]
     hit("tx.begin.before")
-    beginning = store().start_begin(*begun)
-    if beginning.error is not None:
-        return False
+    beginning: Exchange | None = None
+    try:
+        beginning = store().start_begin(*begun)
+        return beginning.error is None and _confirm(beginning, begun)
+    finally:
+        # Also when this thread is interrupted: the other callers go on by themselves.
+        error = None if beginning is None else beginning.error
+        if not isinstance(error, StatementRefused | StoreUnavailable):
+            for request in requests:
+                request.maybe_applied = True
+
+
+def _confirm(beginning: Exchange, begun: Sequence[NewTransaction]) -> bool:
     hurried = len(begun) == 1
     if hurried:
         messages.send_first(*begun, foreign=False)

@@ -43,6 +43,8 @@ class Beginning:
     def __init__(self, new: NewTransaction) -> None:
         self.new = new
         self.begun: Begun | None = None
+        self.refusal = ""
+        """The reason of a no vote of this process that could not be recorded in the rows."""
         self._sent: Exchange | None = None
 
     def send(self) -> None:
@@ -72,7 +74,7 @@ class Beginning:
             try:
                 self.begun = store().begun(self._sent)
             except ConnectionLost:
-                self.begun = store().begin(self.new)
+                self.begun = store().begin(self.new, maybe_applied=True)
             hit("tx.begin.after")
         return self.begun
 
@@ -139,6 +141,9 @@ def run(beginning: Beginning) -> Standing | None:
         if beginning.begun is None:
             raise
         logger.warning("transaction %s goes on without its caller: %s", progress.gid, error)
+        if (ballot := progress.refusal) is not None:
+            name = next(work.participant for work in progress.works if work.seq == ballot.seq)
+            beginning.refusal = f"{name} voted no: {ballot.reason}"
     with suppress(*NOT_NOW):  # decided: whatever is left, a worker does
         together.follow(progress, here=False)
     return progress.standing

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from coordination.connections import database
+from coordination.connections import blocks, database
 from coordination.connections.database import Statement
 from coordination.exceptions import CoordinationError, InvalidArgument, StoreUnavailable
 from coordination.intervening.reasons import require_actor, require_reason
@@ -64,14 +64,15 @@ def retry_now(gids: Sequence[str], *, actor: str, reason: str) -> int:
     Raises InvalidArgument without a reason of at least ten characters.
     """
     require_reason(reason)
-    known = [snapshot for snapshot in store().snapshots(gids) if not snapshot.ended]
-    for snapshot in known:
-        database.run(store().using, Statement(MAKE_DUE, (snapshot.gid,)))
-        _record(snapshot.gid, "retry", actor=actor, reason=reason)
-        try:
-            runner.advance(snapshot.gid, resend=True)
-        except InDoubt as error:  # its register does not answer; others may go on
-            logger.warning("transaction %s is not brought forward: %s", snapshot.gid, error)
+    with blocks.outside_transaction(store().using):
+        known = [snapshot for snapshot in store().snapshots(gids) if not snapshot.ended]
+        for snapshot in known:
+            database.run(store().using, Statement(MAKE_DUE, (snapshot.gid,)))
+            _record(snapshot.gid, "retry", actor=actor, reason=reason)
+            try:
+                runner.advance(snapshot.gid, resend=True)
+            except InDoubt as error:  # its register does not answer; others may go on
+                logger.warning("transaction %s is not brought forward: %s", snapshot.gid, error)
     return len(known)
 
 
@@ -100,6 +101,12 @@ def resolve(gid: str, *, outcome: str, actor: str, reason: str) -> Resolution:
     """
     require_reason(reason)
     wish = _outcome(outcome)
+    # Branches are finished on this decision, so a request that fails later must not roll it back.
+    with blocks.outside_transaction(store().using):
+        return _resolve(gid, wish, actor=actor, reason=reason)
+
+
+def _resolve(gid: str, wish: Outcome, *, actor: str, reason: str) -> Resolution:
     words = f"resolved by {actor}: {reason}"
     standing = runner.decide(gid, wish, reason=words, force=True, by=actor) if is_gid(gid) else None
     if standing is None:

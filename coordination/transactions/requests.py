@@ -12,7 +12,7 @@ from coordination.transactions.api import distributed_transaction
 from coordination.transactions.coordinator import store
 from coordination.transactions.explaining import Explanation
 from coordination.transactions.ordering import Step
-from coordination.transactions.types import Outcome, Standing
+from coordination.transactions.types import Standing
 
 
 def begin(
@@ -89,9 +89,7 @@ def cancel(
     """
     if not isinstance(reason, str):
         raise InvalidArgument(f"reason must be a str, not {short_repr(reason)}.")
-    standing = runner.decide(gid, Outcome.ABORTED, reason=reason) if is_gid(gid) else None
-    if standing is not None and standing.decided_now:
-        runner.advance(gid)
+    standing = runner.cancel(gid, reason=reason) if is_gid(gid) else None
     return _told(gid, _known(gid, standing))
 
 

@@ -6,12 +6,14 @@ operators. Everything here may be killed at any line or run twice: rows decide, 
 
 import logging
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 
 from django.db import connections
 
 from coordination import conf
-from coordination.connections import database, tracing
-from coordination.exceptions import CoordinationError, UnknownParticipant
+from coordination.connections import blocks, database, tracing
+from coordination.connections.database import StatementRefused
+from coordination.exceptions import CoordinationError, StoreUnavailable, UnknownParticipant
 from coordination.failpoints import hit
 from coordination.kernel.gids import Electorate
 from coordination.transactions import breakers, dispatch, messages, traces
@@ -25,7 +27,7 @@ from coordination.transactions.branches import (
     witness,
     xa,
 )
-from coordination.transactions.branches.answer import InDoubt, Later, Unanswered
+from coordination.transactions.branches.answer import NOT_NOW, InDoubt, Later, Unanswered
 from coordination.transactions.branches.body import PREPARED, Attempt
 from coordination.transactions.breakers import Refused
 from coordination.transactions.coordinator import identity, store
@@ -164,6 +166,30 @@ def decide(
         standing = elsewhere.decide(gid, standing, reason=reason, by=by or identity())
     hit("tx.decide.after")
     return _told(gid, standing)
+
+
+def cancel(gid: str, *, reason: str) -> Standing | None:
+    """Abort an undecided transaction, durably even if the caller's `atomic()` is rolled back.
+
+    Raises StoreUnavailable (not applied) or OutcomeUnknown.
+    """
+    using = store().using
+    with blocks.outside_transaction(using):
+        try:
+            standing = decide(gid, Outcome.ABORTED, reason=reason)
+        except StatementRefused as error:
+            raise refused_by(using, f"cancel transaction {gid}", error) from error
+        if standing is not None and standing.decided_now:
+            with suppress(*NOT_NOW):  # the abort is durable, and the sweeper finishes the branches
+                advance(gid)
+    return standing
+
+
+def refused_by(using: str, action: str, error: StatementRefused) -> StoreUnavailable:
+    """Return the public error for a statement that the coordinator's database has refused."""
+    return StoreUnavailable(
+        f"database {using!r} refused to {action}: {error}", store=using, reason=str(error)
+    )
 
 
 def nothing() -> None:

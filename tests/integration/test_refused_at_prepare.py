@@ -8,6 +8,8 @@ from coordination import distributed_transaction, participant
 from coordination.connections import database
 from coordination.connections.database import Statement
 from coordination.exceptions import TransactionAborted
+from coordination.transactions import operations, requests
+from tests.contract.threads import at_once
 from tests.databases import ALIASES, WITH_LEDGERS
 from tests.integration import ledger
 
@@ -49,3 +51,51 @@ def test_statement_that_must_commit_by_itself_is_refused_inside_a_transaction():
             database.start("default", Statement("UPDATE ledger SET amount = 8"), alone=True)
 
     assert ledger.amount("default") == 7
+
+
+@participant("bank.refused.idle", using="bank_a")
+def idle(ctx):
+    pass
+
+
+def submit_to_workers():
+    with distributed_transaction("checkout", wait=False, deadline=60) as tx:
+        tx.enlist("bank.refused.idle")
+        tx.enlist("test.b.add", cents=1)
+    return tx
+
+
+@pytest.mark.parametrize(
+    "abort",
+    [
+        lambda tx: tx.cancel(),
+        lambda tx: requests.cancel(tx.gid)["outcome"],
+        lambda tx: (
+            operations.resolve(
+                tx.gid, outcome="aborted", actor="ada", reason="stuck all day"
+            ).outcome
+        ),
+    ],
+    ids=["cancel", "task", "operator"],
+)
+def test_abort_inside_atomic_survives_the_rollback_of_that_block(abort):
+    tx = submit_to_workers()
+
+    with transaction.atomic():
+        ledger.execute("default", "UPDATE ledger SET amount = 7")
+        assert abort(tx) == "aborted"
+        assert committed_outcome(tx.gid) == "aborted"
+        transaction.set_rollback(True)
+
+    assert (committed_outcome(tx.gid), ledger.amount("default")) == ("aborted", 100)
+
+
+def test_result_inside_an_older_snapshot_sees_the_decision():
+    tx = submit_to_workers()
+
+    with transaction.atomic():
+        ledger.execute("default", "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+        ledger.amount("default")
+        at_once(tx.cancel)
+
+        assert tx.result(wait=0) == "aborted"

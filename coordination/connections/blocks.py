@@ -10,6 +10,7 @@ from django.db.transaction import TransactionManagementError
 from coordination.connections import testcase
 from coordination.connections.database import in_transaction
 from coordination.connections.deadlines import answering, writing
+from coordination.connections.renewing import without_pool
 
 
 def entered() -> list[str]:
@@ -72,16 +73,12 @@ def ended(using: str) -> Iterator[None]:
 
 @contextmanager
 def outside_transaction(using: str) -> Iterator[None]:
-    """Run the block in autocommit mode, on a temporary connection if a transaction is open.
-
-    That connection is not from Django's pool, whose last connection this thread may be holding.
-    """
+    """Run the block in autocommit mode, on a temporary connection if a transaction is open."""
     if not in_transaction(using):
         yield
         return
-    own, temporary = connections[using], connections.create_connection(using)
-    options = {**own.settings_dict["OPTIONS"], "pool": None}
-    temporary.settings_dict = {**own.settings_dict, "AUTOCOMMIT": True, "OPTIONS": options}
+    own, temporary = connections[using], without_pool(using)
+    temporary.settings_dict["AUTOCOMMIT"] = True
     try:
         connections[using] = temporary
         yield

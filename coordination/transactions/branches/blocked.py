@@ -14,6 +14,7 @@ from django.db import DatabaseError, InterfaceError, connections
 from coordination.connections import database
 from coordination.connections.database import Statement
 from coordination.connections.deadlines import limited
+from coordination.connections.renewing import without_pool
 from coordination.kernel.gids import parse_branch_gid
 from coordination.transactions.context import Context
 from coordination.transactions.coordinator import store
@@ -79,12 +80,10 @@ def _look(work: Work, context: Context) -> None:
 
 def _asked(using: str, sql: str, *params: Any) -> tuple[Any, ...] | None:
     """A row, by another connection than this thread's; None also where there is no answer."""
-    connection = connections.create_connection(using)
+    connection = without_pool(using)
     if connection.vendor != "postgresql":  # as the database of a peer that coordinates nothing
         return None
-    # Not of Django's pool: the body may have its last one.
-    options = {**connection.settings_dict["OPTIONS"], "connect_timeout": LOOK_S, "pool": None}
-    connection.settings_dict = {**connection.settings_dict, "OPTIONS": options}
+    connection.settings_dict["OPTIONS"]["connect_timeout"] = LOOK_S
     try:
         with limited(connection, LOOK_S), connection.cursor() as cursor:
             cursor.execute(sql, params)

@@ -16,7 +16,7 @@ from dataclasses import replace
 from django.db import DatabaseError, InterfaceError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from coordination.connections import blocks, database, isolation, tracing
+from coordination.connections import blocks, database, isolation, tenants, tracing
 from coordination.connections.database import (
     UNREACHABLE,
     Exchange,
@@ -135,6 +135,8 @@ class Attempt:
             )
             return False
         try:
+            if using in tenants.aliases():  # `enter` may send a statement outside the transaction
+                tenants.reach_public_schema(connections[using])
             self._stack.enter_context(blocks.ended(using))
             self._hold_commit()
             self._stack.enter_context(transaction.atomic(using=using, durable=True))

@@ -19,6 +19,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination.connections import blocks, tenants
 from coordination.connections.deadlines import abandoned, recall
+from coordination.connections.renewing import without_pool
 from coordination.kernel import sql
 from coordination.transactions.context import Context
 from coordination.transactions.participants import Participant
@@ -78,7 +79,7 @@ def call(
 def _lend(other: BaseDatabaseWrapper) -> BaseDatabaseWrapper:
     """Put another connection in the place of this one for this thread; it opens when used."""
     # To make one takes some thirty microseconds, and hardly any body uses it.
-    spare = getattr(other, _SPARE, None) or connections.create_connection(other.alias)
+    spare = getattr(other, _SPARE, None) or without_pool(other.alias)
     if other.alias in tenants.aliases():
         spare.set_tenant(other.tenant, other.include_public_schema)  # type: ignore[attr-defined,union-attr]
     connections[other.alias] = spare

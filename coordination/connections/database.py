@@ -95,7 +95,7 @@ def start(
         pipeline = _pipeline(connection)
     except StoreUnavailable as error:
         return Exchange(due=due, answered=True, error=error)
-    if not alone and using in tenants.aliases():
+    if using in tenants.aliases() and not (alone and connection.in_atomic_block):
         tenants.reach_public_schema(connection)
     return pipeline.send(connection, statements, due=due, alone=alone)
 

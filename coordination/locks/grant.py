@@ -312,6 +312,11 @@ def held_here() -> set[str]:
     return {each.request.id for each in _all_grants() if each.lost is None and not each.given_back}
 
 
+def tokens_here() -> frozenset[int]:
+    """Return the tokens of the grants that this process has not released, lost ones included."""
+    return frozenset(each.token for each in _all_grants() if not each.given_back)
+
+
 def _all_grants() -> "list[Grant]":
     while True:
         try:

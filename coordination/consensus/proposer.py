@@ -60,7 +60,8 @@ class Attempt:
 
 def begin(ballot: Ballot, *, acceptors: int, wish: str | None) -> Attempt:
     """An attempt that begins with the first phase."""
-    assert ballot > OPENING, "ballot 0 has no first phase"
+    if ballot <= OPENING:
+        raise ValueError("ballot 0 has no first phase")
     return Attempt(
         ballot=ballot, acceptors=acceptors, wish=wish, phase=Phase.PREPARING, highest=ballot
     )

@@ -23,6 +23,13 @@ from coordination.transactions.types import Actual, Ballot, Mode, Vote
 Step = Callable[..., Any]
 
 
+def _check(holds: object, message: str) -> None:
+    """Fail the test, also under `python -O`, which removes asserts."""
+    __tracebackhide__ = True
+    if not holds:
+        raise AssertionError(message)
+
+
 class ParticipantContract:
     """Subclass it with `participant`, `args` and `observe`, and pytest runs the checks."""
 
@@ -72,7 +79,7 @@ class ParticipantContract:
         before = self.observe()
         self._committed(self._prepared())
 
-        assert self._changed(before), "observe() sees nothing of a commit: give args that show"
+        _check(self._changed(before), "observe() sees nothing of a commit: give args that show")
 
     def test_a_cancel_leaves_nothing(self) -> None:
         self._require_undoable()
@@ -87,7 +94,7 @@ class ParticipantContract:
             pytest.skip("no refused_args")
         before, branch = self.observe(), self.driver.branch(args)
         ballot = branch.prepare()
-        assert ballot.vote is Vote.NO, f"it voted {ballot.vote} to refused_args"
+        _check(ballot.vote is Vote.NO, f"it voted {ballot.vote} to refused_args")
         self._cancelled(branch)
 
         self._assert_unchanged(before, "a branch to which it voted no")
@@ -99,7 +106,7 @@ class ParticipantContract:
             taken = json.loads(json.dumps(given, allow_nan=False))
         except (CoordinationError, TypeError, ValueError) as error:
             raise AssertionError(f"args() cannot be sent: {error}") from error
-        assert taken == given, f"args() {given!r} arrive as {taken!r}"
+        _check(taken == given, f"args() {given!r} arrive as {taken!r}")
 
     # Twice
 
@@ -136,7 +143,7 @@ class ParticipantContract:
         branch.open = True
         both = children.start_at_once(lambda: branch.prepare().vote, number=2)
         votes = [child.told() for child in both]
-        assert votes == [Vote.YES] * 2, f"asked twice at once, it voted {votes}"
+        _check(votes == [Vote.YES] * 2, f"asked twice at once, it voted {votes}")
         self._committed(branch)
 
         self._assert_effect(once, before, "prepared twice at once and committed")
@@ -156,15 +163,16 @@ class ParticipantContract:
         self._cancelled(undone)
         for branch, what in ((never, "a prepare that was overtaken"), (undone, "a second prepare")):
             vote = branch.prepare().vote
-            assert vote is Vote.NO, f"{what} by its cancel got {vote}: nobody will end it again"
+            _check(vote is Vote.NO, f"{what} by its cancel got {vote}: nobody will end it again")
 
         self._assert_unchanged(before, "a prepare after its cancel")
 
     def test_a_commit_of_what_was_never_prepared_is_not_told_as_done(self) -> None:
         before = self.observe()
         result = self._branch().commit()
-        assert result.actual is Actual.HEURISTIC_ROLLBACK, (
-            f"a commit of an unknown branch was answered with {result.actual}"
+        _check(
+            result.actual is Actual.HEURISTIC_ROLLBACK,
+            f"a commit of an unknown branch was answered with {result.actual}",
         )
 
         self._assert_unchanged(before, "a commit without a prepare")
@@ -174,8 +182,9 @@ class ParticipantContract:
         before, branch = self.observe(), self._prepared()
         self._committed(branch)
         actual = branch.cancel().actual
-        assert actual is Actual.HEURISTIC_COMMIT, (
-            f"a cancel of a committed branch was answered with {actual}"
+        _check(
+            actual is Actual.HEURISTIC_COMMIT,
+            f"a cancel of a committed branch was answered with {actual}",
         )
 
         self._assert_effect(once, before, "committed, then cancelled in vain")
@@ -183,7 +192,7 @@ class ParticipantContract:
     def test_after_the_deadline_it_does_nothing(self) -> None:
         before, branch = self.observe(), self._branch()
         vote = branch.prepare(remaining_ms=0).vote
-        assert vote is Vote.NO, f"asked after the deadline, it voted {vote}"
+        _check(vote is Vote.NO, f"asked after the deadline, it voted {vote}")
         self._cancelled(branch)
 
         self._assert_unchanged(before, "a prepare after the deadline")
@@ -193,7 +202,7 @@ class ParticipantContract:
     def test_its_body_does_not_commit_by_itself(self) -> None:
         ballot = self._branch().prepare()
         itself = ballot.actual is Actual.HEURISTIC_COMMIT or "by itself" in ballot.reason
-        assert not itself, f"{ballot.reason}: a cancel could not undo it"
+        _check(not itself, f"{ballot.reason}: a cancel could not undo it")
 
     def test_neither_commit_nor_cancel_refuses(self) -> None:
         self._require_undoable()
@@ -265,7 +274,7 @@ class ParticipantContract:
         before = self.observe()
         branch.open = True
         for what, status in services.forged(branch.work):
-            assert status not in (200, 409, 425), f"{what} got {status}"
+            _check(status not in (200, 409, 425), f"{what} got {status}")
             self._assert_unchanged(before, what)
 
     # Inside
@@ -279,21 +288,24 @@ class ParticipantContract:
         return branch
 
     def _require_yes(self, ballot: Ballot, who: str) -> None:
-        assert ballot.vote is not Vote.READ_ONLY, (
-            f"{who} voted read_only: give args that change something"
+        _check(
+            ballot.vote is not Vote.READ_ONLY,
+            f"{who} voted read_only: give args that change something",
         )
-        assert ballot.vote is Vote.YES, f"{who} voted no to args(): {ballot.reason}"
+        _check(ballot.vote is Vote.YES, f"{who} voted no to args(): {ballot.reason}")
 
     def _committed(self, branch: Branch) -> None:
         result = branch.commit()
-        assert result.actual is Actual.COMMITTED, (
-            f"asked to commit what it had prepared, it ended as {result.actual}: {result.reason}"
+        _check(
+            result.actual is Actual.COMMITTED,
+            f"asked to commit what it had prepared, it ended as {result.actual}: {result.reason}",
         )
 
     def _cancelled(self, branch: Branch) -> None:
         result = branch.cancel()
-        assert result.actual is Actual.ABORTED, (
-            f"asked to cancel, it ended as {result.actual}: {result.reason}"
+        _check(
+            result.actual is Actual.ABORTED,
+            f"asked to cancel, it ended as {result.actual}: {result.reason}",
         )
 
     def _effect_of_one(self) -> Any:
@@ -311,7 +323,7 @@ class ParticipantContract:
             self._assert_equal(after, expected, what)
             return
         found = change(before, after)
-        assert found == once, f"{what}: it changed by {found!r}, one commit changes by {once!r}"
+        _check(found == once, f"{what}: it changed by {found!r}, one commit changes by {once!r}")
 
     def _changed(self, before: Any) -> bool:
         after, expected = self.observe(), self.effect(before)
@@ -322,10 +334,10 @@ class ParticipantContract:
 
     def _assert_unchanged(self, before: Any, what: str) -> None:
         after = self.observe()
-        assert after == before, f"{what} left its traces: {before!r} became {after!r}"
+        _check(after == before, f"{what} left its traces: {before!r} became {after!r}")
 
     def _assert_equal(self, found: Any, expected: Any, what: str) -> None:
-        assert found == expected, f"{what}: {found!r} instead of {expected!r}"
+        _check(found == expected, f"{what}: {found!r} instead of {expected!r}")
 
     def _is_here(self, branch: Branch) -> bool:
         """Whether its steps run in this process's databases, so that they can be killed inside."""

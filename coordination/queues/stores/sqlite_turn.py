@@ -66,7 +66,8 @@ class Turn:
 
     def count(self, word: str, number: int) -> None:
         """Add to the totals."""
-        assert word in WORDS
+        if word not in WORDS:  # it becomes part of the SQL
+            raise ValueError(f"{word!r} is not a column of the queue totals")
         if number:
             self.db.execute(
                 f"UPDATE concord_queue_tally SET {word} = {word} + ? WHERE queue_id = ?",  # noqa: S608

@@ -5,11 +5,12 @@ import secrets
 from typing import Any
 
 from coordination import conf, registry
-from coordination.exceptions import InvalidArgument, StaleToken
+from coordination.exceptions import ConflictError, InvalidArgument, StaleToken
+from coordination.fencing.reads import Reads
 from coordination.fencing.stores import value_store
 from coordination.fencing.telling import telling
 from coordination.fencing.tokens import UNFENCED, Token, fence_of
-from coordination.fencing.types import Call, Stored
+from coordination.fencing.types import Call, Stored, Written
 from coordination.kernel import names
 from coordination.kernel.arguments import json_value
 
@@ -25,6 +26,7 @@ class FencedValue:
         self.name = name
         self.store = store
         self._values = value_store(store)
+        self._reads = Reads(store, name)
 
     def get(self) -> Any:
         """The value, None when there is none. Raises StoreUnavailable, OutcomeUnknown."""
@@ -33,16 +35,28 @@ class FencedValue:
     def read(self) -> Stored:
         """The value and its token. Raises StoreUnavailable, OutcomeUnknown."""
         text, token = self._values.read(self.name)
+        self._reads.record_read(text)
         return Stored(value=None if text is None else json.loads(text), token=token)
+
+    def claim(self, token: Token) -> Any:
+        """Store the token, so that every earlier holder is refused from now on; return the value.
+
+        Raises as `set`, except for ConflictError.
+        """
+        fence = fence_of(token, what=f"claim() of fenced value {self.name!r}")
+        if fence is not UNFENCED:
+            claimed = self._values.claim(self.name, fence=fence, call=_call(None))
+            self._raise_if_refused(claimed, token, fence)
+        return self.get()
 
     def set(self, value: Any, *, token: Token | None = None, op_id: str | None = None) -> None:
         """Write a JSON value with `token`: a grant, its number, or UNFENCED.
 
         With the `op_id` of an earlier call nothing is written again; it gets that call's answer.
 
-        Raises StaleToken when a newer token has written, LockLost when the grant is lost already,
-        InvalidArgument; nothing was written then. StoreUnavailable or OutcomeUnknown from the
-        store.
+        Raises StaleToken when a newer token has written, ConflictError when the value has changed
+        since the caller read it, LockLost when the grant is lost already, InvalidArgument; nothing
+        was written then. StoreUnavailable or OutcomeUnknown from the store.
         """
         if value is None:
             raise InvalidArgument(f"{self!r} cannot hold None: call delete().", name=self.name)
@@ -58,7 +72,22 @@ class FencedValue:
             names.validate_name(op_id, what="op_id")
         fence = fence_of(token, what=f"{verb} of fenced value {self.name!r}")
         number = None if fence is UNFENCED else fence
-        written = self._values.write(self.name, text, fence=number, call=_call(op_id))
+        expected = None if number is None else self._reads.expected(number)
+        written = self._values.write(
+            self.name, text, fence=number, call=_call(op_id), expected=expected
+        )
+        self._raise_if_refused(written, token, number)
+        self._reads.record_write(text, number)
+
+    def _raise_if_refused(self, written: Written, token: Token | None, number: int | None) -> None:
+        if written.changed:
+            raise ConflictError(
+                f"Fenced value {self.name!r} changed after it was read; nothing was written. Read "
+                "it again with claim(grant) and repeat the change.",
+                name=self.name,
+                store=self.store,
+                reason="changed after it was read",
+            )
         if written.refused:
             with telling(token, what=f"fenced value {self.name}"):
                 raise StaleToken(

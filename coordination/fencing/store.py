@@ -17,5 +17,19 @@ class ValueStore(Protocol):
     def read(self, name: str) -> tuple[str | None, int]:
         """The value as JSON, None when there is none, and the token that wrote it, else 0."""
 
-    def write(self, name: str, value: str | None, *, fence: int | None, call: Call) -> Written:
-        """Write if no newer token has; None deletes. Without `fence` nothing is compared."""
+    def write(
+        self,
+        name: str,
+        value: str | None,
+        *,
+        fence: int | None,
+        call: Call,
+        expected: str | None = None,
+    ) -> Written:
+        """Write if no newer token has; None deletes. Without `fence` nothing is compared.
+
+        With `expected`, the SHA-1 of a JSON text or of "" for no value, write only over that value.
+        """
+
+    def claim(self, name: str, *, fence: int, call: Call) -> Written:
+        """Store the token unless a newer one is there, and leave the value as it is."""

@@ -16,11 +16,13 @@ class Stored:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Written:
-    """It was written, or refused because `standing` is newer."""
+    """It was written, or refused because `standing` is newer or the value has changed."""
 
     standing: int
     """The token that stands now."""
     refused: bool
+    changed: bool = False
+    """Whether it was refused because the value is not the expected one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

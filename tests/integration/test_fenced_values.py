@@ -12,6 +12,7 @@ from pytest_django import Settings
 from coordination import fenced_value, lock
 from coordination.connections.redis import RedisStore
 from coordination.exceptions import (
+    ConflictError,
     InvalidArgument,
     InvalidName,
     LockLost,
@@ -114,6 +115,60 @@ def test_a_process_that_was_stopped_while_it_held_cannot_write_when_it_goes_on(
 
     assert succeeded(child)
     assert fenced_value("a").get() == "later"
+
+
+@pytest.mark.parametrize("before", [None, 0])
+@pytest.mark.parametrize("verb", ["set", "delete"])
+def test_write_is_refused_after_a_late_write_of_the_previous_holder(own, before, verb):
+    previous, current = fenced_value("a"), fenced_value("a")
+    if before is not None:
+        previous.set(before, token=5)
+    assert current.get() == before
+    previous.set(1, token=5)
+
+    with pytest.raises(ConflictError, match="changed after it was read"):
+        current.set(1, token=6) if verb == "set" else current.delete(token=6)
+    assert current.read() == Stored(value=1, token=5)
+    for count in (2, 3):
+        current.set(count, token=6)
+
+
+def test_read_under_a_lock_is_compared_although_the_value_is_looked_up_again(own):
+    with lock("a") as grant, ThreadPoolExecutor(1) as other:
+        fenced_value("a").get()
+        other.submit(fenced_value("a").set, 1, token=grant.token - 1).result()
+        other.submit(fenced_value("a").get).result()
+
+        with pytest.raises(ConflictError):
+            fenced_value("a").set(1, token=grant)
+        for _ in range(2):
+            fenced_value("a").set(fenced_value("a").get() + 1, token=grant)
+        fenced_value("a").set(10, token=grant)
+
+
+def test_holder_that_read_nothing_under_its_lock_replaces_the_value(own):
+    value = fenced_value("a")
+    value.get()
+    with lock("a") as grant:
+        for count in (1, 2):
+            fenced_value("a").set("other", token=UNFENCED)
+            value.set(count, token=grant)
+    assert value.get() == 2
+
+
+def test_claim_refuses_the_previous_holder_and_keeps_the_value(own):
+    previous, current = fenced_value("a"), fenced_value("a")
+    assert previous.claim(5) is None
+    (key,) = own.client().keys("*:value:a")
+    assert own.client().pttl(key) > 0
+    previous.set(1, token=5)
+
+    assert current.claim(6) == 1
+    for late in (lambda: previous.set(2, token=5), lambda: previous.claim(5)):
+        with pytest.raises(StaleToken):
+            late()
+    assert own.client().pttl(key) == -1
+    current.set(2, token=6)
 
 
 def test_a_deleted_value_does_not_come_back(own: OwnRedis) -> None:

@@ -33,18 +33,38 @@ class RedisValues:
         value, token = self._store.call("HMGET", key, "value", "token")
         return None if value is None else value.decode(), int(token or 0)
 
-    def write(self, name: str, value: str | None, *, fence: int | None, call: Call) -> Written:
+    def write(
+        self,
+        name: str,
+        value: str | None,
+        *,
+        fence: int | None,
+        call: Call,
+        expected: str | None = None,
+    ) -> Written:
         """Write if no newer token has; None deletes. Without `fence` nothing is compared."""
+        verb = "delete" if value is None else "set"
+        return self._run(name, verb, value or "", fence=fence, call=call, expected=expected or "")
+
+    def claim(self, name: str, *, fence: int, call: Call) -> Written:
+        """Store the token unless a newer one is there, and leave the value as it is."""
+        return self._run(name, "claim", "", fence=fence, call=call, expected="")
+
+    def _run(
+        self, name: str, verb: str, value: str, *, fence: int | None, call: Call, expected: str
+    ) -> Written:
         arguments = (
-            *(name, self._node, call.id, "delete" if value is None else "set", value or ""),
-            *("" if fence is None else str(fence), call.kept_ms, BURIED_MS),
+            *(name, self._node, call.id, verb, value),
+            *("" if fence is None else str(fence), call.kept_ms, BURIED_MS, expected),
         )
         keys = _keys(name, call.id)
         word, standing = repeated(
             lambda deadline_ms: self._write(keys, arguments, deadline_ms=deadline_ms),
             deadline_ms=self._store.deadline_ms,
         )
-        return Written(standing=int(standing), refused=word == b"stale")
+        return Written(
+            standing=int(standing), refused=word != b"written", changed=word == b"changed"
+        )
 
 
 def _keys(name: str, op_id: str) -> Command:

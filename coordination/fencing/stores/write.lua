@@ -1,4 +1,4 @@
--- Write a value unless a newer token has.
+-- Write a value unless a newer token has, or the value is not the one that the caller read.
 --
 -- KEYS[1] value     hash    'value' as JSON, 'token' the newest that wrote
 -- KEYS[2] answer    string  what became of this call, should it be repeated
@@ -7,12 +7,13 @@
 -- ARGV[1] name
 -- ARGV[2] node      who calls, for the history
 -- ARGV[3] op id
--- ARGV[4] verb      set | delete
+-- ARGV[4] verb      set | delete | claim (store only the token)
 -- ARGV[5] value     JSON
 -- ARGV[6] token     empty: compare nothing, leave the token that stands
 -- ARGV[7] kept      how long the answer is remembered, milliseconds
 -- ARGV[8] buried    how long a deleted value's token is remembered, milliseconds
---   → {'written' | 'stale', the token that stands}
+-- ARGV[9] expected  SHA-1 of the value that was read, or of '' for none; empty: any value
+--   → {'written' | 'stale' | 'changed', the token that stands}
 --
 -- Tokens stay below 2^53, where a Lua number compares exactly; they are stored as they came, since
 -- `tostring` would round them.
@@ -42,10 +43,17 @@ if TOKEN ~= '' then
         emit('fenced.refused', 'standing', standing)
         return answered('stale', standing)
     end
+    if ARGV[9] ~= '' and ARGV[9] ~= redis.sha1hex(redis.call('HGET', VALUE, 'value') or '') then
+        emit('fenced.conflict', 'standing', standing)
+        return answered('changed', standing)
+    end
     standing = TOKEN
 end
 redis.call('HSET', VALUE, 'token', standing)
-if VERB == 'delete' then
+if VERB == 'claim' then
+    if redis.call('HEXISTS', VALUE, 'value') == 0 then redis.call('PEXPIRE', VALUE, ARGV[8]) end
+    emit('fenced.claimed')
+elseif VERB == 'delete' then
     -- What is left keeps a writer out who was paused before.
     redis.call('HDEL', VALUE, 'value')
     redis.call('PEXPIRE', VALUE, ARGV[8])

@@ -2,19 +2,73 @@
 
 from typing import Any
 
+from django import forms
+from django.db import router, transaction
 from django.db.models import Model, QuerySet
 from django.http import HttpRequest
+from django.utils.crypto import salted_hmac
 
+from coordination.exceptions import ConflictError
+from coordination.fencing import overwrites
 from coordination.fencing.deleting import cascading
 from coordination.fencing.model import FencedModel
-from coordination.fencing.tokens import UNFENCED
+from coordination.fencing.tokens import TOKEN_MAX, UNFENCED
+from coordination.guards.forms import CONFLICT, conflict_message, extend_fieldsets, extend_form
+
+SHOWN = "concord_shown"
+"""The hidden field: a digest of the values that the page showed."""
+
+
+class _FencedFormMixin:
+    """Refuses a page that would undo what a lock holder wrote after the page was opened."""
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        form: Any = self
+        if not form.instance._state.adding:
+            shown = [
+                str(form.fields[field.name].prepare_value(form.initial.get(field.name)))
+                for field in form.instance._meta.concrete_fields
+                if field.name in form.fields
+            ]
+            form.initial[SHOWN] = salted_hmac(__name__, repr(shown), algorithm="sha256").hexdigest()
+
+    def full_clean(self) -> None:
+        """Validate the form, and check that the row still has the values that were shown."""
+        own: Any = super()
+        form: Any = self
+        own.full_clean()
+        if not form.is_bound or form.instance._state.adding:
+            return
+        # A page that an older release rendered has no digest.
+        shown = form.cleaned_data.get(SHOWN) or form.initial[SHOWN]
+        if shown != form.initial[SHOWN] or not _lock_if_unchanged(form.instance):
+            message = conflict_message(form.instance)
+            form.add_error(None, forms.ValidationError(message, code=CONFLICT))
 
 
 class FencedAdmin:
     """Put it in front of `ModelAdmin`, for a fenced model or one that has fenced rows inline.
 
-    The token that stands in a row stays, so a holder at work writes on after the admin did.
+    The row keeps its token, so a holder can read the admin's change and write again. A row's own
+    page is refused if a value that it showed has changed.
     """
+
+    def get_form(
+        self, request: HttpRequest, obj: Model | None = None, change: bool = False, **kwargs: Any
+    ) -> Any:
+        """Return the admin's form, with the hidden field if the row is fenced."""
+        own: Any = super()
+        if isinstance(obj, FencedModel):
+            form = kwargs.get("form") or self.form  # type: ignore[attr-defined]
+            kwargs["form"] = extend_form(form, _FencedFormMixin, SHOWN)
+        return own.get_form(request, obj, change=change, **kwargs)
+
+    def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:
+        """Return the admin's fieldsets, with the hidden field if the row is fenced."""
+        own: Any = super()
+        fieldsets = own.get_fieldsets(request, obj)
+        return extend_fieldsets(fieldsets, SHOWN) if isinstance(obj, FencedModel) else fieldsets
 
     def save_model(self, request: HttpRequest, obj: Model, form: Any, change: bool) -> None:
         """Save the row of the page."""
@@ -40,6 +94,17 @@ class FencedAdmin:
             if issubclass(queryset.model, FencedModel):
                 queryset = queryset.fenced(UNFENCED)  # type: ignore[attr-defined]
             queryset.delete()
+
+
+def _lock_if_unchanged(obj: Model) -> bool:
+    """Lock the row until the admin's transaction ends. Return False if it is not as it was read."""
+    using = router.db_for_write(type(obj), instance=obj)
+    try:
+        with transaction.atomic(using=using):
+            overwrites.check([obj], using, overwrites.written_fields(obj), TOKEN_MAX)
+    except ConflictError:
+        return False
+    return True
 
 
 def _save(obj: Model) -> None:

@@ -232,7 +232,7 @@ class FencedModel(GuardedModel):
 def _guard(sender: type[models.Model], **_: object) -> None:
     if issubclass(sender, FencedModel):
         guard(sender)
-        if getattr(sender, "_has_version", False):
+        if baselines.is_versioned(sender):
             combine_managers(sender)
 
 

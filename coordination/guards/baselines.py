@@ -117,8 +117,8 @@ def record_undo(instance: models.Model, using: str, *, inserted: bool = False) -
     baseline.undo += (undo,)
 
 
-def is_versioned(instance: models.Model) -> bool:
-    """Return whether the instance is a VersionedModel."""
+def is_versioned(instance: object) -> bool:
+    """Return whether this is a VersionedModel: an instance or a subclass."""
     return getattr(instance, "_has_version", False)
 
 

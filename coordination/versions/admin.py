@@ -4,56 +4,31 @@ The form carries the version that was shown, signed, as a hidden field. Saving c
 with the row as it stands and then in the UPDATE itself.
 """
 
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from typing import Any
 
 from django import forms
 from django.contrib import messages
 from django.contrib.admin.models import LogEntry
 from django.contrib.contenttypes.models import ContentType
-from django.core import checks, signing
+from django.core import checks
 from django.db.models import Model
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.utils import timezone
 
 from coordination.exceptions import ConflictError
+from coordination.guards.forms import extend_fieldsets, extend_form
+from coordination.versions.forms import SHOWN, VersionedFormMixin
 
-SHOWN = "concord_version"
-"""The hidden field."""
+
+class _AdminFormMixin(VersionedFormMixin):
+    def conflict_message(self, opened_at: datetime) -> str:
+        """Name the user who saved the row, and the fields that differ."""
+        return _meanwhile(self, opened_at)
 
 
-class VersionedForm(forms.ModelForm):  # type: ignore[type-arg]
-    """A form that knows which version it showed."""
-
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
-        super().__init__(*args, **kwargs)
-        if not self.instance._state.adding:
-            shown = {"version": self.instance.version, "at": datetime.now(UTC).timestamp()}
-            self.initial[SHOWN] = signing.dumps(shown, salt=self._salt())
-
-    def clean(self) -> dict[str, Any]:
-        """Refuse what was shown at an older version."""
-        cleaned = super().clean() or self.cleaned_data
-        if self.instance._state.adding:
-            return cleaned
-        shown = self._shown()
-        if shown["version"] != self.instance.version:
-            raise forms.ValidationError(_meanwhile(self, shown), code="conflict")
-        return cleaned
-
-    def _shown(self) -> dict[str, Any]:
-        try:
-            shown: dict[str, Any] = signing.loads(
-                self.cleaned_data.get(SHOWN) or "", salt=self._salt()
-            )
-        except signing.BadSignature:
-            raise forms.ValidationError(
-                "This page does not say which version it shows: open it again.", code="conflict"
-            ) from None
-        return shown
-
-    def _salt(self) -> str:
-        return f"coordination.versions:{self.instance._meta.label_lower}:{self.instance.pk}"
+class VersionedForm(_AdminFormMixin, forms.ModelForm):  # type: ignore[type-arg,misc]
+    """The admin's form. Elsewhere use `VersionedFormMixin`, which names no other user."""
 
 
 class VersionedAdmin:
@@ -69,24 +44,15 @@ class VersionedAdmin:
         """The admin's form with the hidden field."""
         own: Any = super()
         form = kwargs.pop("form", None) or self.form  # type: ignore[attr-defined]
-        hidden = forms.CharField(required=False, widget=forms.HiddenInput)
-        bases = (form,) if issubclass(form, VersionedForm) else (VersionedForm, form)
-        # Through the metaclass of forms, which collects the field.
-        versioned = type(form)(form.__name__, bases, {SHOWN: hidden, "__module__": __name__})
         made: type[forms.ModelForm] = own.get_form(  # type: ignore[type-arg]
-            request, obj, change=change, form=versioned, **kwargs
+            request, obj, change=change, form=extend_form(form, _AdminFormMixin, SHOWN), **kwargs
         )
         return made
 
     def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         """The admin's fieldsets; the last one has the hidden field."""
         own: Any = super()
-        sets = [(title, dict(options)) for title, options in own.get_fieldsets(request, obj)]
-        shown = [name for _, options in sets for name in options["fields"]]
-        if SHOWN not in shown and sets:
-            options = sets[-1][1]
-            options["fields"] = [*options["fields"], SHOWN]
-        return sets
+        return extend_fieldsets(own.get_fieldsets(request, obj), SHOWN)
 
     def changeform_view(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
         """The page; a conflict that is found only by the UPDATE is found by the form next time."""
@@ -122,9 +88,30 @@ class VersionedAdmin:
         return found
 
 
-def _meanwhile(form: VersionedForm, shown: dict[str, Any]) -> str:
+class VersionedInline:
+    """Put it before `TabularInline` or `StackedInline` of a versioned model."""
+
+    def get_formset(self, request: HttpRequest, obj: Any = None, **kwargs: Any) -> Any:
+        """Return the inline's formset, in which each form carries the version of its row."""
+        own: Any = super()
+        inline: Any = self
+        if inline.has_change_permission(request, obj):  # read-only rows render no inputs
+            kwargs["form"] = extend_form(kwargs.get("form", inline.form), _AdminFormMixin, SHOWN)
+        return own.get_formset(request, obj, **kwargs)
+
+    def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:
+        """Return the inline's fieldsets, with the hidden field."""
+        own: Any = super()
+        inline: Any = self
+        fieldsets = own.get_fieldsets(request, obj)
+        if inline.has_change_permission(request, obj):
+            return extend_fieldsets(fieldsets, SHOWN)
+        return fieldsets
+
+
+def _meanwhile(form: Any, opened_at: datetime) -> str:
     # The ORM's kind of time: without USE_TZ it is naive, and SQLite takes no other.
-    passed = timedelta(seconds=datetime.now(UTC).timestamp() - shown["at"])
+    passed = datetime.now(UTC) - opened_at
     who = _who(form.instance, timezone.now() - passed)
     told = f"Nothing was saved: since this page was opened, {who} saved it"
     differing = [

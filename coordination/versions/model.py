@@ -1,10 +1,12 @@
 """`VersionedModel`: rows that refuse a writer who read an older version."""
 
 from collections.abc import Sequence
+from importlib.util import find_spec
 from typing import Any, ClassVar, Self
 
 from django.core import checks
 from django.db import models, router
+from django.db.models.signals import class_prepared
 
 from coordination.connections.blocks import saving
 from coordination.connections.deadlines import writing
@@ -168,3 +170,14 @@ class VersionedModel(GuardedModel):
             raise comparing.conflict(model, using, pk_val, version=version)
         uncommitted.advance(self, using, version=version)
         return written
+
+
+def _register_with_rest_framework(sender: type[models.Model], **_: object) -> None:
+    # Not in AppConfig.ready(): a project without versioned models should not pay for the import.
+    if issubclass(sender, VersionedModel) and find_spec("rest_framework") is not None:
+        from coordination.versions import rest
+
+        rest.register()
+
+
+class_prepared.connect(_register_with_rest_framework, dispatch_uid="coordination.versions")

@@ -1,12 +1,16 @@
 """Fenced rows in Django's admin, which holds no lock."""
 
+import re
+
 import pytest
 from django.contrib import admin
 from django.contrib.auth.models import User
+from django.db.models.signals import post_init
 from django.test import Client
 from django.urls import path
 
-from coordination.fencing.admin import FencedAdmin
+from coordination.fencing.admin import SHOWN, FencedAdmin
+from tests.contract.threads import at_once
 from tests.guarded.models import Account, Owner
 
 
@@ -58,6 +62,34 @@ def test_the_admin_saves_without_a_token_and_leaves_the_one_that_stands(client: 
 
     assert page.status_code == 302
     assert stands() == [("b", 2, 5)]
+
+
+def test_page_opened_before_a_holder_wrote_does_not_undo_the_write(client):
+    url = f"/admin/guarded/account/{account().pk}/change/"
+
+    def open_page():
+        shown = re.search(rf'name="{SHOWN}" value="(\w+)"', client.get(url).text)[1]
+        return {"name": "b", "balance": Account.objects.get().balance, SHOWN: shown}
+
+    page = open_page()
+    Account.objects.fenced(6).update(balance=2)
+
+    assert "this account was changed after you opened the page" in client.post(url, page).text
+    assert stands() == [("a", 2, 6)]
+    assert client.post(url, open_page()).status_code == 302
+    assert stands() == [("b", 2, 6)]
+
+
+def test_write_between_the_admins_read_and_its_save_is_not_undone(client):
+    url = f"/admin/guarded/account/{account().pk}/change/"
+
+    def write(**_):
+        post_init.disconnect(write, sender=Account)
+        at_once(lambda: Account.objects.fenced(6).update(balance=2))
+
+    post_init.connect(write, sender=Account)
+    assert "Nothing was saved" in client.post(url, {"name": "b", "balance": 1}).text
+    assert stands() == [("a", 2, 6)]
 
 
 def test_the_admin_adds_and_deletes(client: Client) -> None:

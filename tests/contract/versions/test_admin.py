@@ -12,9 +12,10 @@ from django.db.models.signals import pre_save
 from django.test import Client
 from django.urls import path
 
-from coordination.versions.admin import SHOWN, VersionedAdmin
+from coordination.versions.admin import SHOWN, VersionedAdmin, VersionedInline
 from tests.contract.threads import at_once
-from tests.guarded.models import Document, Letter, Note
+from tests.contract.versions.test_forms import submitted
+from tests.guarded.models import Document, Letter, Note, Owner
 
 HIDDEN = re.compile(rf'<input type="hidden" name="{SHOWN}" value="([^"]+)"')
 
@@ -37,7 +38,14 @@ class NoteAdmin(VersionedAdmin, admin.ModelAdmin):
     exclude = ("owner",)
 
 
+class DocumentInline(VersionedInline, admin.TabularInline):
+    model = Document
+    fields = ("title",)
+    extra = 1
+
+
 site = admin.AdminSite()
+site.register(Owner, inlines=[DocumentInline])
 site.register(Document, DocumentAdmin)
 site.register(Letter, LetterAdmin)
 site.register(Note, NoteAdmin)
@@ -136,6 +144,25 @@ def test_who_saves_between_the_check_and_the_write_is_not_overwritten(alice: Cli
     assert b"Nothing was saved" in refused.content
     row.refresh_from_db()
     assert (row.title, row.version) == ("theirs", 2)
+
+
+def test_inline_row_that_was_changed_meanwhile_is_not_overwritten(alice):
+    owner = Owner.objects.create(name="o")
+    row = Document.objects.create(title="old", owner=owner)
+
+    def open_page():
+        formset = alice.get(url(owner)).context["inline_admin_formsets"][0].formset
+        assert f'name="documents-0-{SHOWN}"' in alice.get(url(owner)).text
+        return submitted(formset.management_form, *formset) | {"name": "o"}
+
+    page = open_page() | {"documents-0-title": "mine"}
+    Document.objects.update(title="theirs")
+
+    assert "Nothing was saved" in alice.post(url(owner), page).text
+    assert Document.objects.get().title == "theirs"
+    assert alice.post(url(owner), open_page() | {"documents-0-title": "mine"}).status_code == 302
+    row.refresh_from_db()
+    assert (row.title, row.version) == ("mine", 3)
 
 
 def test_adding_and_deleting_work_as_ever(alice: Client) -> None:

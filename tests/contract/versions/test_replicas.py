@@ -9,6 +9,7 @@ from django.db.models import QuerySet
 
 from coordination import optimistic
 from coordination.exceptions import ConflictError, InvalidArgument
+from tests.contract.versions.test_forms import DocumentForm, submitted
 from tests.guarded.installing import name_stores, sqlite
 from tests.guarded.models import Account, Document, Owner
 
@@ -152,6 +153,16 @@ def test_optimistic_retries_a_body_that_read_a_lagging_replica(replica, name):
 
     assert optimistic.run(lambda a: a.value, name, using=PRIMARY) == 2
     assert stored(Document, "count") == [(2,)]
+
+
+def test_form_is_compared_with_the_primary(replica):
+    Document.objects.create(title="draft")
+    replicate()
+    data = submitted(DocumentForm(instance=Document.objects.get()))
+
+    DocumentForm(data | {"title": "first"}, instance=Document.objects.get()).save()
+    second = DocumentForm(data | {"title": "second"}, instance=Document.objects.get())
+    assert second.has_error("__all__", "conflict")
 
 
 def test_row_is_still_copied_to_an_unrelated_database(two_databases):

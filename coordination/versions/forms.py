@@ -1,0 +1,143 @@
+"""Forms that carry the version they showed, and refuse to save over a newer one."""
+
+from datetime import UTC, datetime
+from typing import Any
+
+from django import forms
+from django.core import signing
+from django.core.exceptions import NON_FIELD_ERRORS, ImproperlyConfigured
+from django.db import router, transaction
+from django.db.models import QuerySet
+from django.forms.formsets import DELETION_FIELD_NAME
+from django.http import HttpResponse
+
+from coordination.exceptions import ConflictError
+from coordination.guards.baselines import is_versioned
+from coordination.guards.forms import CONFLICT, ShownStateField, conflict_message, extend_form
+from coordination.versions.comparing import FIELD
+
+SHOWN = "concord_version"
+"""The name of the hidden field."""
+
+
+class VersionedFormMixin:
+    """Put it before `ModelForm`. A stale submission gets a non-field error with code "conflict".
+
+    The template has to render the form's hidden fields.
+    """
+
+    instance: Any
+    fields: dict[str, forms.Field]
+    initial: Any
+    cleaned_data: dict[str, Any]
+
+    def __init_subclass__(cls, **kwargs: Any) -> None:
+        super().__init_subclass__(**kwargs)
+        order = cls.__mro__
+        if forms.BaseForm in order[: order.index(VersionedFormMixin)]:
+            raise TypeError(
+                f"{cls.__name__} lists VersionedFormMixin after its form class, where it has no "
+                "effect. Put the mixin first."
+            )
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        if not is_versioned(self.instance):
+            raise ImproperlyConfigured(
+                f"{type(self).__name__} uses VersionedFormMixin, but {self.instance._meta.label} "
+                "has no version. Make the model a subclass of VersionedModel, or remove the mixin."
+            )
+        self._pk = self.instance.pk  # validation changes an editable primary key
+        self.fields[SHOWN] = ShownStateField()
+        if not self.instance._state.adding:
+            shown = {"version": self.instance.version, "at": datetime.now(UTC).timestamp()}
+            self.initial[SHOWN] = signing.dumps(shown, salt=self._salt())
+
+    def full_clean(self) -> None:
+        """Validate the form, and compare the version that it showed with the row's."""
+        form: Any = self
+        own: Any = super()
+        # Not in clean(): a subclass that overrides it without super() would lose the check.
+        own.full_clean()
+        if not form.is_bound or self.instance._state.adding:
+            return
+        if form.empty_permitted and not form.has_changed():
+            return
+        shown = self._shown()
+        if shown is None:
+            self._refuse("This page does not say which version it shows: open it again.")
+        elif not shown["version"] == self.instance.version == self._stored_version():
+            self._refuse(self.conflict_message(datetime.fromtimestamp(shown["at"], UTC)))
+
+    def save(self, commit: bool = True) -> Any:
+        """As Django's. Raises ConflictError if the row was changed after the form was validated.
+
+        The form then has the conflict among its errors, and can be rendered again.
+        """
+        own: Any = super()
+        try:
+            return own.save(commit=commit)
+        except ConflictError:
+            self.add_conflict_error()
+            raise
+
+    save.alters_data = True  # type: ignore[attr-defined]
+
+    def add_conflict_error(self) -> None:
+        """Add the conflict to the form's errors, unless it is there already."""
+        form: Any = self
+        if not form.has_error(NON_FIELD_ERRORS, CONFLICT):
+            self._refuse(self.conflict_message(datetime.now(UTC)))
+
+    def conflict_message(self, opened_at: datetime) -> str:
+        """Return the text of the error for a form that was rendered at `opened_at`."""
+        return conflict_message(self.instance)
+
+    def _refuse(self, message: str) -> None:
+        form: Any = self
+        form.add_error(None, forms.ValidationError(message, code=CONFLICT))
+        # A formset ignores the errors of a form that is marked for deletion, and deletes the row.
+        if DELETION_FIELD_NAME in self.cleaned_data:
+            self.cleaned_data[DELETION_FIELD_NAME] = False
+
+    def _shown(self) -> dict[str, Any] | None:
+        try:
+            shown: dict[str, Any] = signing.loads(
+                self.cleaned_data.get(SHOWN) or "", salt=self._salt()
+            )
+        except signing.BadSignature:
+            return None
+        return shown
+
+    def _stored_version(self) -> int | None:
+        """Return the primary database's version: the instance may come from a lagging replica."""
+        using = router.db_for_write(type(self.instance), instance=self.instance)
+        if using == self.instance._state.db:
+            return int(self.instance.version)
+        rows: QuerySet[Any] = QuerySet(type(self.instance), using=using)
+        return rows.filter(pk=self._pk).values_list(FIELD, flat=True).first()
+
+    def _salt(self) -> str:
+        return f"coordination.versions:{self.instance._meta.label_lower}:{self._pk}"
+
+
+class VersionedUpdateMixin:
+    """Put it before `UpdateView`. The form carries the version, and a conflict is a form error."""
+
+    def get_form_class(self) -> Any:
+        """Return the view's form class with `VersionedFormMixin`."""
+        own: Any = super()
+        return extend_form(own.get_form_class(), VersionedFormMixin, SHOWN)
+
+    def form_valid(self, form: Any) -> HttpResponse:
+        """Save the form, or render it again if the row was changed after it was validated."""
+        own: Any = super()
+        view: Any = self
+        using = router.db_for_write(type(form.instance), instance=form.instance)
+        try:
+            with transaction.atomic(using=using):
+                response: HttpResponse = own.form_valid(form)
+        except ConflictError:
+            form.add_conflict_error()
+            response = view.form_invalid(form)
+        return response

@@ -1,0 +1,118 @@
+"""Versioned rows in Django REST framework: a request with a stale `version` gets HTTP 409."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from django.core.exceptions import ImproperlyConfigured
+from rest_framework import exceptions, serializers, status
+from rest_framework.fields import SkipField
+
+from coordination.exceptions import ConflictError
+from coordination.guards.baselines import is_versioned
+from coordination.versions.comparing import FIELD
+from coordination.versions.fields import VersionField
+
+_Integer: Any = getattr(serializers, "BigIntegerField", serializers.IntegerField)
+"""What REST framework itself uses for the column; older releases have only IntegerField."""
+
+
+class VersionConflict(exceptions.APIException, ConflictError):
+    """The row was changed after the client read it. REST framework answers with HTTP 409."""
+
+    status_code = status.HTTP_409_CONFLICT
+    default_code = "conflict"
+
+    def __init__(self, message: str | None = None, **details: Any) -> None:
+        ConflictError.__init__(self, message, **details)
+        exceptions.APIException.__init__(self, message)
+
+
+class VersionSerializerField(_Integer):
+    """The field that every ModelSerializer builds for a version. A request never sets the version.
+
+    The submitted value is compared with the instance's, and `save()` compares that with the row's.
+    """
+
+    def __init__(self, **kwargs: Any) -> None:
+        # The column is not editable, and a read-only field would never see the submitted value.
+        super().__init__(**kwargs | {"read_only": False, "required": False})
+
+    def run_validation(self, data: Any = serializers.empty) -> Any:
+        """Raise VersionConflict if the submitted version is not the instance's."""
+        if self.root.instance is None and self.parent.instance is None:  # rows are being created
+            raise SkipField
+        if data in (serializers.empty, None, ""):
+            if isinstance(self.parent, VersionedSerializerMixin) and self._updates_row():
+                self.fail("required")
+            raise SkipField
+        version = super().run_validation(data)
+        if not self._updates_row():
+            return version  # nested, or many=True: the project's own update() finds the instance
+        _require_version(self.parent.instance, version)
+        raise SkipField
+
+    def _updates_row(self) -> bool:
+        return is_versioned(self.parent.instance)
+
+
+class VersionedSerializerMixin:
+    """Put it before `ModelSerializer`. Responses include `version`, and updates have to send it.
+
+    An update with a stale version gets HTTP 409, also if the row changes after the validation.
+    """
+
+    def get_fields(self) -> dict[str, Any]:
+        """Return the serializer's fields, with the version even if `Meta.fields` leaves it out."""
+        own: Any = super()
+        model = self.Meta.model  # type: ignore[attr-defined]
+        if not is_versioned(model):
+            raise ImproperlyConfigured(
+                f"{type(self).__name__} uses VersionedSerializerMixin, but {model._meta.label} has "
+                "no version. Make the model a subclass of VersionedModel, or remove the mixin."
+            )
+        fields: dict[str, Any] = own.get_fields()
+        if not any(isinstance(field, VersionSerializerField) for field in fields.values()):
+            fields[FIELD] = VersionSerializerField()
+        return fields
+
+    def update(self, instance: Any, validated_data: dict[str, Any]) -> Any:
+        """As REST framework's. Raises VersionConflict instead of ConflictError."""
+        own: Any = super()
+        if FIELD in validated_data:  # called by a parent serializer or a ListSerializer
+            validated_data = dict(validated_data)
+            _require_version(instance, validated_data.pop(FIELD))
+        with _as_http_conflict():
+            return own.update(instance, validated_data)
+
+    def save(self, **kwargs: Any) -> Any:
+        """As REST framework's. Also covers a serializer that has its own `update()`."""
+        own: Any = super()
+        with _as_http_conflict():
+            return own.save(**kwargs)
+
+
+@contextmanager
+def _as_http_conflict() -> Iterator[None]:
+    try:
+        yield
+    except VersionConflict:
+        raise
+    except ConflictError as error:
+        raise VersionConflict(
+            str(error), name=error.name, store=error.store, reason=error.reason
+        ) from error
+
+
+def _require_version(instance: Any, version: int) -> None:
+    if version != instance.version:
+        raise VersionConflict(
+            f"The request is based on version {version}, but this {instance._meta.verbose_name} "
+            f"is at version {instance.version}. Fetch it again and repeat the change.",
+            reason=f"now at version {instance.version}",
+        )
+
+
+def register() -> None:
+    """Make every ModelSerializer build `VersionSerializerField` for a version."""
+    serializers.ModelSerializer.serializer_field_mapping[VersionField] = VersionSerializerField

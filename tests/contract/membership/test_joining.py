@@ -75,7 +75,7 @@ def test_a_name_that_a_living_process_has_is_refused(
     one, other = made(), made()
     one.join("a")
     other.ring()
-    monkeypatch.setattr(other, "_lease_s", -1.0)  # nobody has to wait for it here
+    monkeypatch.setattr("coordination.membership.api.SPARE_S", -3600.0)  # do not wait for a lease
 
     with pytest.raises(ConflictError, match="Another process is member 'a'"):
         other.join("a")

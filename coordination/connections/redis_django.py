@@ -1,7 +1,7 @@
 """The server, credentials and timeouts of a django-redis entry in CACHES, in Concord's terms."""
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import Any
@@ -10,7 +10,7 @@ from urllib.parse import parse_qsl, quote, urlencode, urlsplit
 from redis.connection import Connection, SSLConnection, UnixDomainSocketConnection
 from redis.sentinel import SentinelManagedConnection, SentinelManagedSSLConnection
 
-from coordination.connections.redis_address import is_redis, split_locations, watched
+from coordination.connections.redis_address import is_redis, listed, split_locations, watched
 from coordination.connections.redis_options import IGNORED_OPTIONS, TLS_OPTIONS
 from coordination.connections.redis_sentinel import pool_to
 from coordination.kernel.settings_rules import SettingsFault
@@ -71,6 +71,15 @@ def connection_of(
     except ValueError as error:
         raise SettingsFault(f"{where}: {error}") from None
     return CacheConnection(location, {**limits, "objects": objects} if objects else limits)
+
+
+def locations_of(entry: Mapping[str, Any]) -> Sequence[str]:
+    """Return the Redis URLs of any entry of CACHES, with the database that its OPTIONS select."""
+    written = listed(entry.get("LOCATION") or ())
+    try:
+        return [connection_of(entry, where="CACHES").location, *written[1:]] if written else []
+    except SettingsFault:
+        return written
 
 
 def _mapping(table: Mapping[str, Any], key: str, where: str) -> Mapping[str, Any]:

@@ -43,7 +43,7 @@ from coordination.exceptions import (
     OutcomeUnknown,
     StoreUnavailable,
 )
-from coordination.kernel.reprs import short_repr
+from coordination.kernel.urls import redact
 
 logger = logging.getLogger(__name__)
 
@@ -93,15 +93,19 @@ class ZooKeeperStore:
         self.requested_session_ms: int = limits.get("session_ms", SESSION_MS)
         self.session_ms = self.requested_session_ms
         """The session timeout that a server granted last; before that, the requested one."""
-        self.address, _, path = location.partition("/")
+        self.hosts, _, path = location.partition("/")
         self.root = f"/{path.strip('/')}" if path.strip("/") else ""
         """The path of the node that everything is kept below; empty for the root."""
         try:
-            collect_hosts(self.address)
-        except ValueError as error:
+            collect_hosts(self.hosts)
+        except ValueError:
             raise InvalidArgument(
-                f"ZooKeeper store {alias!r}: {short_repr(location)}: {error}", store=alias
+                f"ZooKeeper store {alias!r}: LOCATION must be host:port, several by commas, and "
+                f"optionally the path of a node; not {redact(location)!r}.",
+                store=alias,
             ) from None
+        self.address = redact(self.hosts)
+        """The servers, for messages."""
         self._connect_ms: int = limits.get("connect_ms", CONNECT_MS)
         self._heard: list[Heard] = []
         self._start_afresh()
@@ -317,7 +321,7 @@ class _Life:
 
     def __init__(self, store: ZooKeeperStore) -> None:
         self.client = KazooClient(
-            hosts=store.address,
+            hosts=store.hosts,
             timeout=store.requested_session_ms / 1000,
             connection_retry={**RECONNECT, "sleep_func": time.sleep},
             command_retry={"sleep_func": time.sleep},

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from difflib import get_close_matches
 
-from coordination.kernel.reprs import short_repr
+from coordination.kernel.urls import safe_repr
 
 
 def nearest(word: str, known: Iterable[str]) -> str | None:
@@ -18,6 +18,6 @@ def unknown_message(what: str, word: object, known: Iterable[str]) -> str:
     names = sorted(known)
     close = nearest(word, names) if isinstance(word, str) else None
     if close is not None:
-        return f"Unknown {what} {short_repr(word)}. Did you mean {close!r}?"
+        return f"Unknown {what} {safe_repr(word)}. Did you mean {close!r}?"
     listed = ", ".join(repr(name) for name in names) or "none"
-    return f"Unknown {what} {short_repr(word)}. Known: {listed}."
+    return f"Unknown {what} {safe_repr(word)}. Known: {listed}."

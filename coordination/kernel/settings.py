@@ -19,10 +19,12 @@ class StoreSettings:
     alias: str
     backend: str
     """``redis``, ``database``, ``zookeeper``, ``rabbitmq`` or the dotted path of a class."""
-    location: str = ""
+    location: str = field(default="", repr=False)
     """Its URL or hosts; empty for ``database``."""
     using: str = ""
     """Database alias of a ``database`` store."""
+    cache: str = ""
+    """Alias in CACHES from which a ``redis`` store has its server and credentials."""
     options: Mapping[str, object] = field(default_factory=lambda: MappingProxyType({}))
 
 

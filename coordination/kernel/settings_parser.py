@@ -1,9 +1,8 @@
 """COORDINATION, as a project writes it, to ``Settings``: every fault named with its path."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
 
-from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings import (
     DATABASE,
     RABBITMQ,
@@ -26,12 +25,13 @@ from coordination.kernel.settings_rules import flag as _flag
 from coordination.kernel.settings_rules import keys as _keys
 from coordination.kernel.settings_rules import node as _node
 from coordination.kernel.settings_rules import require_known as _require_known
-from coordination.kernel.settings_rules import safe as _safe
 from coordination.kernel.settings_rules import secret as _secret
+from coordination.kernel.settings_rules import shape as _shape
 from coordination.kernel.settings_rules import table as _table
 from coordination.kernel.settings_rules import text as _text
 from coordination.kernel.settings_rules import texts as _texts
 from coordination.kernel.settings_rules import tuples as _tuples
+from coordination.kernel.urls import redact, safe_repr
 
 __all__ = ["SettingsFault", "parse_settings"]
 
@@ -71,7 +71,11 @@ _OPTIONS: Mapping[str, tuple[str, ...]] = {
 }
 
 
-def parse_settings(raw: object) -> Settings:
+CacheServer = Callable[[str, int | None], tuple[str, Mapping[str, object]]]
+"""Returns the URL and store options for an alias in CACHES, with another database if given."""
+
+
+def parse_settings(raw: object, *, cache_server: CacheServer | None = None) -> Settings:
     """Return the frozen settings of a COORDINATION dict.
 
     Raises:
@@ -79,7 +83,7 @@ def parse_settings(raw: object) -> Settings:
     """
     top = _table(raw, _ROOT, _KEYS)
     node = _node(top.get("NODE", DEFAULT_NODE), f"{_ROOT}['NODE']")
-    stores = _stores(top.get("STORES", {DATABASE: {"BACKEND": DATABASE}}))
+    stores = _stores(top.get("STORES", {DATABASE: {"BACKEND": DATABASE}}), cache_server)
     default = _default(top, stores)
     consensus = _consensus(top.get("CONSENSUS", {}), stores)
     settings = Settings(
@@ -110,43 +114,50 @@ def _metrics_token(top: Mapping[str, object]) -> str | None:
     return None if token is None else _secret(token, f"{_ROOT}['METRICS_TOKEN']")
 
 
-def _stores(raw: object) -> Mapping[str, StoreSettings]:
+def _stores(raw: object, cache_server: CacheServer | None) -> Mapping[str, StoreSettings]:
     where = f"{_ROOT}['STORES']"
     if not isinstance(raw, Mapping) or not raw:
-        raise SettingsFault(
-            f"{where} must be a dict with at least one store, not {short_repr(raw)}."
-        )
-    return MappingProxyType({alias: _store(alias, raw[alias], where) for alias in raw})
+        raise SettingsFault(f"{where} must be a dict with at least one store, not {_shape(raw)}.")
+    return MappingProxyType(
+        {alias: _store(alias, raw[alias], where, cache_server) for alias in raw}
+    )
 
 
-def _store(alias: object, raw: object, parent: str) -> StoreSettings:
-    where = f"{parent}[{alias!r}]"
+def _store(
+    alias: object, raw: object, parent: str, cache_server: CacheServer | None
+) -> StoreSettings:
+    where = f"{parent}[{safe_repr(alias)}]"
     if not isinstance(alias, str) or not alias.isidentifier():
         raise SettingsFault(f"{where}: a store's alias must be a str like a Python name.")
     table = _table(raw, where, ("BACKEND", "LOCATION", "USING", "OPTIONS"))
     backend = _text(table, "BACKEND", None, where)
-    if "." not in backend:
+    if "." not in backend or not all(part.isidentifier() for part in backend.split(".")):
         _require_known("backend", backend, _BACKENDS, f"{where}['BACKEND']")
+    if backend == REDIS and "USING" in table and cache_server is not None:
+        return _store_on_cache_server(alias, table, where, cache_server)
     options = table.get("OPTIONS", {})
     if backend in _OPTIONS:
         options = _options(options, f"{where}['OPTIONS']", _OPTIONS[backend])
     elif not isinstance(options, Mapping):
-        raise SettingsFault(f"{where}['OPTIONS'] must be a dict, not {short_repr(options)}.")
+        raise SettingsFault(f"{where}['OPTIONS'] must be a dict, not {_shape(options)}.")
     is_database = backend == DATABASE
     if "USING" in table and not is_database:
-        raise SettingsFault(f"{where}['USING'] is for the database backend; use 'LOCATION'.")
+        raise SettingsFault(
+            f"{where}['USING'] is for the database backend, or names a cache for the redis "
+            "backend; use 'LOCATION'."
+        )
     if "LOCATION" in table and is_database:
         raise SettingsFault(f"{where}['LOCATION'] is not for the database backend; use 'USING'.")
     location = "" if is_database else _text(table, "LOCATION", None, where)
     if backend == REDIS and not location.startswith(REDIS_SCHEMES):
         raise SettingsFault(
             f"{where}['LOCATION'] must be a URL that begins with {', '.join(REDIS_SCHEMES[:-1])} "
-            f"or {REDIS_SCHEMES[-1]}, not {_safe(location)}."
+            f"or {REDIS_SCHEMES[-1]}, not {redact(location)!r}."
         )
     if backend == ZOOKEEPER and (not location.partition("/")[0] or "://" in location):
         raise SettingsFault(
             f"{where}['LOCATION'] must be host:port, several by commas, with the path of a node "
-            f"behind them if need be, not {_safe(location)}."
+            f"behind them if need be, not {redact(location)!r}."
         )
     return StoreSettings(
         alias=alias,
@@ -154,6 +165,35 @@ def _store(alias: object, raw: object, parent: str) -> StoreSettings:
         location=location,
         using=_text(table, "USING", "default", where) if is_database else "",
         options=MappingProxyType(dict(options)),
+    )
+
+
+def _store_on_cache_server(
+    alias: str, table: Mapping[str, object], where: str, cache_server: CacheServer
+) -> StoreSettings:
+    """Return a Redis store with the server and credentials of an alias in CACHES."""
+    if "LOCATION" in table:
+        raise SettingsFault(f"{where} has both 'USING' and 'LOCATION'; remove one of them.")
+    cache = _text(table, "USING", None, where)
+    known = (*_OPTIONS[REDIS], "DB")
+    given = dict(_table(table.get("OPTIONS", {}), f"{where}['OPTIONS']", known))
+    database = given.pop("DB", None)
+    if database is not None and (type(database) is not int or database < 0):
+        raise SettingsFault(
+            f"{where}['OPTIONS']['DB'] must be the number of a Redis database, not "
+            f"{safe_repr(database)}."
+        )
+    try:
+        location, inherited = cache_server(cache, database)
+    except SettingsFault as error:
+        raise SettingsFault(f"{where}['USING']: {error}") from None
+    options = {**inherited, **_options(given, f"{where}['OPTIONS']", known)}
+    return StoreSettings(
+        alias=alias,
+        backend=REDIS,
+        location=location,
+        cache=cache,
+        options=MappingProxyType(options),
     )
 
 

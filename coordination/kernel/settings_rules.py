@@ -11,7 +11,7 @@ from coordination.kernel.durations import to_ms
 from coordination.kernel.envelopes import SECRET_CHARS_MIN
 from coordination.kernel.names import NODE_PATTERN
 from coordination.kernel.nearest import unknown_message
-from coordination.kernel.reprs import short_repr
+from coordination.kernel.urls import safe_repr
 
 
 class SettingsFault(ValueError):
@@ -26,7 +26,7 @@ def keys(raw: object, where: str) -> Mapping[str, str]:
     for key, value in raw.items():
         if not isinstance(key, str) or not key.isprintable() or not key:
             raise SettingsFault(
-                f"{where}: the id of a key is printable text, not {short_repr(key, 40)}."
+                f"{where}: the id of a key is printable text, not {safe_repr(key)}."
             )
         secret(value, f"{where}[{key!r}]")
     return MappingProxyType(dict(raw))
@@ -42,7 +42,7 @@ def secret(value: object, where: str) -> str:
 def table(raw: object, where: str, known: Sequence[str]) -> Mapping[str, object]:
     """A dict whose every key is one of `known`."""
     if not isinstance(raw, Mapping):
-        raise SettingsFault(f"{where} must be a dict, not {short_repr(raw)}.")
+        raise SettingsFault(f"{where} must be a dict, not {shape(raw)}.")
     for key in raw:
         require_known("key", key, known, where)
     return raw
@@ -58,7 +58,7 @@ def text(table: Mapping[str, object], key: str, default: str | None, where: str)
     """A text that is not empty; without a `default` it has to be there."""
     value = table.get(key, default)
     if not isinstance(value, str) or not value:
-        needed = "is needed" if key not in table else f"must be a str, not {short_repr(value)}"
+        needed = "is needed" if key not in table else f"must be a str, not {shape(value)}"
         raise SettingsFault(f"{where}[{key!r}] {needed}.")
     return value
 
@@ -66,19 +66,19 @@ def text(table: Mapping[str, object], key: str, default: str | None, where: str)
 def texts(raw: object, where: str) -> tuple[str, ...]:
     """A list of texts, none of them empty."""
     if not isinstance(raw, list | tuple) or not all(isinstance(item, str) and item for item in raw):
-        raise SettingsFault(f"{where} must be a list of str, not {short_repr(raw)}.")
+        raise SettingsFault(f"{where} must be a list of str, not {safe_repr(raw)}.")
     return tuple(raw)
 
 
 def tuples(raw: object, where: str, size: int) -> list[tuple[str, tuple[str, ...]]]:
     """Tuples of so many texts, each with its own path."""
     if not isinstance(raw, list | tuple):
-        raise SettingsFault(f"{where} must be a list of tuples, not {short_repr(raw)}.")
+        raise SettingsFault(f"{where} must be a list of tuples, not {safe_repr(raw)}.")
     found = []
     for index, item in enumerate(raw):
         texts = isinstance(item, list | tuple) and all(isinstance(part, str) for part in item)
         if not texts or len(item) != size:
-            raise SettingsFault(f"{where}[{index}] must be {size} str, not {short_repr(item)}.")
+            raise SettingsFault(f"{where}[{index}] must be {size} str, not {safe_repr(item)}.")
         found.append((f"{where}[{index}]", tuple(item)))
     return found
 
@@ -88,7 +88,7 @@ def node(value: object, where: str) -> str:
     if not isinstance(value, str) or NODE_PATTERN.fullmatch(value) is None:
         raise SettingsFault(
             f"{where}: a node is 1 to 16 of a-z, 0-9 and '-', not starting with '-'; "
-            f"not {short_repr(value)}."
+            f"not {safe_repr(value)}."
         )
     return value
 
@@ -108,7 +108,7 @@ def count(table: Mapping[str, object], key: str, default: int, where: str) -> in
     value = table.get(key, default)
     if not isinstance(value, int) or isinstance(value, bool) or value < 1:
         raise SettingsFault(
-            f"{where}[{key!r}] must be an int of at least 1, not {short_repr(value)}."
+            f"{where}[{key!r}] must be an int of at least 1, not {safe_repr(value)}."
         )
     return value
 
@@ -117,10 +117,10 @@ def flag(table: Mapping[str, object], key: str, *, default: bool, where: str) ->
     """True or False."""
     value = table.get(key, default)
     if not isinstance(value, bool):
-        raise SettingsFault(f"{where}[{key!r}] must be True or False, not {short_repr(value)}.")
+        raise SettingsFault(f"{where}[{key!r}] must be True or False, not {safe_repr(value)}.")
     return value
 
 
-def safe(location: str) -> str:
-    """A location without what may be a password."""
-    return repr(location.rpartition("@")[2][:80])
+def shape(value: object) -> str:
+    """Describe a value of the wrong type. A list is not shown: it may hold a password."""
+    return f"a {type(value).__name__}" if isinstance(value, list | tuple) else safe_repr(value)

@@ -173,7 +173,7 @@ FAULTS: list[tuple[Callable[[dict[str, Any]], object], str]] = [
     ),
     (
         lambda raw: raw["STORES"]["redis"].update(LOCATION="http://:secret@host"),
-        "or rediss+sentinel://, not 'host'",
+        "or rediss+sentinel://, not 'http://host'",
     ),
     (lambda raw: raw["STORES"]["redis"].update(LOCATON="x"), "Did you mean 'LOCATION'?"),
     (lambda raw: raw["STORES"]["redis"].update(USING="x"), "['USING'] is for the database backend"),

@@ -8,7 +8,7 @@ from typing import Any
 
 from celery import Signature, current_app
 
-from coordination import conf
+from coordination import celery_routing, conf
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.arguments import json_arguments
 from coordination.kernel.reprs import short_repr
@@ -27,6 +27,7 @@ def stored(signature: "Signature[Any]", *answers: object, what: str) -> dict[str
     payload = dict(signature)
     payload.pop("chord_size", None)
     json_arguments(payload, what=what)
+    celery_routing.require_routable(payload, what=what)
     task: Any = current_app.tasks.get(signature["task"])
     if task is None or not task.typing or signature.get("subtask_type"):
         return payload

@@ -1,5 +1,6 @@
 """The Celery broker: reachable or not, and a Redis that Celery can use."""
 
+from collections.abc import Sequence
 from typing import Any
 
 from celery.exceptions import OperationalError
@@ -9,9 +10,11 @@ from coordination.connections.redis import RedisStore
 from coordination.connections.redis_address import is_redis
 from coordination.connections.redis_facts import facts_of_each
 from coordination.exceptions import CoordinationError
+from coordination.kernel.urls import MALFORMED, is_well_formed
 from coordination.probes import Probe
 
 CONNECT_S = 4
+_SERVER_SCHEMES = ("amqp", "pyamqp", "redis", "sentinel")
 
 
 def celery_app() -> Any | None:
@@ -23,6 +26,8 @@ def celery_app() -> Any | None:
 
 def probe(app: Any) -> Probe:
     """Open one connection to the broker of a Celery app; never raises for one that is down."""
+    if _is_malformed(app.conf.broker_write_url):
+        return Probe(name="broker", answered=False, detail=f"CELERY_BROKER_URL: {MALFORMED}")
     with app.connection_for_write(connect_timeout=CONNECT_S) as connection:
         address = connection.as_uri()
         try:
@@ -37,6 +42,12 @@ def probe(app: Any) -> Probe:
             return Probe(name="broker", answered=False, detail=reason, messages=(message,))
         messages = (_no_cluster(address),) if _is_cluster(connection.as_uri(True)) else ()
     return Probe(name="broker", answered=True, detail=address, messages=messages)
+
+
+def _is_malformed(urls: str | Sequence[str] | None) -> bool:
+    """Return whether Celery would take part of a password for an address, and show it."""
+    each = urls.split(";") if isinstance(urls, str) else urls or ()
+    return not all(is_well_formed(url) for url in each if url.startswith(_SERVER_SCHEMES))
 
 
 def _is_cluster(location: str) -> bool:

@@ -8,9 +8,10 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from celery import Signature, current_app
+from celery import current_app
 from celery.exceptions import OperationalError
 
+from coordination import celery_routing
 from coordination.failpoints import hit
 from coordination.transactions import peers, traces
 from coordination.transactions.types import Outcome, Phase
@@ -71,9 +72,8 @@ def start(payload: Mapping[str, Any], *, task_id: str | None = None, answer: Any
     """Send a stored signature; `answer` becomes its first argument unless it is immutable."""
     args = (answer,) if answer is not None else ()
     try:
-        signature: Signature[Any] = Signature.from_dict(dict(payload), app=current_app)
         # One try, and not a second more than a caller can wait: the sweeper is the second try.
-        signature.apply_async(args=args, task_id=task_id, retry=False)
+        celery_routing.send_signature(payload, args=args, task_id=task_id, retry=False)
     except (OperationalError, OSError) as error:
         logger.warning("could not send %s: %s", payload.get("task"), error)
         return False
@@ -102,12 +102,12 @@ def _send_task(
         current_app.send_task(
             name,
             kwargs=kwargs,
-            queue=queue,
             ignore_result=True,
             retry=False,
             argsrepr="()",
             kwargsrepr=shown,
             headers={traces.MESSAGE_HEADER: traced} if traced else None,
+            **celery_routing.direct_to(queue),
         )
     except (OperationalError, OSError) as error:
         logger.warning("could not send %s to %s: %s", name, queue, error)

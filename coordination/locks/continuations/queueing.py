@@ -9,7 +9,7 @@ from celery import Signature
 from celery.exceptions import OperationalError
 from django.db.models.functions import Now
 
-from coordination import conf
+from coordination import celery_routing, conf
 from coordination.connections.deadlines import reaching
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.kernel.reprs import short_repr
@@ -43,6 +43,7 @@ def queue(
     or OutcomeUnknown when the coordinator's database does not answer. A store that cannot be
     reached now is asked by a keeper later.
     """
+    _require_routable(form, signature, on_timeout)
     wait = None if options.wait_s is None else timedelta(seconds=options.wait_s)
     values = {
         "form": form,
@@ -71,6 +72,17 @@ def queue(
         row.refresh_from_db(using=row._state.db)
         _ask(row)
     return row
+
+
+def _require_routable(
+    form: Form, signature: "Signature[Any]", on_timeout: "Signature[Any] | None"
+) -> None:
+    """Fail now, not when the lock is granted and no caller is there to receive the error."""
+    celery_routing.require_routable({"task": sending.RUN}, what="The continuation")
+    if form == Form.THEN:
+        celery_routing.require_routable(signature, what="then")
+    if on_timeout is not None:
+        celery_routing.require_routable(on_timeout, what="on_timeout")
 
 
 def _ask(row: Continuation) -> None:

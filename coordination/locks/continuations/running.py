@@ -7,7 +7,7 @@ from typing import Any
 from celery import Signature, current_app
 from django.db import connections
 
-from coordination import clock, conf
+from coordination import celery_routing, clock, conf
 from coordination.connections.deadlines import reaching
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.locks.continuations import rows
@@ -78,7 +78,7 @@ def _renewed(row: Continuation) -> Grant | None:
 def _send_on(row: Continuation, grant: Grant) -> str:
     process_renewals.forget(grant)
     headers: Any = {TOKEN_HEADER: grant.token, "concord_grant": grant.request.id}
-    Signature.from_dict(row.signature).apply_async(task_id=row.id, headers=headers)
+    celery_routing.send_signature(row.signature, task_id=row.id, headers=headers)
     _record(row, State.DONE, told=True)
     return "sent"
 

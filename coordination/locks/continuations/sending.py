@@ -1,7 +1,6 @@
 """What a continuation's state sends to Celery; a copy of any of it does no harm."""
 
-from celery import Signature, current_app
-
+from coordination import celery_routing
 from coordination.locks.continuations import rows
 from coordination.locks.continuations.tables import Continuation
 from coordination.locks.continuations.types import State
@@ -24,9 +23,11 @@ def timed_out(row: Continuation) -> None:
 def send(row: Continuation) -> None:
     """Send what its state asks for."""
     if row.state == State.GRANTED:
-        # Not `send_task`, which pays no regard to CELERY_TASK_ALWAYS_EAGER.
-        begin = current_app.signature(RUN, (row.id, row.attempt))
-        begin.apply_async(ignore_result=True)
+        # By the task, not by its name: Celery applies the task's serializer, and
+        # CELERY_TASK_ALWAYS_EAGER, only in a process that has imported the task.
+        from coordination.locks.tasks import run_granted
+
+        run_granted.apply_async((row.id, row.attempt), ignore_result=True)
     elif row.on_timeout is not None:
-        Signature.from_dict(row.on_timeout).apply_async(task_id=f"{row.id}-timeout")
+        celery_routing.send_signature(row.on_timeout, task_id=f"{row.id}-timeout")
     rows.told(row)

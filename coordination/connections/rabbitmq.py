@@ -97,11 +97,12 @@ class RabbitMQStore:
         limits: Mapping[str, Any] = options or {}
         self.alias = alias
         self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
-        self._connect_s: float = limits.get("connect_ms", CONNECT_MS) / 1000
         try:
             self._address = address_of(location)
         except ValueError as error:
-            raise InvalidArgument(f"RabbitMQ store {alias!r}: {error}.", store=alias) from None
+            raise InvalidArgument(f"RabbitMQ store {alias!r}: {error}", store=alias) from None
+        connect_ms = limits.get("connect_ms") or self._address.connect_ms or CONNECT_MS
+        self._connect_s: float = connect_ms / 1000
         self._start_afresh()
         _stores.add(self)
         runtime.register(reset=self._forked, pause=self.close)

@@ -23,7 +23,6 @@ from coordination.connections.rabbitmq_answers import Steps
 from coordination.connections.rabbitmq_channel import Channel
 from coordination.connections.rabbitmq_errors import RabbitMQLost
 
-HEARTBEAT_S = 20
 REFUSED_S = 5.0
 _READ_BYTES = 262_144
 _FRAME_END = 0xCE
@@ -39,6 +38,10 @@ class Wire:
 
     def __init__(self, address: Address, *, connect_s: float) -> None:
         """Connect. Raises RabbitMQLost."""
+        for path in address.files:
+            if not os.access(path, os.R_OK):  # the ssl module's own error does not name the file
+                raise RabbitMQLost(f"cannot read the TLS file {path}")
+        self._channel_max = address.channel_max
         self.blocked = False
         """Whether the server has put off its publishers: it is short of memory or disk."""
         self._channels: dict[int, Channel] = {}
@@ -52,9 +55,7 @@ class Wire:
         connection_of: Any = amqp.Connection
         self._connection = connection_of(
             **address.options,
-            login_method="PLAIN",
             connect_timeout=connect_s,
-            heartbeat=HEARTBEAT_S,
             client_properties={"product": "Concord", "information": f"process {os.getpid()}"},
             on_blocked=lambda _reason: self._block(now=True),
             on_unblocked=lambda: self._block(now=False),
@@ -88,11 +89,11 @@ class Wire:
 
     def channel(self) -> Steps[Channel]:
         """A new channel. Raises RabbitMQLost when the server allows no more."""
-        most = self._connection.channel_max
+        most = min(self._connection.channel_max, self._channel_max)
         number = next((each for each in range(1, most + 1) if each not in self._channels), None)
         if number is None:
             raise RabbitMQLost(
-                f"all {most} channels are in use, which is the server's channel_max; each queue "
+                f"all {most} channels are in use, which is the channel_max; each queue "
                 "that this process takes messages from has one"
             )
         channel = Channel(self, number)

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from coordination import failpoints, queue
-from coordination.connections import rabbitmq_wire
+from coordination.connections import rabbitmq_address
 from coordination.queues.api import Queue
 from coordination.queues.delivery import Delivery
 from tests.contract.queues.taking import drained, one, until
@@ -42,7 +42,7 @@ def impatient(node: Node) -> Iterator[None]:
 def test_a_handler_may_take_longer_than_the_heartbeat(
     q: Queue, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rabbitmq_wire, "HEARTBEAT_S", 1)
+    monkeypatch.setattr(rabbitmq_address, "HEARTBEAT_S", 1)
     seen: list[int] = []
     over = threading.Event()
 

@@ -21,7 +21,7 @@ def probe(alias: str) -> Probe:
         store = registry.redis_store(alias)
         store.call("PING")
         servers = facts_of_each(store)
-        messages = (*_judge_each(alias, servers), *_judge_account(store))
+        messages = (*_judge_each(alias, servers), *_judge_account(store), *_check_keys(store))
     except CoordinationError as error:
         message = Warning(
             str(error), hint="Is it running? Is its LOCATION right?", id="concord.W124"
@@ -70,6 +70,12 @@ def _judge(which: str, facts: Facts) -> Iterator[CheckMessage]:
             hint="Redis 6.2 or later is needed, or Valkey.",
             id="concord.E127",
         )
+    if facts.get("role") == "slave":
+        yield Error(
+            f"The store {which} is a replica, which rejects writes.",
+            hint="Name the primary in LOCATION, or its Sentinels.",
+            id="concord.E154",
+        )
     policy = facts.get("maxmemory_policy", "noeviction")
     if policy != "noeviction":
         yield Warning(
@@ -97,4 +103,18 @@ def _judge_account(store: RedisStore) -> Iterator[CheckMessage]:
             f"{error}",
             hint="Give its account our channels: ACL SETUSER NAME &concord:*",
             id="concord.E135",
+        )
+
+
+def _check_keys(store: RedisStore) -> Iterator[CheckMessage]:
+    """Run an empty script: PING succeeds also for an account that may touch none of the keys."""
+    try:
+        store.script("return 1")(["concord:doctor"])
+    except CoordinationError as error:
+        if not is_refusal(error):
+            raise
+        yield Error(
+            f"The account of store {store.alias!r} cannot run scripts on Concord's keys: {error}",
+            hint="Allow them: ACL SETUSER NAME ~concord:* +@scripting",
+            id="concord.E153",
         )

@@ -9,7 +9,8 @@ import redis
 from coordination.connections.redis import RedisStore
 from coordination.connections.redis_async import AsyncRedisConnection
 from coordination.exceptions import InvalidArgument, StoreUnavailable
-from tests.integration.own_redis import own_redis, tls_url
+from coordination.probes import redis as redis_probe
+from tests.integration.own_redis import as_only_store, own_redis, tls_url
 
 __all__ = ["own_redis", "tls_url"]
 
@@ -125,3 +126,19 @@ def test_password_that_is_not_percent_encoded_is_rejected_and_not_shown(scheme, 
         RedisStore("redis", f"{scheme}://shop:{password}@host/1")
 
     assert "hunter" not in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    ("command", "check"),
+    [
+        (("ACL", "SETUSER", "default", "resetkeys", "~shop:*"), "concord.E153"),
+        (("ACL", "SETUSER", "default", "-@scripting"), "concord.E153"),
+        (("REPLICAOF", "127.0.0.1", "1"), "concord.E154"),
+    ],
+)
+def test_doctor_reports_a_server_that_answers_but_cannot_serve(own_redis, settings, command, check):
+    as_only_store(own_redis, settings)
+    with own_redis.client() as client:
+        client.execute_command(*command)
+
+    assert check in [message.id for message in redis_probe.probe("redis").messages]

@@ -19,7 +19,7 @@ from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_safe
 
-from coordination.connections.postgresql_wire import target_of
+from coordination.connections.postgresql_session import conninfos
 
 PROBE_S = 1.5
 # An answer serves for this long, so that asking often does not open connections often.
@@ -76,7 +76,7 @@ class _NotReadyError(Exception):
 
 
 async def _probe_database(alias: str) -> None:
-    connection = await _connected(target_of(alias).places)
+    connection = await _connected(conninfos(alias))
     try:
         rows = await (await connection.execute(_MIGRATIONS)).fetchall()
     except psycopg.errors.UndefinedTable:
@@ -88,13 +88,13 @@ async def _probe_database(alias: str) -> None:
         raise _NotReadyError(f"{len(missing)} migrations not applied")
 
 
-async def _connected(places: Sequence[bytes]) -> psycopg.AsyncConnection:
+async def _connected(places: Sequence[str]) -> psycopg.AsyncConnection:
     """To the first server of HOST that lets us in; after a failover another one may be silent."""
     failure: Exception = _NotReadyError("no HOST")
     for place in places:
         try:
             async with asyncio.timeout(PROBE_S / len(places)):
-                return await psycopg.AsyncConnection.connect(place.decode(), autocommit=True)
+                return await psycopg.AsyncConnection.connect(place, autocommit=True)
         except (TimeoutError, psycopg.Error) as error:
             failure = error
     raise failure

@@ -92,6 +92,12 @@ def open_session(alias: str, until: float, *, preferred: Sequence[Host] = ()) ->
     return session
 
 
+def conninfos(alias: str) -> list[str]:
+    """Return libpq's connection string for each server that the alias's HOST names."""
+    params = connections[alias].get_connection_params()
+    return [make_conninfo(**each) for each in _by_host(params)]
+
+
 def one_line(error: Exception) -> str:
     """Return the message of an error; libpq's take several lines."""
     return " ".join(str(error).split()).rstrip(".") or type(error).__name__
@@ -150,9 +156,7 @@ class _Driver:
 
     def _reach(self, conninfo: str, params: dict[str, Any]) -> pq.abc.PGconn:
         """Connect to the first server that accepts; each has its share of the time."""
-        known = {option.keyword.decode() for option in pq.Conninfo.get_defaults()}
-        info = {key: value for key, value in params.items() if key in known and value is not None}
-        servers = {_host(each): each for each in _by_host(info)}
+        servers = {_host(each): each for each in _by_host(params)}
         order = [host for host in self._preferred if host in servers]
         order += [host for host in servers if host not in order]
         limit_s = float(params.get("connect_timeout") or 0) or float("inf")
@@ -175,11 +179,13 @@ def _host(info: dict[str, Any]) -> Host:
     return tuple(str(info.get(key, "")) for key in ADDRESS_KEYS)
 
 
-def _by_host(info: dict[str, Any]) -> Iterator[dict[str, Any]]:
-    """Yield the parameters of each server, where HOST names several.
+def _by_host(params: dict[str, Any]) -> Iterator[dict[str, Any]]:
+    """Yield the parameters that libpq knows, for each server that HOST names.
 
     Connecting without blocking, libpq never moves on from a server that does not answer.
     """
+    known = {option.keyword.decode() for option in pq.Conninfo.get_defaults()}
+    info = {key: value for key, value in params.items() if key in known and value is not None}
     lists = {key: str(info.get(key, "")).split(",") for key in ADDRESS_KEYS}
     several = {key: parts for key, parts in lists.items() if len(parts) > 1}
     if len({len(parts) for parts in several.values()}) != 1:  # libpq reports a mismatch

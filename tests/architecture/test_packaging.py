@@ -1,17 +1,22 @@
 """What is installed works by itself in another project."""
 
 import ast
-import re
 import sys
 import tomllib
-from importlib.metadata import packages_distributions
+from importlib.metadata import packages_distributions, version
 from pathlib import Path
+
+from packaging.requirements import Requirement
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = ("coordination", "dashboard")
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
-# Django's own, and for caches that name its formats.
-COMES_WITH_OTHERS = {"asgiref", "django-redis"}
+
+
+def _declared() -> list[Requirement]:
+    project = PROJECT["project"]
+    groups = [project["dependencies"], *project["optional-dependencies"].values()]
+    return [Requirement(line) for group in groups for line in group]
 
 
 def _imported() -> set[str]:
@@ -28,11 +33,7 @@ def _imported() -> set[str]:
 
 
 def test_every_import_of_the_packages_is_a_declared_dependency() -> None:
-    project = PROJECT["project"]
-    declared = list(project["dependencies"])
-    for extra in project["optional-dependencies"].values():
-        declared += extra
-    names = {re.split(r"[\[<>=]", each)[0].lower() for each in declared} | COMES_WITH_OTHERS
+    names = {each.name.lower() for each in _declared()}
     homes = packages_distributions()
 
     undeclared = {
@@ -42,6 +43,10 @@ def test_every_import_of_the_packages_is_a_declared_dependency() -> None:
     }
 
     assert undeclared == set()
+
+
+def test_the_tested_versions_are_within_the_declared_bounds() -> None:
+    assert [str(each) for each in _declared() if version(each.name) not in each.specifier] == []
 
 
 def test_no_page_of_errors_is_installed_over_those_of_a_project() -> None:

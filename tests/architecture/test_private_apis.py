@@ -1,0 +1,117 @@
+"""The private and undocumented parts of other libraries that Concord uses still exist.
+
+Run this after raising one of the upper bounds in pyproject.toml.
+"""
+
+import dis
+import inspect
+import tomllib
+from importlib.resources import files
+from pathlib import Path
+from pkgutil import resolve_name
+
+import pytest
+from packaging.requirements import Requirement
+
+ROOT = Path(__file__).resolve().parents[2]
+
+#: Distribution → object → names. `name` is an attribute of the object, `self.name` one that its
+#: methods assign, and `name=` an argument of its constructor.
+PRIVATE = {
+    "amqp": {
+        "amqp:Channel": "_METHODS",
+        "amqp:Connection": "sock frame_writer self.channels",
+        "amqp.method_framing": "frame_writer",
+    },
+    "asgiref": {"asgiref.sync:AsyncToSync": "executors"},
+    "celery": {
+        "celery.beat:Scheduler": "self._heap",
+        "celery.worker.state": "active_requests all_total_count reserved_requests",
+    },
+    "Django": {
+        "django.core.cache.backends.db:BaseDatabaseCache": "self._table",
+        "django.db.backends.base.base:BaseDatabaseWrapper": (
+            "_commit self.atomic_blocks self.run_on_commit self.needs_rollback"
+        ),
+        "django.db.models:Model": "_save_table _do_update",
+        "django.db.models:QuerySet": "_update _clone self._for_write",
+        "django.db.transaction:Atomic": "self._from_testcase",
+        "django.http:StreamingHttpResponse": "self._resource_closers",
+    },
+    "django-tasks": {"coordination.django_tasks.framework:TaskResult": "_return_value"},
+    "kazoo": {
+        "kazoo.client:KazooClient": "_call self._connection",
+        "kazoo.protocol.connection:ConnectionHandler": (
+            "self._socket self._read_sock self._write_sock"
+        ),
+        "kazoo.protocol.serialization": (
+            "CheckVersion Create Delete GetChildren2 GetData MultiHeader SetData Sync Transaction "
+            "int_struct read_string stat_struct"
+        ),
+    },
+    "psycopg": {
+        "psycopg:Connection": "wait self.lock",
+        "psycopg.errors": "error_from_result",
+        "psycopg.generators": "fetch_many",
+        "psycopg.waiting": "Ready Wait",
+    },
+    "redis": {
+        "redis.asyncio.connection:AbstractConnection": "redis_connect_func= driver_info=",
+        "redis.connection:AbstractConnection": "_get_socket redis_connect_func= driver_info=",
+    },
+}
+OF_PYTHON = {"asyncio": "_get_running_loop", "_thread:RLock": "_is_owned"}
+USES = [
+    (path, name)
+    for objects in (*PRIVATE.values(), OF_PYTHON)
+    for path, names in objects.items()
+    for name in names.split()
+]
+
+
+def exists(path, name):
+    owner = resolve_name(path)
+    if name.endswith("="):
+        return name[:-1] in inspect.signature(owner.__init__).parameters
+    if name.startswith("self."):
+        return name.removeprefix("self.") in assigned_attributes(owner)
+    return hasattr(owner, name)
+
+
+def assigned_attributes(cls):
+    return {
+        instruction.argval
+        for base in cls.__mro__
+        for method in filter(inspect.isfunction, vars(base).values())
+        for instruction in dis.get_instructions(method)
+        if instruction.opname == "STORE_ATTR"
+    }
+
+
+@pytest.mark.parametrize(("path", "name"), USES)
+def test_private_name_exists(path, name):
+    assert exists(path, name)
+
+
+@pytest.mark.parametrize("name", ["_renamed", "self._renamed", "renamed="])
+def test_missing_name_is_detected(name):
+    assert not exists("kazoo.client:KazooClient", name)
+
+
+def test_celery_still_validates_calls_with_the_task_header():
+    assert "__header__" in inspect.getsource(resolve_name("celery.app.task:Task").apply_async)
+
+
+@pytest.mark.parametrize("name", ["_last_timestamp", "_schedule"])
+def test_private_name_of_the_database_scheduler_exists(name):
+    # The module cannot be imported unless its app is installed.
+    assert f"self.{name} = " in files("django_celery_beat").joinpath("schedulers.py").read_text()
+
+
+@pytest.mark.parametrize("distribution", [*PRIVATE, "django-celery-beat"])
+def test_library_with_private_uses_has_an_upper_bound(distribution):
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    groups = [project["dependencies"], *project["optional-dependencies"].values()]
+    declared = {each.name: each for group in groups for each in map(Requirement, group)}
+
+    assert "<" in {bound.operator for bound in declared[distribution].specifier}

@@ -1,8 +1,9 @@
 """Functions of others that are called here: what they take, and that a call does their work."""
 
+import functools
 import inspect
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, TypeVar
 
 from coordination.exceptions import InvalidArgument
@@ -40,7 +41,37 @@ def require_done(result: T, *, what: str) -> T:
             f"{what} returned a {type(result).__name__}, of which nothing has run: wrap async code "
             "in asgiref's async_to_sync."
         )
+    if generator_of(result) is not None:
+        raise InvalidArgument(
+            f"{what} returned a context manager that was never entered, so its code has not run. "
+            "Remove @contextmanager, or use the context manager inside a plain function."
+        )
     return result
+
+
+def generator_of(result: object) -> object | None:
+    """Return the generator if `result` comes from `@contextmanager` or `@asynccontextmanager`."""
+    return getattr(result, "gen", None) if type(result).__module__ == "contextlib" else None
+
+
+def layers(function: Any, *, decorators: bool) -> Iterator[Any]:
+    """Yield `function` and the callables behind it: of partials, methods and callable objects.
+
+    With `decorators`, also follow `__wrapped__`. A decorator may return something else than the
+    function that it wraps, so those layers are only a hint.
+    """
+    for _ in range(sys.getrecursionlimit()):  # `__wrapped__` may be circular
+        yield function
+        if isinstance(function, functools.partial):
+            function = function.func
+        elif inspect.ismethod(function):
+            function = function.__func__
+        elif decorators and hasattr(function, "__wrapped__"):
+            function = function.__wrapped__
+        elif inspect.isfunction(call := inspect.getattr_static(type(function), "__call__", None)):
+            function = call
+        else:
+            return
 
 
 def signature(function: Callable[..., Any]) -> inspect.Signature:

@@ -8,7 +8,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property, partial
 from typing import Any, Final, ParamSpec, TypeVar
 
-import django.db
 from django.core.checks import CheckMessage, Error
 from django.core.exceptions import ImproperlyConfigured
 from django.db import transaction
@@ -95,8 +94,9 @@ class QueueBackend(BaseTaskBackend):
         call = written(task, args, kwargs)
         opened, using = blocks.entered(), self.database
         within = using if using in opened else None
-        id_ = self.queue(task.queue_name).publish(call, within=within, **self._options(task))
-        row = results.ready(id_, call)
+        # Whatever can fail comes first: after an error the caller would enqueue the task again.
+        row = results.ready("", call)
+        row.pk = self.queue(task.queue_name).publish(call, within=within, **self._options(task))
         if opened and within is None:
             transaction.on_commit(partial(_enter, row, using=using), using=opened[0], robust=True)
         elif opened:
@@ -104,7 +104,7 @@ class QueueBackend(BaseTaskBackend):
         else:
             _enter(row, using=using)
         result = results.told(row, task)
-        task_enqueued.send(sender=type(self), task_result=result)
+        task_enqueued.send_robust(sender=type(self), task_result=result)
         return result
 
     def get_result(self, result_id: str) -> TaskResult[..., Any]:
@@ -135,8 +135,9 @@ class QueueBackend(BaseTaskBackend):
         if self.supports_priority:
             options["priority"] = level(task.priority)
         if task.run_after is not None:
-            aware = timezone.is_aware(task.run_after)
-            options["eta"] = task.run_after if aware else timezone.make_aware(task.run_after)
+            # A naive time is in TIME_ZONE, whichever zone the request has activated.
+            zone = task.run_after.tzinfo or timezone.get_default_timezone()
+            options["eta"] = task.run_after.replace(tzinfo=zone)
         return options
 
 
@@ -158,5 +159,5 @@ def _enter(row: TaskRow, *, using: str) -> None:
     try:
         with bounded(using):
             results.enter(row, using=using)
-    except django.db.Error as error:
+    except Exception as error:  # noqa: BLE001
         logger.warning("task %s has no result before it is begun: %s", row.pk, error)

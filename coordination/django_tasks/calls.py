@@ -10,6 +10,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 from django.utils.module_loading import import_string
 
+from coordination.django_tasks import values
 from coordination.django_tasks.framework import InvalidTask, Task, normalize_json
 
 Call = Mapping[str, Any]
@@ -19,14 +20,18 @@ PARTS = frozenset(
 )
 TENANTS_HEADER = "concord_tenants"
 """Header of a task's message: the django-tenants schema of its caller, by database alias."""
+ENCODED = "#encoded"
+"""Suffix of the task's path when its arguments are encoded. A worker of a version that cannot
+decode them finds no such task, and leaves the message for a newer worker."""
 
 
 def written(task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
     """The call. Raises TypeError or ValueError for arguments that are no JSON, by Django's rule."""
+    given = normalize_json(list(args)), normalize_json(dict(kwargs))
     return {
-        "task": task.module_path,
-        "args": normalize_json(list(args)),
-        "kwargs": normalize_json(dict(kwargs)),
+        "task": task.module_path + ("" if all(map(values.is_plain, given)) else ENCODED),
+        "args": values.encode(given[0]),
+        "kwargs": values.encode(given[1]),
         "backend": task.backend,
         "queue": task.queue_name,
         "priority": task.priority,
@@ -42,7 +47,7 @@ def is_call(body: Any) -> bool:
 
 def task_of(call: Call) -> Task[..., Any]:
     """Its task, as it was when it was enqueued. Raises InvalidTask when there is none here."""
-    task = found(call["task"])
+    task = found(str(call["task"]).removesuffix(ENCODED))
     try:
         return task.using(
             priority=call["priority"],

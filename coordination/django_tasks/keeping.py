@@ -60,11 +60,13 @@ class ResultKeeper:
 
     def _run(self) -> None:
         while not self._over.wait(EVERY_S):
-            close_old_connections()
             try:
+                close_old_connections()
                 with bounded(self.using):
                     self.step()
             except django.db.Error as error:
                 logger.warning("results of tasks are not kept for now: %s", error)
+            except Exception:
+                logger.exception("Task results were not renewed or pruned; retrying.")
             return_pooled_connections()
         connections.close_all()

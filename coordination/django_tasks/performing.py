@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from coordination import conf
 from coordination.connections import tenants
-from coordination.django_tasks import results
+from coordination.django_tasks import results, values
 from coordination.django_tasks.calls import TENANTS_HEADER, is_call, task_of
 from coordination.django_tasks.framework import (
     InvalidTask,
@@ -117,8 +117,10 @@ def _checked(returned: Any, task: Task[..., Any]) -> Any:
     """What can be kept of what it returned. Raises TypeError or ValueError."""
     value = normalize_json(returned)
     limit = conf.current().queues.body_bytes_max
-    json_value(value, what=f"what task {task.module_path} returned", bytes_max=limit)
-    return value
+    encoded = values.encode(value)
+    json_value(encoded, what=f"what task {task.module_path} returned", bytes_max=limit)
+    # Older versions cannot decode, so encode only what the column cannot hold.
+    return value if values.is_plain(value, large_integers=True) else encoded
 
 
 def _tell_finished(row: TaskRow, task: Task[..., Any]) -> None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from traceback import format_exception
 from typing import Any, Final, ParamSpec, TypeVar
 
@@ -19,6 +19,8 @@ from django.utils import timezone
 
 from coordination import conf
 from coordination.connections.orm_isolation import read_committed, retry_read_committed
+from coordination.datetimes import for_database, for_orm, seconds_until
+from coordination.django_tasks import values
 from coordination.django_tasks.calls import Call, task_of
 from coordination.django_tasks.framework import (
     Task,
@@ -30,6 +32,7 @@ from coordination.django_tasks.framework import (
 from coordination.django_tasks.persisting import persistently
 from coordination.django_tasks.tables import TaskRow
 from coordination.identity import identity
+from coordination.kernel.texts import storable
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -47,12 +50,12 @@ class WorkerVanished(Exception):
 
 def ready(id_: str, call: Call) -> TaskRow:
     """The row of a task that nobody has begun; nothing is written."""
-    due = call["run_after"] and datetime.fromisoformat(call["run_after"])
+    due = call["run_after"] and for_orm(datetime.fromisoformat(call["run_after"]))
     return TaskRow(
         id=id_,
         call=call,
         status=READY,
-        enqueued_at=datetime.fromisoformat(call["enqueued_at"]),
+        enqueued_at=for_orm(datetime.fromisoformat(call["enqueued_at"])),
         workers=[],
         errors=[],
         receipt="",
@@ -101,10 +104,10 @@ def fail(row: TaskRow, error: BaseException, *, for_good: bool, using: str) -> b
 
 def find(id_: str, *, using: str) -> TaskResult[..., Any]:
     """How a task stands. Raises TaskResultDoesNotExist; InvalidTask when there is none like it."""
-    row = TaskRow.objects.using(using).filter(pk=id_).first()
+    row = TaskRow.objects.using(using).filter(pk=storable(str(id_))).first()
     if row is None:
         raise TaskResultDoesNotExist(id_)
-    _settle_if_vanished(row, timezone.now())
+    _settle_if_vanished(row)
     return told(row, task_of(row.call))
 
 
@@ -118,20 +121,21 @@ def told(row: TaskRow, task: Task[P, T]) -> TaskResult[P, T]:
         started_at=row.started_at,
         finished_at=row.finished_at,
         last_attempted_at=row.last_attempted_at,
-        args=row.call["args"],
-        kwargs=row.call["kwargs"],
+        args=values.decode(row.call["args"]),
+        kwargs=values.decode(row.call["kwargs"]),
         backend=row.call["backend"],
         errors=[TaskError(**error) for error in row.errors],
         worker_ids=list(row.workers),
     )
-    object.__setattr__(result, "_return_value", row.value)  # as Django's own backends set it
+    # As Django's own backends set it.
+    object.__setattr__(result, "_return_value", values.decode(row.value))
     return result
 
 
 def hear(receipts: Mapping[str, str], *, using: str) -> None:
     """The worker is still at these tasks: receipt → id."""
     rows = TaskRow.objects.using(using).filter(pk__in=receipts.values(), receipt__in=receipts)
-    running, until = rows.filter(status=RUNNING), timezone.now() + HEARD_FOR
+    running, until = rows.filter(status=RUNNING), _heartbeat_deadline(using)
     retry_read_committed(lambda: running.update(heard_until=until), using=using)
 
 
@@ -148,10 +152,11 @@ def forget(*, using: str, at_most: int) -> int:
 
 
 def _begun(row: TaskRow, rows: QuerySet[TaskRow], *, receipt: str, is_last: bool) -> bool:
-    _settle_if_vanished(row, now := timezone.now(), at_once=True)
+    _settle_if_vanished(row, at_once=True)
+    now = timezone.now()
     row.status, row.receipt, row.is_last = RUNNING, receipt, is_last
     row.started_at, row.last_attempted_at, row.finished_at = row.started_at or now, now, None
-    row.heard_until = now + HEARD_FOR
+    row.heard_until = _heartbeat_deadline(rows.db)
     row.workers.append(identity())
     return _change(
         row,
@@ -161,11 +166,15 @@ def _begun(row: TaskRow, rows: QuerySet[TaskRow], *, receipt: str, is_last: bool
     )
 
 
-def _settle_if_vanished(row: TaskRow, now: datetime, *, at_once: bool = False) -> None:
+def _heartbeat_deadline(using: str) -> datetime:
+    return for_database(datetime.now(UTC) + HEARD_FOR, using=using)
+
+
+def _settle_if_vanished(row: TaskRow, *, at_once: bool = False) -> None:
     """Its worker would have told, had it lived; `at_once`: the queue has given it to another."""
     if row.status != RUNNING or row.heard_until is None:
         return
-    if at_once or row.heard_until < now:
+    if at_once or seconds_until(row.heard_until) < 0:
         _add_error(row, WorkerVanished, f"{row.workers[-1]} was not heard of any more.")
         _end_attempt(row, row.heard_until, for_good=row.is_last)
 

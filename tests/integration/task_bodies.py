@@ -32,6 +32,11 @@ async def group(name: str) -> int:
 
 
 @task
+def echo(value: Any) -> Any:
+    return value
+
+
+@task
 def unspeakable() -> object:
     return object()
 

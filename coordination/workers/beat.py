@@ -64,10 +64,11 @@ class SharedScheduler(Scheduler):
                     self._known[entry.name] = self._recall(entry)
                     self._heap = None  # so that Celery orders them anew
             delay = super().tick(*args, **kwargs)
-        except self.away as error:
+        except Exception as error:
             self._known.clear()
             if not self._waits:
-                logger.warning("periodic tasks wait: %s", error)
+                expected = isinstance(error, self.away)
+                logger.warning("periodic tasks wait: %s", error, exc_info=not expected)
             self._waits = True
             return PAUSE_S
         self._waits = False
@@ -136,7 +137,9 @@ def not_ahead(entry: Entry, moment: datetime) -> datetime:
 
     Otherwise nothing would run until then.
     """
-    return min(maybe_make_aware(moment), maybe_make_aware(entry.default_now()))
+    # Datetimes of one zone compare by wall clock, which repeats when daylight saving ends.
+    moments = maybe_make_aware(moment), maybe_make_aware(entry.default_now())
+    return min(moments, key=datetime.timestamp)
 
 
 def _ms(moment: datetime) -> int:

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Any
 
+from django.conf import settings
 from django.db import Error as DatabaseError
 from django.db.models import F
+from django.utils import timezone
 from django_celery_beat.schedulers import DatabaseScheduler, ModelEntry
 
 from coordination.connections.renewing import close_old_connections
+from coordination.datetimes import for_database, instants
 from coordination.workers.beat import SharedScheduler, not_ahead
 
 
@@ -19,7 +22,13 @@ class RowEntry(ModelEntry):
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         """As django-celery-beat makes it."""
         super().__init__(*args, **kwargs)
-        self.last_run_at: datetime = not_ahead(self, self.last_run_at)
+        last_run: datetime = self.model.last_run_at
+        if _is_local(last_run):
+            # django-celery-beat would take it for UTC. In the repeated hour, assuming the later
+            # time can delay a run, but never repeats one.
+            now, candidates = datetime.now(UTC), instants(last_run)
+            last_run = max((each for each in candidates if each <= now), default=now)
+        self.last_run_at = not_ahead(self, last_run)
 
 
 class SharedDatabaseScheduler(SharedScheduler, DatabaseScheduler):
@@ -41,7 +50,7 @@ class SharedDatabaseScheduler(SharedScheduler, DatabaseScheduler):
         close_old_connections()
         before, now = self._last_timestamp, self.Changes.last_change()
         self._last_timestamp = now
-        return bool(now and before and now > before)
+        return bool(now and before and now != before)
 
     def reserve(self, entry: Any) -> Any:
         """Go on to its next run; the row is written when this one is sent."""
@@ -52,7 +61,12 @@ class SharedDatabaseScheduler(SharedScheduler, DatabaseScheduler):
         if known is None:  # it was deleted or disabled
             return False
         enabled, ran_at = known
-        row = self._row(entry).filter(enabled=enabled, last_run_at=ran_at)
+        row = self._row(entry).filter(enabled=enabled)
+        if ran_at is not None and _is_local(ran_at):
+            stored = [for_database(each, using=row.db) for each in instants(ran_at)]
+            row = row.filter(last_run_at__in=[ran_at, *stored])
+        else:
+            row = row.filter(last_run_at=ran_at)
         return bool(row.update(enabled=enabled))
 
     def _recall(self, entry: Any) -> Any:
@@ -65,9 +79,16 @@ class SharedDatabaseScheduler(SharedScheduler, DatabaseScheduler):
         return told
 
     def _tell(self, entry: Any) -> Any:
-        ran_at = entry.model.last_run_at
-        self._row(entry).update(last_run_at=ran_at, total_run_count=F("total_run_count") + 1)
+        row, ran_at = self._row(entry), entry.model.last_run_at
+        if timezone.is_aware(ran_at):
+            ran_at = for_database(ran_at, using=row.db)
+        row.update(last_run_at=ran_at, total_run_count=F("total_run_count") + 1)
         return True, ran_at
 
     def _row(self, entry: Any) -> Any:
         return self.Model.objects.filter(pk=entry.model.pk)
+
+
+def _is_local(moment: datetime) -> bool:
+    """Return whether a time from a row is naive in TIME_ZONE, as it is with USE_TZ = False."""
+    return timezone.is_naive(moment) and getattr(settings, "DJANGO_CELERY_BEAT_TZ_AWARE", True)

@@ -41,6 +41,9 @@ class Presence:
         except CoordinationError as error:
             self._pause.begin()
             logger.info("nobody was told that %s works: %s", self._name, error)
+        except Exception:
+            self._pause.begin()
+            logger.exception("The heartbeat of %s failed; retrying.", self._name)
 
     def leave(self) -> None:
         """Tell that it ends as it should."""

@@ -12,6 +12,7 @@ from coordination.counters import operations
 from coordination.counters.operations import Shown
 from coordination.counters.records import CounterRecord
 from coordination.exceptions import InvalidArgument
+from coordination.intervening.actors import display_name
 from coordination.intervening.admin import Answer, InterventionAdmin, StandingFilter, deed
 from coordination.kernel.reprs import short_repr
 
@@ -41,13 +42,15 @@ class ToConfirm:
 def _adjust(request: HttpRequest, record: CounterRecord, reason: str) -> Answer:
     shown, op_id = _shown(request, record)
     amount = _amount(request.POST.get("amount", ""))
-    value = operations.adjust(shown, amount, actor=str(request.user), reason=reason, op_id=op_id)
+    value = operations.adjust(
+        shown, amount, actor=display_name(request.user), reason=reason, op_id=op_id
+    )
     return Answer(text=f"adjusted by {amount:+,}; it is {value:,} now.")
 
 
 def _reset(request: HttpRequest, record: CounterRecord, reason: str) -> Answer:
     shown, op_id = _shown(request, record)
-    value = operations.reset(shown, actor=str(request.user), reason=reason, op_id=op_id)
+    value = operations.reset(shown, actor=display_name(request.user), reason=reason, op_id=op_id)
     return Answer(text=f"reset from {shown.value:,}; it is {value:,} now.")
 
 

@@ -8,6 +8,7 @@ from typing import Any
 from django.contrib import admin
 from django.http import HttpRequest
 
+from coordination.intervening.actors import display_name
 from coordination.intervening.admin import (
     Answer,
     InterventionAdmin,
@@ -56,7 +57,7 @@ def _performing(act: Act) -> Callable[[HttpRequest, LockRecord, str], Answer]:
             store=record.store,
             tokens=frozenset(int(text) for text in texts if text.isdecimal()),
         )
-        return Answer(text=act(shown, str(request.user), reason))
+        return Answer(text=act(shown, display_name(request.user), reason))
 
     return perform
 

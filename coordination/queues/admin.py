@@ -10,6 +10,7 @@ from django.contrib import admin, messages
 from django.db.models import F
 from django.http import HttpRequest
 
+from coordination.intervening.actors import display_name
 from coordination.intervening.admin import (
     Answer,
     InterventionAdmin,
@@ -67,13 +68,17 @@ def _place(row: QueueRecord) -> Place:
 
 def _pause(request: HttpRequest, row: QueueRecord, reason: str) -> Answer:
     done = operations.pause(
-        _place(row), publishing=False, consuming=True, actor=str(request.user), reason=reason
+        _place(row),
+        publishing=False,
+        consuming=True,
+        actor=display_name(request.user),
+        reason=reason,
     )
     return Answer(text="it gives out no messages." if done else "it was paused so already.")
 
 
 def _resume(request: HttpRequest, row: QueueRecord, reason: str) -> Answer:
-    done = operations.resume(_place(row), actor=str(request.user), reason=reason)
+    done = operations.resume(_place(row), actor=display_name(request.user), reason=reason)
     return Answer(text="resumed." if done else "it was not paused any more.")
 
 
@@ -88,7 +93,7 @@ def _sweep(verb: Verb) -> Callable[[HttpRequest, QueueRecord, str], Answer]:
         asked = f"{request.POST.get(ASKED, '')} {verb} {row.key}"
         op = hashlib.blake2b(asked.encode(), digest_size=12).hexdigest()
         order = Order(op=op, verb=verb, place=_place(row), at_most=at_most)
-        found = operations.order(order, actor=str(request.user), reason=reason)
+        found = operations.order(order, actor=display_name(request.user), reason=reason)
         return _told(found)
 
     return perform
@@ -108,14 +113,14 @@ def _requeue(request: HttpRequest, row: MessageRecord, reason: str) -> Answer:
     if not row.source:
         return Answer(text="it is no dead letter: nothing was done.", level=messages.WARNING)
     place = Place(store=store, name=row.source)
-    done = operations.requeue(place, row.message, actor=str(request.user), reason=reason)
+    done = operations.requeue(place, row.message, actor=display_name(request.user), reason=reason)
     return _of_one(f"back in {row.source}.", done=done, name=name)
 
 
 def _discard(request: HttpRequest, row: MessageRecord, reason: str) -> Answer:
     store, _, name = row.key.partition(" ")
     place = Place(store=store, name=name)
-    done = operations.discard(place, row.message, actor=str(request.user), reason=reason)
+    done = operations.discard(place, row.message, actor=display_name(request.user), reason=reason)
     return _of_one("thrown away.", done=done, name=name)
 
 

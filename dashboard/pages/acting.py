@@ -10,6 +10,7 @@ from django.core.exceptions import PermissionDenied
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 
 from coordination.exceptions import CoordinationError
+from coordination.intervening.actors import username
 from coordination.intervening.failures import told
 from coordination.intervening.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
 from dashboard.access import Right
@@ -23,7 +24,7 @@ def actor(request: HttpRequest, right: Right) -> str:
     """
     if not right.of(request.user):
         raise PermissionDenied(f"This needs the permission {right.permission}.")
-    return request.user.get_username()
+    return username(request.user)
 
 
 def obstacle(request: HttpRequest, right: Right, otherwise: str = "") -> str:

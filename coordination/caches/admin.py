@@ -10,6 +10,7 @@ from django.http import HttpRequest
 from coordination.caches import operations
 from coordination.caches.records import CacheRecord
 from coordination.exceptions import CoordinationError
+from coordination.intervening.actors import display_name
 from coordination.intervening.admin import Answer, InterventionAdmin, deed
 
 NODE = "node:"
@@ -36,14 +37,14 @@ def _invalidate(request: HttpRequest, record: CacheRecord, reason: str) -> Answe
         record.key,
         request.POST.get("key", ""),
         all_below=request.POST.get("all_below") == "1",
-        actor=str(request.user),
+        actor=display_name(request.user),
         reason=reason,
     )
     return Answer(text=done.words)
 
 
 def _flush(request: HttpRequest, record: CacheRecord, reason: str) -> Answer:
-    if operations.flush(record.key, actor=str(request.user), reason=reason):
+    if operations.flush(record.key, actor=display_name(request.user), reason=reason):
         return Answer(text="all that was written is in the database.")
     text = "it takes longer than a page may wait; flushers go on with it."
     return Answer(text=text, level=messages.WARNING)
@@ -51,7 +52,7 @@ def _flush(request: HttpRequest, record: CacheRecord, reason: str) -> Answer:
 
 def _migrate(request: HttpRequest, record: CacheRecord, reason: str) -> Answer:
     key, to = request.POST.get("key", ""), _node(request, record)
-    if operations.migrate(record.key, key, to=to, actor=str(request.user), reason=reason):
+    if operations.migrate(record.key, key, to=to, actor=display_name(request.user), reason=reason):
         return Answer(text=f"{to} owns {key} now.")
     text = f"there is no value of {key}: nothing was done."
     return Answer(text=text, level=messages.WARNING)
@@ -59,7 +60,7 @@ def _migrate(request: HttpRequest, record: CacheRecord, reason: str) -> Answer:
 
 def _drain(request: HttpRequest, record: CacheRecord, reason: str) -> Answer:
     node = _node(request, record)
-    operations.drain(record.key, node, actor=str(request.user), reason=reason)
+    operations.drain(record.key, node, actor=display_name(request.user), reason=reason)
     return Answer(text=f"{node} owns nothing any more.")
 
 

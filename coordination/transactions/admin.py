@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any
 from django.contrib import admin, messages
 from django.http import HttpRequest
 
+from coordination.intervening.actors import display_name
 from coordination.intervening.admin import (
     Answer,
     InterventionAdmin,
@@ -52,12 +53,12 @@ class OutcomeFilter(StandingFilter):
 
 
 def _retry(request: HttpRequest, row: Transaction, reason: str) -> Answer:
-    count = operations.retry_now([row.gid], actor=str(request.user), reason=reason)
+    count = operations.retry_now([row.gid], actor=display_name(request.user), reason=reason)
     return Answer(text="sent again." if count else "has ended: nothing to send.")
 
 
 def _acknowledge(request: HttpRequest, row: Transaction, reason: str) -> Answer:
-    count = operations.acknowledge(row.gid, actor=str(request.user), reason=reason)
+    count = operations.acknowledge(row.gid, actor=display_name(request.user), reason=reason)
     return Answer(text=f"acknowledged: {count}.")
 
 
@@ -70,7 +71,9 @@ def _commit(request: HttpRequest, row: Transaction, reason: str) -> Answer:
 
 
 def _resolve(request: HttpRequest, row: Transaction, outcome: Outcome, reason: str) -> Answer:
-    found = operations.resolve(row.gid, outcome=outcome, actor=str(request.user), reason=reason)
+    found = operations.resolve(
+        row.gid, outcome=outcome, actor=display_name(request.user), reason=reason
+    )
     word = "is now" if found.changed else "was already"
     level = messages.SUCCESS if found.outcome is outcome else messages.WARNING
     return Answer(text=f"{word} {found.outcome}.", level=level)

@@ -15,11 +15,11 @@ from functools import partial
 from typing import Any, ParamSpec, TypeVar
 
 from django.db import DatabaseError, InterfaceError, connections
-from django.utils import timezone
 
 from coordination import clock, conf, timeouts
 from coordination.connections.deadlines import bounded
 from coordination.connections.renewing import close_old_connections, return_pooled_connections
+from coordination.datetimes import seconds_until
 from coordination.exceptions import CoordinationError
 from coordination.identity import identity
 from coordination.locks.asynchronous import in_thread
@@ -168,7 +168,7 @@ async def _begin_again() -> None:
 def _left_s(row: Continuation) -> float:
     if row.deadline_at is None:
         return float("inf")
-    return (row.deadline_at - timezone.now()).total_seconds()
+    return seconds_until(row.deadline_at)
 
 
 def _look_s(answer: Waiting, row: Continuation) -> float:

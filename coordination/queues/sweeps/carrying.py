@@ -8,7 +8,7 @@ forgotten, goes on within the set that the first step froze. Where a store knows
 
 import logging
 import threading
-from datetime import timedelta
+from datetime import UTC, datetime, timedelta
 
 from django.db import DatabaseError, InterfaceError
 from django.db.models import QuerySet
@@ -19,6 +19,7 @@ from coordination.clock import monotonic
 from coordination.connections.deadlines import bounded
 from coordination.connections.orm_isolation import read_committed, retry_read_committed
 from coordination.connections.renewing import close_old_connections
+from coordination.datetimes import for_database
 from coordination.exceptions import (
     CoordinationError,
     InvalidArgument,
@@ -64,7 +65,7 @@ def carry_all() -> int:
     """A step of each sweep that is due and that somebody has begun; returns how many were made."""
     using = _using()
     waiting = QueueSweep.objects.using(using).filter(
-        state=SweepState.RUNNING, steps__gt=0, due_at__lte=timezone.now()
+        state=SweepState.RUNNING, steps__gt=0, due_at__lte=_now()
     )
     # What was never begun has frozen no set: it is not for a sweeper to begin it later.
     made = [_step(op) for op in waiting.order_by("due_at").values_list("op", flat=True)[:100]]
@@ -104,7 +105,7 @@ def _step(op: str) -> _Made | None:
     repeatable = _repeatable(found.store)
     # Committed before the step: nobody shall take it for one that was never begun.
     if not repeatable and not _update(
-        rows.filter(stepping=False), stepping=True, stepped_at=timezone.now()
+        rows.filter(stepping=False), stepping=True, stepped_at=_now()
     ):
         return None
     with read_committed(using):
@@ -113,9 +114,9 @@ def _step(op: str) -> _Made | None:
             return None
         error = _make(row, repeatable=repeatable)
         hit("queue.sweep.step.after")
-        row.stepping, row.stepped_at = False, timezone.now()
+        row.stepping, row.stepped_at = False, _now()
         if row.state != SweepState.RUNNING:
-            row.ended_at = row.stepped_at
+            row.ended_at = timezone.now()
         row.save(using=using)
     return _Made(row, error)
 
@@ -128,7 +129,7 @@ def _make(row: QueueSweep, *, repeatable: bool) -> CoordinationError | None:
         _hold_up(row, error, repeatable=repeatable)
         return error
     row.done, row.steps, row.cursor = row.done + found.done, row.steps + 1, found.cursor
-    row.error, row.failures, row.due_at = "", 0, timezone.now()
+    row.error, row.failures, row.due_at = "", 0, _now()
     if found.cursor is None or row.done >= row.at_most:
         row.state = SweepState.DONE
     return None
@@ -161,7 +162,7 @@ def _hold_up(row: QueueSweep, error: CoordinationError, *, repeatable: bool) -> 
     row.error, row.failures = f"{error.code}: {error}"[:ERROR_LENGTH_MAX], row.failures + 1
     waits = isinstance(error, StoreUnavailable | OutcomeUnknown | QueueFull)
     wait_ms = pause_ms(row.failures, base_ms=PAUSE_MS, cap_ms=PAUSE_MS_MAX)
-    row.due_at = timezone.now() + timedelta(milliseconds=wait_ms)
+    row.due_at = _now(timedelta(milliseconds=wait_ms))
     if error.applied is None and (row.steps == 0 or not repeatable):
         row.state = SweepState.STOPPED
     elif row.steps == 0 or not waits:
@@ -171,7 +172,7 @@ def _hold_up(row: QueueSweep, error: CoordinationError, *, repeatable: bool) -> 
 def _leave_the_lost(using: str) -> None:
     """Stop those whose step nobody will hear of; who is at it has the row locked."""
     lost = QueueSweep.objects.using(using).filter(
-        state=SweepState.RUNNING, stepping=True, stepped_at__lt=timezone.now() - LOST_AFTER
+        state=SweepState.RUNNING, stepping=True, stepped_at__lt=_now(-LOST_AFTER)
     )
     with read_committed(using):
         ops = list(lost.select_for_update(skip_locked=True).values_list("op", flat=True))
@@ -205,7 +206,7 @@ def resume(op: str) -> bool:
         ended_by="",
         error="",
         failures=0,
-        due_at=timezone.now(),
+        due_at=_now(),
     )
 
 
@@ -216,6 +217,10 @@ def _turn(op: str, before: SweepState, **changed: object) -> bool:
 
 def _update(rows: QuerySet[QueueSweep], **changed: object) -> int:
     return retry_read_committed(lambda: rows.update(**changed), using=rows.db)
+
+
+def _now(offset: timedelta = timedelta()) -> datetime:
+    return for_database(datetime.now(UTC) + offset, using=_using())
 
 
 def _repeatable(alias: str) -> bool:

@@ -22,6 +22,7 @@ import weakref
 from collections import deque
 from collections.abc import Callable, Mapping
 from enum import Enum
+from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 from coordination import clock, runtime
@@ -261,7 +262,14 @@ class RabbitMQStore:
         assert bell is not None
         beat_at = 0.0
         while True:
-            self._listen(bell[0])
+            try:
+                self._listen(bell[0])
+            except Exception as error:
+                # No other thread would be started, so every later call would time out.
+                logger.exception("Polling RabbitMQ's connections failed; reconnecting.")
+                for line in list(self._wires):
+                    self._guarded(partial(self._drop, line, RabbitMQLost(repr(error))))
+                threading.Event().wait(TICK_S)
             self._begin_handed()
             now = clock.monotonic()
             for key, (at, action) in list(self._timers.items()):

@@ -188,7 +188,7 @@ class Membership:
                 watcher.told = ring
                 try:
                     watcher.call(ring)
-                except Exception:
+                except BaseException:  # SystemExit would end the heartbeats of every ring
                     logger.exception("%r: a callback failed.", self)
 
     @property

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
+from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
 from coordination import clock
@@ -119,12 +120,15 @@ class Runner:
                 continue
             try:
                 taken = self._take(free)
-            except (InvalidArgument, NotSupportedByStore):
+            except (InvalidArgument, NotSupportedByStore, ImproperlyConfigured):
                 raise  # no time will mend it
-            except CoordinationError as error:
+            except Exception as error:
                 failures += 1
                 pause_ms = backoff_ms(failures, base_ms=PAUSE_MS, cap_ms=PAUSE_MS_MAX, uniform=1)
-                logger.warning("%s: nothing is taken for now: %s", self._queue, error)
+                unexpected = not isinstance(error, CoordinationError)
+                logger.warning(
+                    "%s: nothing is taken for now: %s", self._queue, error, exc_info=unexpected
+                )
                 stop.wait(pause_ms / 1000)
                 continue
             failures = 0
@@ -170,7 +174,10 @@ class Runner:
             logger.exception("%r is not settled, and comes again", delivery)
         finally:
             self._keeper.let_go(delivery)
-            close_old_connections()
+            try:
+                close_old_connections()
+            except Exception:
+                logger.exception("Database connections were not closed after %r.", delivery)
             with self._changed:
                 self._active -= 1
                 self._changed.notify_all()

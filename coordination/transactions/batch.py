@@ -96,12 +96,15 @@ class Batch:
         due = clock.monotonic() + HOLD_S
         try:
             while not self._ended.wait(WATCH_S):
-                if self._prepared and clock.monotonic() >= self._vote_due + VOTES_WAIT_S:
-                    self._vote()
-                    Batch.pace = self.pace.disturbed()
-                    release_connections()  # the next body may need it from a small pool
-                if clock.monotonic() >= due:
-                    self._pass_on()
+                try:
+                    if self._prepared and clock.monotonic() >= self._vote_due + VOTES_WAIT_S:
+                        self._vote()
+                        Batch.pace = self.pace.disturbed()
+                        release_connections()  # the next body may need it from a small pool
+                    if clock.monotonic() >= due:
+                        self._pass_on()
+                except Exception:
+                    logger.exception("Branches of a batch are left to the sweeper.")
         finally:
             connections.close_all()
 

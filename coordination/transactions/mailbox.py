@@ -219,7 +219,7 @@ class Mailbox:
                     block_ms=BLOCK_MS,
                     deadline_ms=ANSWER_MS,
                 )
-            except CoordinationError as error:
+            except Exception as error:  # noqa: BLE001 - no other reader would be started
                 self._turn_deaf(error)
                 reply = None
             else:
@@ -229,7 +229,7 @@ class Mailbox:
             if (reply is None or runtime.pausing()) and self._leave_when_idle():
                 return
 
-    def _turn_deaf(self, error: CoordinationError) -> None:
+    def _turn_deaf(self, error: Exception) -> None:
         if not self._deaf:
             logger.warning("The mailbox is deaf, waiters read the rows: %s", error)
         self._deaf = True

@@ -15,12 +15,12 @@ from coordination.caches.asynchronous import AsynchronousCache
 from coordination.caches.committing import delete_on_commit
 from coordination.caches.computing import Steps, Wanted, compute
 from coordination.caches.near import Held
-from coordination.caches.options import UNNAMED, parse_options
+from coordination.caches.options import UNNAMED, CacheOptions, parse_options
 from coordination.caches.reading import Ticket, reading
 from coordination.caches.stores.redis import ABSENT
 from coordination.caches.tiers import Tiers
 from coordination.caches.types import Entry
-from coordination.caches.unsupported import missing_attribute
+from coordination.caches.unsupported import missing_attribute, reject_client
 from coordination.clock import monotonic
 from coordination.connections.redis_django import CacheConnection, connection_of
 from coordination.exceptions import InvalidArgument
@@ -80,8 +80,12 @@ class CoherentCache(AsynchronousCache):
         """The copies that `get` may hand out, if they are fresh, without a further question."""
         return self.tiers.near.held
 
-    def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
-        """The value, or `default` where there is none."""
+    def get(
+        self, key: Any, default: Any = None, version: int | None = None, client: None = None
+    ) -> Any:
+        """The value, or `default` where there is none. `client` is django-redis's: None."""
+        if client is not None:
+            reject_client(client)
         # Most reads end here, so it does nothing that it need not; `Tiers.find` is the whole of it.
         # The moment first: a copy that was looked up before a pause does not know what came in it.
         fresh_at = self._near.fresh_at
@@ -279,6 +283,7 @@ def tiers_of(location: str, params: Mapping[str, Any], *, kind: type[Tiers]) -> 
         options = parse_options(
             raw, more=kind.OPTIONS, where=f"{where}['OPTIONS']", connection=connection.options
         )
+        _check_connection_factory(options, where)
         made = kind(connection.location, name=name_of(params), options=options)
     except SettingsFault as fault:
         raise ImproperlyConfigured(str(fault).replace(UNNAMED, where)) from None
@@ -292,6 +297,18 @@ def _connection(location: object, options: object, where: str) -> CacheConnectio
     except SettingsFault as fault:
         culprit = f"{where}['LOCATION'] or a connection option is not valid: "
         raise SettingsFault(str(fault).replace(f"{where}: ", culprit, 1)) from None
+
+
+def _check_connection_factory(options: CacheOptions, where: str) -> None:
+    """Reject a project's own factory for all django-redis aliases, which would silently be lost."""
+    path = getattr(settings, "DJANGO_REDIS_CONNECTION_FACTORY", "django_redis.")
+    applies = options.is_django_redis and not options.raw.get("CONNECTION_FACTORY")
+    if applies and not path.startswith("django_redis."):
+        raise SettingsFault(
+            f"DJANGO_REDIS_CONNECTION_FACTORY is {path!r}, but {where} opens its own connections. "
+            "Describe them in LOCATION and CONNECTION_POOL_KWARGS, and set "
+            "OPTIONS['CONNECTION_FACTORY'] to 'django_redis.pool.ConnectionFactory'."
+        )
 
 
 def _where(location: str, params: Mapping[str, Any]) -> str:

@@ -11,6 +11,7 @@ from django.core.cache.backends.base import BaseCache, default_key_func, memcach
 
 from coordination.caches.tiers import Tiers
 from coordination.connections import tenants
+from coordination.connections.event_loop import blocks_orm_thread
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.reprs import short_repr
 
@@ -119,7 +120,7 @@ class KeyedCache(BaseCache):
             with tenants.activated(selected):
                 return [self._name(key, version) for key in keys]
 
-        return make() if tenants.blocks_orm_thread() else await sync_to_async(make)()
+        return make() if blocks_orm_thread() else await sync_to_async(make)()
 
     @contextmanager
     def _pinning(

@@ -9,6 +9,7 @@ from typing import Any, TypeVar, cast
 from django.conf import settings
 
 from coordination.caches.computing import Compute, Steps
+from coordination.caches.unsupported import reject_client
 from coordination.connections.redis_errors import RedisReplyError
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 
@@ -25,10 +26,14 @@ def log_ignored(error: Exception) -> None:
 
 
 def ignorable(method: Method, fallback: Callable[..., Any] = lambda *_, **__: None) -> Method:
-    """Wrap a backend's method, sync or async, to return `fallback(arguments)` in an outage."""
+    """Wrap a backend's method, sync or async, to return `fallback(arguments)` in an outage.
+
+    The wrapper also takes django-redis's keyword `client`, which subclasses pass on as None.
+    """
 
     @wraps(method)
-    def call(self: Any, *args: Any, **kwargs: Any) -> Any:
+    def call(self: Any, *args: Any, client: None = None, **kwargs: Any) -> Any:
+        reject_client(client)
         try:
             return method(self, *args, **kwargs)
         except OUTAGES as error:

@@ -74,7 +74,8 @@ class WriteNotifyCache(CoherentCache):
     aadd = ignorable(CoherentCache.aadd)
     set_many = ignorable(CoherentCache.set_many)
     aset_many = ignorable(CoherentCache.aset_many)
-    delete = ignorable(CoherentCache.delete)
+    decr = ignorable(CoherentCache.decr)
+    has_key = ignorable(CoherentCache.has_key)
     adelete = ignorable(CoherentCache.adelete)
     adelete_many = ignorable(CoherentCache.adelete_many)
     delete_on_commit = ignorable(CoherentCache.delete_on_commit)
@@ -113,6 +114,11 @@ class WriteNotifyCache(CoherentCache):
             return self.tiers.fetch([name]) == [None] if nx else self.tiers.delete_many([name])[0]
         only_if = ABSENT if nx else PRESENT if xx else ""
         return self.tiers.write(name, value, life_ms=life_ms, shown=key, only_if=only_if)
+
+    @ignorable
+    def delete(self, key: Any, version: int | None = None, prefix: str | None = None) -> bool:
+        """Remove a value; return whether there was one. `prefix` replaces KEY_PREFIX."""
+        return CoherentCache.delete(self._with_prefix(prefix), key, version)
 
     @ignorable
     def delete_many(  # type: ignore[override]  # as `set`
@@ -243,17 +249,20 @@ class WriteNotifyCache(CoherentCache):
         `prefix` replaces this cache's KEY_PREFIX. `itersize` has no effect.
         """
         reject_client(client)
-        if prefix is not None and prefix != self.key_prefix:
-            other = type(self)(self._location, self._params | {"KEY_PREFIX": prefix})
-            return other.delete_pattern(pattern, version)
-        pages = self.tiers.values.matching(self._pattern(pattern, version)[0], pending=True)
-        return sum(sum(self.tiers.delete_many(page)) for page in pages)
+        cache = self._with_prefix(prefix)
+        pages = cache.tiers.values.matching(cache._pattern(pattern, version)[0], pending=True)
+        return sum(sum(cache.tiers.delete_many(page)) for page in pages)
 
     def close(self, **kwargs: Any) -> None:
         """Close the idle connections after a request, if django-redis's CLOSE_CONNECTION is set."""
         default = getattr(settings, "DJANGO_REDIS_CLOSE_CONNECTION", False)
         if (self._params.get("OPTIONS") or {}).get("CLOSE_CONNECTION", default):
             self.tiers.values.store.close()
+
+    def _with_prefix(self, prefix: str | None) -> "WriteNotifyCache":
+        if prefix is None or prefix == self.key_prefix:
+            return self
+        return type(self)(self._location, self._params | {"KEY_PREFIX": prefix})
 
     def _pattern(self, search: str, version: int | None) -> tuple[bytes, Callable[[str], str]]:
         """Return the pattern for SCAN, and a function that turns a name back into its key."""

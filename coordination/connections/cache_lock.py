@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from redis.connection import Encoder
+from redis.connection import Encoder  # type: ignore[attr-defined]
 from redis.lock import Lock
 
 from coordination.connections.redis import Argument, RedisStore

@@ -66,6 +66,8 @@ def exercise(cache):
     yield cache.expire("b", timedelta(minutes=5)), tens(cache.ttl("b")), cache.expire("c", 5)
     yield cache.persist("b"), cache.persist("b"), cache.persist("c"), cache.ttl("b")
     yield cache.incr("n", 4, ignore_key_check=True), cache.incr("n", ignore_key_check=True)
+    yield cache.get("n", client=None), cache.decr("n", client=None), cache.has_key("n", client=None)
+    yield cache.add("m", 1, client=None), cache.delete("m", prefix=cache.key_prefix, client=None)
     yield cache.incr_version("a"), tens(cache.ttl("a", version=2)), cache.keys("*", version=2)
     cache.set_many({"user:1": 1, "user:2": 2, "user:10": 3})
     yield sorted(cache.keys("user:?")), sorted(cache.iter_keys("user:*", itersize=2))
@@ -315,6 +317,15 @@ def test_unsupported_option_names_the_alternative(settings, backend, options, al
 
     assert message.id == "concord.E050"
     assert alternative in message.msg
+
+
+def test_own_connection_factory_in_the_settings_is_rejected(settings):
+    settings.DJANGO_REDIS_CONNECTION_FACTORY = "shop.TokenFactory"
+
+    (message,) = messages(settings, default=entry("WriteNotifyCache", **CLIENT))
+
+    assert "CONNECTION_POOL_KWARGS" in message.msg
+    assert not messages(settings, default=entry("WriteNotifyCache"))
 
 
 def test_switching_one_of_two_aliases_in_a_database_is_only_a_warning(settings):

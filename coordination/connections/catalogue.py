@@ -13,6 +13,12 @@ def has_table(using: str, table: str) -> bool:
     if place not in _found:
         connection = connections[using]
         with bounded(using), connection.cursor() as cursor:
-            if table in connection.introspection.table_names(cursor):
-                _found.add(place)
+            if connection.vendor == "postgresql":
+                # The introspection of django-tenants lists only the current tenant's schema.
+                cursor.execute("SELECT to_regclass(%s) IS NOT NULL", [table])
+                exists = cursor.fetchone()[0]
+            else:
+                exists = table in connection.introspection.table_names(cursor)
+        if exists:
+            _found.add(place)
     return place in _found

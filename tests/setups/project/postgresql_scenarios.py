@@ -149,7 +149,15 @@ def tenants():
     with connection.cursor() as cursor:
         cursor.execute("SELECT DISTINCT schemaname FROM pg_tables WHERE tablename ^@ 'concord_'")
         assert cursor.fetchall() == [(connection.schema_name,)]
-    steps = (async_callers, recovery, several_tenants_at_once, handlers, tasks, dropped_schema)
+    steps = (
+        outbox,
+        async_callers,
+        recovery,
+        several_tenants_at_once,
+        handlers,
+        tasks,
+        dropped_schema,
+    )
     for step in steps:
         for name in ("north", "south"):
             with schema_context(name), connection.cursor() as cursor:
@@ -159,6 +167,13 @@ def tenants():
 
 def by_tenant(schema_context):
     return [schema_context(name)(notes)() for name in ("north", "south")]
+
+
+def outbox(schema_context):
+    queue = concord.queue("outbox", using="redis")
+    with schema_context("north"), atomic():
+        queue.publish("from a tenant")
+    assert [each.body for each in queue.reserve(wait=WAIT_S)] == ["from a tenant"]
 
 
 def async_callers(schema_context):

@@ -155,6 +155,21 @@ def test_behind_a_pooler_the_level_is_not_left_to_other_clients():
     assert execute("default", "SHOW transaction_isolation") == [("serializable",)]
 
 
+@pytest.mark.usefixtures("serializable", "pool")
+@pytest.mark.parametrize("prepare_threshold", [None, 5])
+def test_behind_a_pooler_a_connection_survives_errors(monkeypatch, prepare_threshold):
+    monkeypatch.setitem(connection.settings_dict["OPTIONS"], "prepare_threshold", prepare_threshold)
+    own, sql = Pool("default", store="database"), "SELECT 6 / $1::int"
+
+    with pytest.raises(StoreUnavailable, match="division by zero"):
+        own.run(sql, [0], deadline_ms=20_000)
+    sent = own.begin(sql, [2])
+    until(sent.advance)
+
+    assert sent.rows() == [("3",)]
+    assert own.run(sql, [3], deadline_ms=20_000) == [("2",)]
+
+
 @pytest.mark.usefixtures("serializable")
 def test_serializable_transactions_that_only_publish_do_not_conflict():
     mail, together = queue("mail", using="database"), threading.Barrier(2)

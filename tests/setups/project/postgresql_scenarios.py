@@ -14,8 +14,7 @@ from uuid import uuid4
 import django
 import pytest
 from asgiref.sync import ThreadSensitiveContext, async_to_sync, sync_to_async
-from celery import Celery, current_app
-from django.conf import settings
+from celery import current_app
 from django.core.management import call_command
 from django.db import connection, connections, transaction
 from django.db.transaction import atomic
@@ -300,5 +299,4 @@ def dropped_schema(schema_context):
 if __name__ == "__main__":
     django.setup()
     import_module("coordination.tasks")
-    Celery(broker=settings.COORDINATION["STORES"]["redis"]["LOCATION"]).set_default()
     globals()[sys.argv[1]]()

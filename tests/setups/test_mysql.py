@@ -1,0 +1,26 @@
+"""A project whose default database is MySQL or MariaDB, with its stores in Redis."""
+
+import pytest
+
+from tests.mariadb import mariadb
+from tests.setups.test_setups import project
+
+__all__ = ["mariadb", "project"]
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
+
+
+@pytest.mark.parametrize("migrate", [True, False], ids=["migrations", "no migrations"])
+def test_tables_and_refusals(project, mariadb, migrate):
+    settings = project.settings
+    settings["DATABASES"]["default"] = mariadb.create_database() | {"TEST": {"MIGRATE": migrate}}
+    del settings["COORDINATION"]["STORES"]["database"]
+    settings["INSTALLED_APPS"] += [
+        f"django.contrib.{app}" for app in ("contenttypes", "auth", "admin")
+    ]
+    settings["SILENCED_SYSTEM_CHECKS"] = [f"admin.E{number}" for number in range(403, 411)]
+    settings["SILENCED_SYSTEM_CHECKS"] += ["admin.W411", "concord.W126"]
+
+    done = project.python("-m", "django", "test", "--noinput", "tests.user_suites.on_mysql")
+
+    assert "Ran 5 tests" in done.stderr

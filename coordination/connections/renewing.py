@@ -1,12 +1,19 @@
 """Which of this thread's connections to databases are given up between two pieces of work."""
 
 from contextlib import suppress
+from typing import Any
+from weakref import WeakSet
 
 import django.db
 from django.db import connections
-from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.backends.base.base import NO_DB_ALIAS, BaseDatabaseWrapper
+from django.db.backends.signals import connection_created
 
+from coordination import testmode
 from coordination.connections.database_errors import left_standby
+
+_persistent: WeakSet[BaseDatabaseWrapper] = WeakSet()
+"""During tests: the connections that CONN_MAX_AGE keeps open in Concord's threads."""
 
 
 def close_old_connections() -> None:
@@ -30,6 +37,8 @@ def release_connections() -> None:
             with suppress(django.db.Error):
                 _close_if_standby(connection)
                 connection.close_if_unusable_or_obsolete()
+            if connection.connection is not None and testmode.active():
+                _persistent.add(connection)
 
 
 def return_pooled_connections() -> None:
@@ -69,3 +78,19 @@ def _close_if_standby(connection: BaseDatabaseWrapper) -> None:
         return
     if not (connection.in_atomic_block or raw.closed):
         left_standby(connection)
+
+
+def _close_before_test_database_is_dropped(*, connection: BaseDatabaseWrapper, **_: Any) -> None:
+    # Django makes this connection to clone or drop a test database, which must then be unused.
+    if connection.alias != NO_DB_ALIAS:
+        return
+    while _persistent:
+        idle = _persistent.pop()
+        idle.inc_thread_sharing()
+        try:
+            idle.close()
+        finally:
+            idle.dec_thread_sharing()
+
+
+connection_created.connect(_close_before_test_database_is_dropped)

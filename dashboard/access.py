@@ -16,6 +16,8 @@ from django.shortcuts import render, resolve_url
 from django.urls import reverse
 from django.views.decorators.cache import never_cache
 
+from coordination.connections import tenants
+
 VIEW: Final = "coordination.view_transactionrecord"
 
 _Rest = ParamSpec("_Rest")
@@ -24,6 +26,8 @@ View = Callable[Concatenate[HttpRequest, _Rest], HttpResponseBase]
 
 def may_view(user: Any) -> bool:
     """Whether `user` may see transactions, locks, events and verdicts."""
+    if tenants.current():
+        return False  # they are those of all tenants
     return bool(user.is_authenticated and user.is_active and user.has_perm(VIEW))
 
 
@@ -90,6 +94,8 @@ def viewer_required(view: View[_Rest]) -> View[_Rest]:
         if not request.user.is_authenticated:
             return login_required(view, login_url=sign_in())(request, *args, **kwargs)
         try:
+            if tenants.current():
+                raise PermissionDenied("This shows all tenants: open it in the public schema.")
             if not may_view(request.user):
                 raise PermissionDenied(f"This needs the permission {VIEW}.")
             return view(request, *args, **kwargs)

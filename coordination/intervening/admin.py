@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from django.contrib import admin, messages
 from django.contrib.admin import helpers
-from django.db import router
 from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponse
 from django.template.response import TemplateResponse
 
 from coordination import conf
+from coordination.connections import tenants
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.intervening.failures import told
 from coordination.intervening.reasons import (
@@ -105,8 +105,10 @@ class ReadOnlyAdmin(ModelAdmin):
         return found.using(conf.current().transactions.using)
 
     def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        if tenants.current():
+            return False  # the rows are those of all tenants
         # A MySQL database has none of these tables.
-        has_table = vendor_supports(router.db_for_read(self.model), self.model._meta.model_name)
+        has_table = vendor_supports(conf.current().transactions.using, self.model._meta.model_name)
         return has_table and super().has_view_permission(request, obj)
 
     def has_add_permission(self, request: HttpRequest) -> bool:

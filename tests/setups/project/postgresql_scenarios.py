@@ -9,6 +9,7 @@ import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from importlib import import_module
+from types import SimpleNamespace
 from uuid import uuid4
 
 import django
@@ -149,6 +150,7 @@ def tenants():
         cursor.execute("SELECT DISTINCT schemaname FROM pg_tables WHERE tablename ^@ 'concord_'")
         assert cursor.fetchall() == [(connection.schema_name,)]
     steps = (
+        operators,
         outbox,
         async_callers,
         recovery,
@@ -166,6 +168,24 @@ def tenants():
 
 def by_tenant(schema_context):
     return [schema_context(name)(notes)() for name in ("north", "south")]
+
+
+def operators(schema_context):
+    from django.contrib.admin import AdminSite
+
+    from coordination.intervening.admin import ReadOnlyAdmin
+    from coordination.models import Transaction
+    from dashboard.access import may_view
+
+    superuser = SimpleNamespace(is_authenticated=True, is_active=True, has_perm=lambda name: True)
+
+    def visible():
+        admin = ReadOnlyAdmin(Transaction, AdminSite())
+        return admin.has_view_permission(SimpleNamespace(user=superuser)), may_view(superuser)
+
+    assert visible() == (True, True)
+    with schema_context("north"):
+        assert visible() == (False, False)
 
 
 def outbox(schema_context):

@@ -22,10 +22,9 @@ def decide(gid: str, standing: Standing, *, reason: str, by: str) -> Standing | 
     hit("tx.register.after")
     if held is not standing.due:
         reason = f"its register on {standing.register!r} held it already"
+    if held is Outcome.ABORTED and standing.reason:
+        reason = standing.reason  # of a no vote, whose process may not have reached the register
     try:
-        if held is Outcome.ABORTED and not standing.reason:
-            # The no was recorded earlier, by a process that did not reach the register.
-            reason = store().refusal(gid) or reason
         return store().decide(gid, held, reason=reason, by=by, held=True)
     except StoreUnavailable as error:
         raise _untold(gid, error) from error

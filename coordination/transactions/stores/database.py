@@ -81,10 +81,6 @@ TODAY = "SELECT floor(extract(epoch FROM clock_timestamp()) / 86400)::int"
 TRACEPARENT = """
 SELECT coalesce(data #>> '{branches,0,traceparent}', '') FROM concord_event
 WHERE object = 'transaction' AND name = %s AND version = 1"""
-REFUSAL = """
-SELECT participant || ' voted no: ' || reason FROM concord_branch
-WHERE transaction_id = %s AND vote = 'no' AND NOT starts_with(reason, 'never asked for')
-ORDER BY voted_at, seq LIMIT 1"""
 THEN_SIGNATURE = "SELECT then_signature FROM concord_transaction WHERE gid = %s"
 
 
@@ -316,11 +312,6 @@ class DatabaseStore:
     def unfinished(self, *, after: str, limit: int) -> list[str]:
         """Transactions that have not ended, in gid order, behind `after`."""
         return [row[0] for row in self._ask(UNFINISHED, after, limit)]
-
-    def refusal(self, gid: str) -> str | None:
-        """Return the first no vote with its reason, or None if no branch has voted no."""
-        rows = self._ask(REFUSAL, gid)
-        return rows[0][0] if rows else None
 
     def then_signature(self, gid: str) -> dict[str, Any] | None:
         """The continuation of a transaction, if it has one."""

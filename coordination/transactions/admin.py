@@ -3,6 +3,7 @@
 from typing import TYPE_CHECKING, Any
 
 from django.contrib import admin, messages
+from django.db.models import QuerySet
 from django.http import HttpRequest
 
 from coordination.intervening.actors import display_name
@@ -14,6 +15,7 @@ from coordination.intervening.admin import (
     deed,
 )
 from coordination.transactions import operations
+from coordination.transactions.coordinator import store
 from coordination.transactions.tables import Branch, Transaction
 from coordination.transactions.types import Outcome
 
@@ -33,6 +35,10 @@ class BranchInline(BranchTable):
     ordering = ("seq",)
     extra = 0
     can_delete = False
+
+    def get_queryset(self, request: HttpRequest) -> QuerySet[Branch]:
+        """Read the coordinator's database, where a router may choose a replica."""
+        return super().get_queryset(request).using(store().using)
 
     def has_add_permission(self, request: HttpRequest, obj: Any = None) -> bool:
         return False

@@ -16,7 +16,7 @@ from django.db import connections
 
 from coordination import clock, conf
 from coordination.connections.database import StatementRefused
-from coordination.connections.renewing import release_connections
+from coordination.connections.renewing import without_pool
 from coordination.transactions import dispatch, runner, together
 from coordination.transactions.branches.answer import NOT_NOW
 from coordination.transactions.pace import Votes
@@ -94,13 +94,16 @@ class Batch:
     def _watch(self) -> None:
         """See to the others when a body holds them up."""
         due = clock.monotonic() + HOLD_S
+        for alias, database in connections.settings.items():
+            # The body that waits for these votes may hold the pool's last connection.
+            if database["OPTIONS"].get("pool"):
+                connections[alias] = without_pool(alias)
         try:
             while not self._ended.wait(WATCH_S):
                 try:
                     if self._prepared and clock.monotonic() >= self._vote_due + VOTES_WAIT_S:
                         self._vote()
                         Batch.pace = self.pace.disturbed()
-                        release_connections()  # the next body may need it from a small pool
                     if clock.monotonic() >= due:
                         self._pass_on()
                 except Exception:

@@ -52,6 +52,22 @@ def test_pages_show_rows_and_offer_no_editing(undecided: Transaction) -> None:
     assert b"bank.b.deposit" in branches.content
 
 
+class StaleReplica:
+    """Reads Concord's models from a database that does not have their rows."""
+
+    def db_for_read(self, model, **hints):
+        return "bank_a" if model._meta.app_label == "coordination" else None
+
+
+def test_branches_of_a_transaction_are_not_read_from_a_replica(undecided, settings) -> None:
+    client = operator("view_transaction", "view_branch")
+    settings.DATABASE_ROUTERS = [StaleReplica()]
+
+    page = client.get(reverse("admin:coordination_transaction_change", args=[undecided.gid]))
+
+    assert b"bank.a.deposit" in page.content
+
+
 @pytest.mark.parametrize("standing", ["undecided", "unfinished", "ended", "heuristic"])
 def test_rows_are_filtered_by_where_they_stand(undecided: Transaction, standing: str) -> None:
     page = operator("view_transaction").get(reverse(LIST), {"standing": standing})

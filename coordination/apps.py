@@ -25,6 +25,7 @@ class CoordinationConfig(AppConfig):
         from coordination import (
             checks,  # noqa: F401  registers by import
             schema,
+            server_checks,  # noqa: F401
             tenant_checks,  # noqa: F401
             testmode,
         )

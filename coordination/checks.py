@@ -18,6 +18,7 @@ from django.db import connections
 from coordination import conf, failpoints, registry
 from coordination.connections.redis import RedisStore
 from coordination.connections.redis_address import identity_of, is_redis, listed
+from coordination.connections.redis_django import locations_of
 from coordination.connections.sqlite import require_supported_version
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
 from coordination.kernel.nearest import unknown_message
@@ -243,9 +244,10 @@ def check_redis_is_not_shared(settings: Settings) -> Iterator[CheckMessage]:
         home = identity_of(store.location)
         for user, location in others:
             if identity_of(location) == home:
+                example = "'OPTIONS': {'DB': 2}" if store.cache else "redis://host/1"
                 yield Error(
                     f"The store {store.alias!r} shares its Redis database with {user}.",
-                    hint="Give the store a database of its own, e.g. redis://host/1: "
+                    hint=f"Give the store a database of its own, e.g. {example}: "
                     "cache.clear() is FLUSHDB.",
                     id="concord.E009",
                 )
@@ -253,7 +255,7 @@ def check_redis_is_not_shared(settings: Settings) -> Iterator[CheckMessage]:
 
 def _redis_users() -> Iterator[tuple[str, str]]:
     for alias, cache in django_settings.CACHES.items():
-        for location in listed(cache.get("LOCATION") or ()):
+        for location in locations_of(cache):
             yield f"CACHES[{alias!r}]", location
     app = broker.celery_app()
     if app is not None:

@@ -59,6 +59,21 @@ def test_credential_provider_of_the_cache_logs_in_every_connection(settings, ser
     assert registry.redis_store("redis").call("PING") == asyncio.run(ping()) == b"PONG"
 
 
+def test_e009_store_without_a_database_of_its_own_would_be_flushed(settings):
+    configure(settings, "redis://host", {"USING": "default"}, CONNECTION_POOL_KWARGS={"db": 3})
+
+    (error,) = errors()
+
+    assert error.id == "concord.E009"
+    assert "'DB'" in error.hint
+
+
+def test_e150_is_registered(settings):
+    configure(settings, "redis://host", {"BACKEND": "zookeeper", "LOCATION": "host:port"})
+
+    assert [error.id for error in errors()] == ["concord.E150"]
+
+
 def test_store_follows_an_override_of_caches(settings):
     configure(settings, "redis://one/1", {"USING": "default"})
     assert registry.redis_store("redis").address == "redis://one/1"

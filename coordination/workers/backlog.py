@@ -41,7 +41,9 @@ def _asked(connection: Any, names: Iterable[str]) -> dict[str, int]:
     for name in names:
         try:
             found[name] = channel.queue_declare(queue=name, passive=True).message_count
-        except connection.channel_errors:
+        except connection.channel_errors as error:
+            if str(error.reply_code) != "404":
+                raise  # a queue that is locked or forbidden is not an empty one
             # There is no such queue, and RabbitMQ closes the channel of whoever asks for one.
             found[name] = 0
             if not getattr(channel, "is_open", True):

@@ -32,6 +32,15 @@ def test_rabbitmq_says_what_waits(app: Celery, kind: str) -> None:
     until(lambda: backlog.backlog(wanted) == wanted)
 
 
+def test_queue_that_may_not_be_inspected_is_not_reported_as_empty(app: Celery) -> None:
+    name = f"test.{secrets.token_hex(4)}"
+    with app.connection_for_write() as connection:
+        connection.default_channel.queue_declare(name, exclusive=True)
+        until(lambda: backlog.backlog(["no.such"]) == {"no.such": 0})
+
+        assert backlog.backlog([name]) is None
+
+
 def test_a_broker_that_is_frozen_says_nothing_and_holds_nobody_up(
     app: Celery, rabbitmq_url: str, servers: Servers
 ) -> None:

@@ -117,7 +117,7 @@ def _meanwhile(form: Any, opened_at: datetime) -> str:
     differing = [
         f"{form.fields[name].label or name} is now {form.initial.get(name)!r}"
         for name in form.changed_data
-        if name != SHOWN and name in form.fields
+        if name in form.initial
     ]
     if differing:
         told += f". Unlike here, {', '.join(differing)}"

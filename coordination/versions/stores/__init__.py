@@ -13,6 +13,12 @@ def version_store(alias: str) -> VersionStore:
     """The optimistic names of a store. Raises NotSupportedByStore before anything is sent."""
     settings = registry.settings_of(alias)
     if settings.backend == DATABASE:
+        if (vendor := registry.vendor_of(settings)) not in ("postgresql", "sqlite"):
+            raise NotSupportedByStore(
+                f"Store {alias!r} is a {vendor} database, but optimistic names need PostgreSQL, "
+                "SQLite or Redis. Pass using= with the alias of such a store.",
+                store=alias,
+            )
         return DatabaseVersions(alias, using=settings.using)
     if settings.backend in (ZOOKEEPER, RABBITMQ):
         raise NotSupportedByStore(

@@ -33,7 +33,7 @@ def unfiltered(base_qs: Any, using: str) -> models.QuerySet[Any]:
 
 def row_key(row: models.Model, home: type[models.Model]) -> Any:
     """Return the row's primary key in the table of `home`, as the database would return it."""
-    return home._meta.pk.to_python(row._get_pk_val(home._meta))  # type: ignore[attr-defined]
+    return home._meta.pk.to_python(row._get_pk_val(home._meta))
 
 
 def unguarded_managers(

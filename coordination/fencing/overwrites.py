@@ -100,7 +100,7 @@ def _compared(row: models.Model, fields: Fields) -> Iterable["models.Field[Any, 
 
 
 def _builds_on_column(row: models.Model, field: "models.Field[Any, Any]") -> bool:
-    value = row.__dict__.get(field.attname)
+    value: Any = row.__dict__.get(field.attname)
     if not hasattr(value, "resolve_expression"):
         return False
     parts = value.flatten() if hasattr(value, "flatten") else [value]

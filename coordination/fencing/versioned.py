@@ -10,7 +10,7 @@ from coordination.versions.queryset import VersionedManager, VersionedQuerySet
 M = TypeVar("M", bound=models.Model)
 
 
-class FencedVersionedQuerySet(FencedQuerySet[M], VersionedQuerySet[M]):
+class FencedVersionedQuerySet(FencedQuerySet[M], VersionedQuerySet[M]):  # type: ignore[override]
     """Writes need a token and advance the version."""
 
 

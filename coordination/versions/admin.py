@@ -27,7 +27,7 @@ class _AdminFormMixin(VersionedFormMixin):
         return _meanwhile(self, opened_at)
 
 
-class VersionedForm(_AdminFormMixin, forms.ModelForm):  # type: ignore[type-arg,misc]
+class VersionedForm(_AdminFormMixin, forms.ModelForm):  # type: ignore[type-arg]
     """The admin's form. Elsewhere use `VersionedFormMixin`, which names no other user."""
 
 

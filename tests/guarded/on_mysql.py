@@ -69,13 +69,13 @@ def main():
     with tables("default"):
         for test in tests:
             for arguments in cases(test):
-                print(test.__name__, arguments)  # noqa: T201 - the last line names the failure
+                print(test.__name__, arguments)
                 test(using="default", **arguments)
                 passed += 1
                 with connection.cursor() as cursor:
                     for model in reversed(TABLES):
                         cursor.execute(f"DELETE FROM {model._meta.db_table}")
-    print(passed)  # noqa: T201
+    print(passed)
 
 
 if __name__ == "__main__":

@@ -7,6 +7,7 @@ import weakref
 from collections.abc import Callable
 from inspect import ismethod
 from itertools import count
+from types import MethodType
 from typing import Literal
 
 logger = logging.getLogger(__name__)
@@ -71,10 +72,17 @@ def register(
 
 def _add(event: Event, callback: Callback) -> None:
     key, remove = next(_keys), _callbacks.pop
-    if ismethod(callback):
-        _callbacks[key] = event, weakref.WeakMethod(callback, lambda _: remove(key, None))
-    else:
+    if not ismethod(callback):
         _callbacks[key] = event, lambda: callback
+        return
+    # Not WeakMethod: it fails at exit if its own callback frees it.
+    owner, function = weakref.ref(callback.__self__, lambda _: remove(key, None)), callback.__func__
+
+    def bound() -> Callback | None:
+        instance = owner()
+        return None if instance is None else MethodType(function, instance)
+
+    _callbacks[key] = event, bound
 
 
 def run(event: Event) -> list[object]:

@@ -44,10 +44,20 @@ def _drop_inherited_connections() -> None:
             pool._closed = True  # `close()` would end the parent's sessions
             _inherited.append(pools_by_alias.pop(wrapper.alias))
         if wrapper.connection is not None and wrapper.autocommit and not wrapper.in_atomic_block:
-            _inherited.append(wrapper.connection)
+            _close_socket(wrapper.connection)
             wrapper.connection = None
             if hasattr(wrapper, "search_path_set_schemas"):  # as django-tenants does in `close()`
                 wrapper.search_path_set_schemas = None
+
+
+def _close_socket(connection: Any) -> None:
+    """Close only this process's descriptor, so that the session still ends with the parent."""
+    _inherited.append(connection)
+    if not connection.closed:
+        # The number stays taken: an old cursor must not write to whatever would get it next.
+        null = os.open(os.devnull, os.O_RDWR)
+        os.dup2(null, connection.fileno(), inheritable=False)
+        os.close(null)
 
 
 def _drop_broker_connections() -> None:

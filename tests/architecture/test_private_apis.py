@@ -31,10 +31,10 @@ PRIVATE = {
     "Django": {
         "django.core.cache.backends.db:BaseDatabaseCache": "self._table",
         "django.db.backends.base.base:BaseDatabaseWrapper": (
-            "_commit self.atomic_blocks self.run_on_commit self.needs_rollback"
+            "_close _commit self.atomic_blocks self.run_on_commit self.needs_rollback"
         ),
-        "django.db.models:Model": "_save_table _do_update",
-        "django.db.models:QuerySet": "_update _clone self._for_write",
+        "django.db.models:Model": "_save_table _do_update _get_pk_val",
+        "django.db.models:QuerySet": "_clone self._for_write",
         "django.db.transaction:Atomic": "self._from_testcase",
         "django.http:StreamingHttpResponse": "self._resource_closers",
     },

@@ -59,7 +59,7 @@ def use_database_store(project):
 def test_tests_on_sqlite_in_memory(project, development, arguments):
     use_database_store(project)
 
-    assert "Ran 7 tests" in django_test(project, f"{SUITES}.plain", *arguments)
+    assert "Ran 9 tests" in django_test(project, f"{SUITES}.plain", *arguments)
 
 
 def test_pytest_on_sqlite_ignores_the_configured_sidecar(project, development):
@@ -67,7 +67,7 @@ def test_pytest_on_sqlite_ignores_the_configured_sidecar(project, development):
     store = project.settings["COORDINATION"]["STORES"]["database"]
     store["OPTIONS"] = store["OPTIONS"] | {"LOCATION": str(development / "locks")}
 
-    assert "7 passed" in run_pytest(project, "plain", "--no-migrations")
+    assert "9 passed" in run_pytest(project, "plain", "--no-migrations")
 
 
 def test_run_without_a_test_database_uses_a_temporary_sidecar(project, development):
@@ -82,7 +82,7 @@ def test_tests_on_postgresql_without_migrations(project, arguments):
     project.database["TEST"] = {"MIGRATE": False}
     project.database["CONN_MAX_AGE"] = None
 
-    assert "Ran 7 tests" in django_test(project, f"{SUITES}.plain", *arguments)
+    assert "Ran 9 tests" in django_test(project, f"{SUITES}.plain", *arguments)
 
 
 @pytest.mark.usefixtures("all_stores")

@@ -5,11 +5,13 @@
 import asyncio
 from concurrent.futures import ThreadPoolExecutor
 
+from django.core.cache import cache, caches
 from django.db import connection, connections, transaction
 from django.test import SimpleTestCase, TestCase, TransactionTestCase
 
 from coordination import counter, distributed_transaction, lock, queue
 from coordination.exceptions import QueueFull
+from tests.setups.project.shop.models import Entry
 
 
 class InTestCase(TestCase):
@@ -42,6 +44,17 @@ class InTestCase(TestCase):
         with self.assertRaises(QueueFull):
             bounded.publish(2)
         assert bounded.purge() == 1
+
+    def test_its_transaction_defers_nothing(self):
+        queue("mail", using="redis").publish(1)
+        assert queue("mail", using="redis").stats().ready == 1
+        cache.set("key", 1)
+        cache.delete_on_commit("key")
+        assert cache.get("key") is None
+
+    def test_write_back_cache_loads_the_rows_of_the_test(self):
+        entry = Entry.objects.create(note="uncommitted")
+        assert caches["entries"].get(f"entry:{entry.id}") == "uncommitted"
 
     async def test_async_calls_share_the_transaction(self):
         await queue("mail").apublish(1)

@@ -82,12 +82,12 @@ def test_run_after_without_use_tz(anywhere, name, settings, aware):
     assert echo.get_result(result.id).status == "READY"
 
 
-def test_running_task_is_not_reported_lost_when_the_clocks_go_forward(database, name, settings):
+def test_lost_worker_is_reported_on_time_when_the_clocks_go_back(database, name, settings):
     settings.USE_TZ, settings.TIME_ZONE = False, "America/New_York"
     result = echo.using(queue_name=name).enqueue(1)
     call = TaskRow.objects.get().call
 
-    with time_machine.travel(datetime(2025, 3, 9, 6, 59, 50, tzinfo=UTC).timestamp()) as clock:
+    with time_machine.travel(datetime(2025, 11, 2, 5, 59, 50, tzinfo=UTC).timestamp()) as clock:
         results.begin(result.id, call, receipt="1.a", is_last=True, using=database.database)
         clock.shift(20)
         assert echo.get_result(result.id).status == "RUNNING"

@@ -114,6 +114,7 @@ def members(cls, *, inherited):
         if is_concord(base):
             found |= _declared_members(base)
         elif inherited:
+            found = {name: ("", []) for name, _ in _instance_attributes(base)} | found
             found |= {name: inspect_value(it, method=True) for name, it in _public(vars(base))}
     if hasattr(cls, "_meta"):
         if not inherited:
@@ -140,17 +141,22 @@ def _public(namespace):
             yield name, value
 
 
+def _instance_attributes(cls):
+    """Return the name and the annotation, if any, of each attribute that a method assigns."""
+    try:
+        source = inspect.getsource(cls)
+    except (OSError, TypeError):
+        return []
+    return re.findall(r"self\.([a-z]\w*)(?:: ([^=\n]+))?(?= = |, self)", source)
+
+
 def _declared_members(cls):
     found = {name: inspect_value(value, method=True) for name, value in _public(vars(cls))}
     # Python calls these itself, so only their results matter.
     found |= {name: ("", found[name][1]) for name in PROTOCOLS & found.keys()}
     if issubclass(cls, enum.Enum):
         return found | {name: inspect_value(member) for name, member in cls.__members__.items()}
-    try:
-        source = inspect.getsource(cls)
-    except (OSError, TypeError):
-        source = ""
-    for name, annotation in re.findall(r"self\.([a-z]\w*)(?:: ([^=\n]+))?(?= = |, self)", source):
+    for name, annotation in _instance_attributes(cls):
         found.setdefault(name, ("", annotated_classes(annotation, cls.__module__)))
     has_fields = dataclasses.is_dataclass(cls) or issubclass(cls, tuple)
     for name, annotation in _public(inspect.get_annotations(cls)):

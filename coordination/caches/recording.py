@@ -13,6 +13,7 @@ from coordination import conf
 from coordination.connections import database
 from coordination.connections.database import Statement, StatementRefused
 from coordination.kernel.events import Event
+from coordination.kernel.texts import note_text, storable
 from coordination.observing import interventions
 from coordination.observing.interventions import intervention
 from coordination.observing.projections import Step
@@ -35,7 +36,8 @@ _CLEAR: Final = "DELETE FROM concord_intervention WHERE object = 'cache'"
 def append(kind: str, alias: str, *, actor: str, data: Mapping[str, Any]) -> None:
     """Record what somebody does to the cache with this alias. Raises what `database.run` does."""
     settings = conf.current()
-    values = (kind, alias, settings.node, actor, json.dumps(data), alias)
+    data = {key: storable(each) if isinstance(each, str) else each for key, each in data.items()}
+    values = (kind, alias, settings.node, note_text(actor, what="actor"), json.dumps(data), alias)
     for left in reversed(range(_TRIES)):
         try:
             database.run(settings.transactions.using, Statement(_APPEND, values))

@@ -244,11 +244,9 @@ class Counter:
 
 
 def _by_hand(actor: str, reason: str) -> tuple[str, str]:
-    actor = note_text(actor or "", what="actor")
     require_actor(actor)
-    reason = note_text(reason, what="reason") if isinstance(reason, str) else reason
     require_reason(reason)
-    return actor, reason
+    return note_text(actor, what="actor"), note_text(reason, what="reason")
 
 
 class CounterFunction:

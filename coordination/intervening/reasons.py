@@ -6,7 +6,6 @@ from typing import Final
 
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.reprs import short_repr
-from coordination.kernel.texts import unstorable_reason
 
 REASON_LENGTH_MIN: Final = 10
 REASON_LENGTH_MAX: Final = 500
@@ -17,7 +16,6 @@ def require_actor(actor: str) -> None:
     """Raises InvalidArgument without an actor."""
     if not actor:
         raise InvalidArgument("an actor is needed: who does it?")
-    _require_storable(actor, what="actor")
 
 
 def require_reason(reason: object) -> None:
@@ -28,9 +26,3 @@ def require_reason(reason: object) -> None:
             f"{short_repr(reason)}: "
             "it stays in the history."
         )
-    _require_storable(reason, what="reason")
-
-
-def _require_storable(text: object, *, what: str) -> None:
-    if isinstance(text, str) and (problem := unstorable_reason(text)):
-        raise InvalidArgument(f"{what} {short_repr(text)} holds {problem}. Remove it.")

@@ -9,6 +9,7 @@ from django.db.models.functions import Now
 from coordination import conf
 from coordination.connections.orm_isolation import read_committed
 from coordination.intervening.reasons import require_actor, require_reason
+from coordination.kernel.texts import note_text
 from coordination.observing.records import Violation
 
 
@@ -20,6 +21,7 @@ def acknowledge(violations: Sequence[int], *, actor: str, reason: str) -> int:
     """
     require_actor(actor)
     require_reason(reason)
+    actor, reason = note_text(actor, what="actor"), note_text(reason, what="reason")
     using = conf.current().transactions.using
     found = Violation.objects.using(using).filter(id__in=violations)
     with read_committed(using):

@@ -14,6 +14,7 @@ from coordination import conf
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
 from coordination.intervening.reasons import require_actor, require_reason
 from coordination.kernel.reprs import short_repr
+from coordination.kernel.texts import note_text
 from coordination.queues.api import Queue, queue
 from coordination.queues.options import count
 from coordination.queues.sweeps import carrying
@@ -136,6 +137,7 @@ def order(wanted: Order, *, actor: str, reason: str, within_s: float = WITHIN_S)
     require_reason(reason)
     _require_sense(wanted)
     using = conf.current().transactions.using
+    actor, reason = note_text(actor, what="actor"), note_text(reason, what="reason")
     told = {
         "verb": wanted.verb.value,
         "store": wanted.place.store,

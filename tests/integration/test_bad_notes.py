@@ -5,8 +5,10 @@ from uuid import uuid4
 import pytest
 
 from coordination import counter, lock, queue
+from coordination.caches import operations as cache_operations
 from coordination.exceptions import InvalidArgument
 from coordination.membership.api import Membership
+from coordination.observing.tables import Event
 from coordination.observing.verdicts import acknowledge
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -39,6 +41,10 @@ def test_an_odd_character_does_not_stop_an_adjustment(store):
     assert (change.actor, change.reason) == ("a\N{REPLACEMENT CHARACTER}b", f"{REASON}?")
 
 
-def test_an_operation_that_records_its_reason_in_the_database_names_an_odd_character():
-    with pytest.raises(InvalidArgument, match="NUL"):
-        acknowledge([1], actor="ada", reason=f"{REASON}\x00")
+def test_an_odd_character_does_not_stop_an_operation_that_the_database_records():
+    odd = {"actor": "a\x00b", "reason": f"{REASON}\x00\ud800"}
+
+    assert acknowledge([1], **odd) == 0
+    cache_operations.invalidate("default", "any", **odd)
+
+    assert {each.actor for each in Event.objects.all()} == {"a\N{REPLACEMENT CHARACTER}b"}

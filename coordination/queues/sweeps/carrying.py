@@ -28,6 +28,7 @@ from coordination.exceptions import (
     StoreUnavailable,
 )
 from coordination.failpoints import hit
+from coordination.kernel.texts import note_text
 from coordination.pauses import pause_ms
 from coordination.queues.declared import declared
 from coordination.queues.operating import STEP
@@ -191,7 +192,7 @@ def stop(op: str, *, actor: str) -> bool:
         SweepState.RUNNING,
         state=SweepState.STOPPED,
         ended_at=timezone.now(),
-        ended_by=actor,
+        ended_by=note_text(actor, what="actor"),
         error="",
     )
 

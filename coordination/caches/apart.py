@@ -5,6 +5,7 @@ from typing import TypeVar
 
 from django.db import connections
 
+from coordination.connections.renewing import without_pool
 from coordination.threads import Threads, bind
 
 THREADS = 4
@@ -20,10 +21,7 @@ def apart(call: Callable[[], T], *, using: str) -> T:
 
 def _without_pool(call: Callable[[], T], using: str) -> T:
     # Each waiting caller holds a pooled connection, so together they may hold all of them.
-    connection = connections[using]
-    options = connection.settings_dict["OPTIONS"]
-    if options.get("pool"):
-        connection.settings_dict = connection.settings_dict | {"OPTIONS": options | {"pool": False}}
+    connections[using] = without_pool(using)
     try:
         return call()
     finally:

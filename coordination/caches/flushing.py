@@ -10,7 +10,8 @@ lease has passed finds the other's token, and writes nothing.
 """
 
 import uuid
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from django.core.exceptions import ObjectDoesNotExist, ValidationError
@@ -20,6 +21,7 @@ from coordination import clock, failpoints
 from coordination.caches.behind import Behind, Change
 from coordination.caches.stores.journal import Entry, Held, Journal
 from coordination.caches.stores.redis import SHARDS
+from coordination.connections.database import in_transaction
 from coordination.connections.deadlines import reaching, writing
 from coordination.exceptions import ConflictError
 from coordination.identity import identity
@@ -145,7 +147,7 @@ class Flusher:
         )
         if not letters.exists():
             return
-        with writing(self._behind.using):
+        with _transaction(self._behind.using):
             try:
                 self._fence(self._held.tokens)
             except Fenced:
@@ -203,7 +205,7 @@ class Flusher:
 
     def _commit(self, entries: Sequence[Entry], *, careful: bool) -> "list[Refused[Entry]]":
         """One transaction; what the source refuses. Raises Fenced where a shard is another's."""
-        with writing(self._behind.using):
+        with _transaction(self._behind.using):
             marks = self._fence({entry.shard for entry in entries})
             new = [entry for entry in entries if not _is_known(entry, marks[entry.shard])]
             refused: list[Refused[Entry]] = []
@@ -296,6 +298,17 @@ class Flusher:
             mark.token = self._held.tokens[entry.shard]
         changed = [marks[shard] for shard in {entry.shard for entry in entries}]
         watermarks.move(self._behind.using, changed)
+
+
+@contextmanager
+def _transaction(using: str) -> Iterator[None]:
+    """Run a batch at READ COMMITTED: at a stricter level, other writers of its rows abort it."""
+    begins = connections[using].vendor == "postgresql" and not in_transaction(using)
+    with writing(using):
+        if begins:
+            with connections[using].cursor() as cursor:
+                cursor.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
+        yield
 
 
 def _is_known(entry: Entry, mark: "CacheWatermark") -> bool:

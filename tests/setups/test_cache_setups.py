@@ -67,6 +67,12 @@ def test_delete_on_commit_writes_nothing_to_a_replica(project):
     project.python("-m", SCENARIOS, "atomic_requests_on_a_replica")
 
 
+def test_flush_runs_at_read_committed_whatever_the_default(project):
+    project.database["OPTIONS"] = {"options": "-c default_transaction_isolation=serializable"}
+
+    project.python("-m", SCENARIOS, "isolation_of_a_flush")
+
+
 GUNICORN = [
     *(sys.executable, "-m", "gunicorn", WSGI, "--bind", "fd://{fd}", "--preload"),
     *("--workers", str(WORKERS), "--timeout", str(TIMEOUT_S)),

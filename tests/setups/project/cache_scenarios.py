@@ -107,6 +107,19 @@ def atomic_requests_on_a_replica():
     assert cache.get("total") is None
 
 
+def isolation_of_a_flush():
+    call_command("migrate", run_syncdb=True, verbosity=0)
+    with connection.cursor() as cursor:
+        cursor.execute(
+            "ALTER TABLE shop_entry ADD CHECK "
+            "(current_setting('transaction_isolation') = 'read committed')"
+        )
+    caches["entries"].set("entry:1", "flushed")
+
+    assert caches["entries"].flush()
+    assert notes() == {1: "flushed"}
+
+
 if __name__ == "__main__":
     django.setup()
     globals()[sys.argv[1]]()

@@ -39,7 +39,7 @@ def _drop_inherited_connections() -> None:
     for wrapper in inherited:
         if not hasattr(wrapper, "vendor"):
             continue
-        pools_by_alias = getattr(wrapper, "_connection_pools", {})
+        pools_by_alias: Any = getattr(wrapper, "_connection_pools", {})
         if (pool := pools_by_alias.get(wrapper.alias)) in inherited:
             pool._closed = True  # `close()` would end the parent's sessions
             _inherited.append(pools_by_alias.pop(wrapper.alias))
@@ -64,7 +64,7 @@ def _drop_broker_connections() -> None:
     """Do what Celery does only in a child of `multiprocessing`."""
     pools.connections.clear()
     pools.producers.clear()
-    for app in list(_state._get_active_apps()):
+    for app in list(_state._get_active_apps()):  # type: ignore[attr-defined]
         app._pool = None
         if "amqp" in vars(app):
             app.amqp._producer_pool = None
@@ -81,7 +81,7 @@ def _make_connections_greenlet_local() -> None:
 
 def _make_psycopg_cooperative() -> None:
     """Choose again what psycopg chose on import: its C wait function blocks every greenlet."""
-    waiting.DefaultSelector = selectors.DefaultSelector  # type: ignore[attr-defined,misc]
+    waiting.DefaultSelector = selectors.DefaultSelector  # type: ignore[attr-defined]
     if "PSYCOPG_WAIT_FUNC" not in os.environ:
         waiting.wait = waiting.wait_poll
 

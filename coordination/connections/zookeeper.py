@@ -304,7 +304,7 @@ class ZooKeeperStore:
             life.forked()
 
 
-class _Handler(SequentialThreadingHandler):  # type: ignore[misc]
+class _Handler(SequentialThreadingHandler):
     """Runs kazoo's threads as Concord's own, so that no greenlet of them survives a fork."""
 
     def __init__(self) -> None:

@@ -25,24 +25,34 @@ PRIVATE = {
     },
     "asgiref": {"asgiref.sync:AsyncToSync": "executors"},
     "celery": {
+        "celery._state": "_get_active_apps",
+        "celery.app.amqp:AMQP": "Queues _producer_pool",
+        "celery.app.amqp:Queues": "create_missing= self.aliases",
+        "celery.app.base:Celery": "_pool",
+        "celery.app.routes:Router": "create_missing= lookup_route route",
         "celery.beat:Scheduler": "self._heap",
         "celery.worker.state": "active_requests all_total_count reserved_requests",
     },
     "Django": {
         "django.core.cache.backends.db:BaseDatabaseCache": "self._table",
         "django.db.backends.base.base:BaseDatabaseWrapper": (
-            "_close _commit self.atomic_blocks self.run_on_commit self.needs_rollback"
+            "_close _commit self._thread_ident self.atomic_blocks self.run_on_commit self.needs_rollback"
         ),
+        "django.db.backends.postgresql.base:DatabaseWrapper": "_connection_pools",
         "django.db.models:Model": "_save_table _do_update _get_pk_val",
         "django.db.models:QuerySet": "_clone self._for_write",
         "django.db.transaction:Atomic": "self._from_testcase",
         "django.http:StreamingHttpResponse": "self._resource_closers",
+        "django.test:SimpleTestCase": "_callSetUp",
+        "django.test.runner": "_worker_id",
+        "django.test.utils": "_TestState",
+        "django.utils.connection:BaseConnectionHandler": "self._connections",
     },
     "django-tasks": {"coordination.django_tasks.framework:TaskResult": "_return_value"},
     "kazoo": {
         "kazoo.client:KazooClient": "_call self._connection",
         "kazoo.protocol.connection:ConnectionHandler": (
-            "self._socket self._read_sock self._write_sock"
+            "_invoke self._socket self._read_sock self._write_sock"
         ),
         "kazoo.protocol.serialization": (
             "CheckVersion Create Delete GetChildren2 GetData MultiHeader SetData Sync Transaction "
@@ -50,17 +60,22 @@ PRIVATE = {
         ),
     },
     "psycopg": {
-        "psycopg:Connection": "wait self.lock",
+        "psycopg:Connection": "wait self.lock self._adapters",
         "psycopg.errors": "error_from_result",
         "psycopg.generators": "fetch_many",
         "psycopg.waiting": "Ready Wait",
+        "psycopg_pool:ConnectionPool": "self._closed",
     },
     "redis": {
         "redis.asyncio.connection:AbstractConnection": "redis_connect_func= driver_info=",
         "redis.connection:AbstractConnection": "_get_socket redis_connect_func= driver_info=",
     },
 }
-OF_PYTHON = {"asyncio": "_get_running_loop", "_thread:RLock": "_is_owned"}
+OF_PYTHON = {
+    "_thread:RLock": "_is_owned",
+    "asyncio": "_get_running_loop _set_running_loop",
+    "threading": "_active",
+}
 USES = [
     (path, name)
     for objects in (*PRIVATE.values(), OF_PYTHON)

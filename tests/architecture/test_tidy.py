@@ -52,7 +52,9 @@ def test_no_function_is_longer_than_70_lines() -> None:
 
 
 def test_every_file_says_by_its_name_what_it_holds() -> None:
-    assert_none([name(path) for path in files() if path.stem in NAMES_THAT_SAY_NOTHING])
+    vague = {name(path) for path in files() if path.stem in NAMES_THAT_SAY_NOTHING}
+    # Django requires this name of a database backend's module.
+    assert_none(sorted(vague - {"tests/setups/project/rotating/base.py"}))
 
 
 def test_no_test_sleeps() -> None:

@@ -36,7 +36,8 @@ PRIVATE = {
     "Django": {
         "django.core.cache.backends.db:BaseDatabaseCache": "self._table",
         "django.db.backends.base.base:BaseDatabaseWrapper": (
-            "_close _commit self._thread_ident self.atomic_blocks self.run_on_commit self.needs_rollback"
+            "_close _commit self._thread_ident self.atomic_blocks self.run_on_commit "
+            "self.needs_rollback"
         ),
         "django.db.backends.postgresql.base:DatabaseWrapper": "_connection_pools",
         "django.db.models:Model": "_save_table _do_update _get_pk_val",

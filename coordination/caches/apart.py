@@ -22,6 +22,11 @@ def apart(call: Callable[[], T], *, using: str) -> T:
 def _without_pool(call: Callable[[], T], using: str) -> T:
     # Each waiting caller holds a pooled connection, so together they may hold all of them.
     connections[using] = without_pool(using)
+    return tidy(call)
+
+
+def tidy(call: Callable[[], T]) -> T:
+    """`call()`, in a thread for whose connections no request's end sees to."""
     try:
         return call()
     finally:

@@ -11,7 +11,7 @@ from django.core.cache.backends.base import default_key_func
 from django.db import Error as DatabaseError
 
 from coordination import clock
-from coordination.caches.apart import apart
+from coordination.caches.apart import apart, tidy
 from coordination.caches.backend import CoherentCache
 from coordination.caches.behind import Behind
 from coordination.caches.durability import CachePromise
@@ -219,7 +219,7 @@ class WriteBackCache(CoherentCache):
     async def in_thread(self, call: Callable[[], T], *, calls: int = 1) -> T:
         """As for every cache; there the source may be asked, or room waited for."""
         calls += self._calls(self.tiers.journal_options.wait_ms)
-        return await super().in_thread(call, calls=calls)
+        return await super().in_thread(lambda: tidy(call), calls=calls)
 
     def _wait_ms(self, wait: Any) -> int:
         if wait is None:

@@ -81,7 +81,7 @@ class CoherentCache(AsynchronousCache):
         return self.tiers.near.held
 
     def get(
-        self, key: Any, default: Any = None, version: int | None = None, client: None = None
+        self, key: Any, default: Any = None, version: int | None = None, client: object = None
     ) -> Any:
         """The value, or `default` where there is none. `client` is django-redis's: None."""
         if client is not None:

@@ -70,6 +70,21 @@ def _until(met: Callable[[], bool]) -> None:
         threading.Event().wait(0.05)
 
 
+def test_store_finds_the_primary_by_the_sentinels_of_a_django_redis_cache(
+    location: str, own_redis: OwnRedis, settings: Settings
+) -> None:
+    sentinels = [each.split(":") for each in location.split("/")[2].split(",")]
+    options = {"CLIENT_CLASS": "django_redis.client.SentinelClient", "SENTINELS": sentinels}
+    settings.CACHES = {"default": {"LOCATION": "redis://orders/1", "OPTIONS": options}}
+    store = {"BACKEND": "redis", "USING": "default", "OPTIONS": {"DB": 2}}
+    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}}
+
+    assert counter("n").add() == 1
+
+    with own_redis.client() as client:
+        assert list(client.info("keyspace")) == ["db0", "db2"]  # db0 is the fixture's
+
+
 def test_when_the_primary_dies_everything_goes_on_with_the_replica(
     location: str, own_redis: OwnRedis, replica: OwnRedis, settings: Settings
 ) -> None:

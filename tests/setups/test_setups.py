@@ -164,6 +164,6 @@ def test_store_and_cache_with_the_settings_of_django_redis(project):
         "LOCATION": stores["redis"]["LOCATION"],
         "OPTIONS": options,
     }
-    stores["redis"] = {"BACKEND": "redis", "USING": "legacy"}
+    stores["redis"] = {"BACKEND": "redis", "USING": "legacy", "OPTIONS": {"DB": 5}}
 
     project.passes("plain")

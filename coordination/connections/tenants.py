@@ -5,10 +5,11 @@ work that moves to another thread or process has to take the tenant along. The p
 optional: its backend is recognized by its `set_tenant` method.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cache
+from importlib import import_module
 from typing import Any
 
 from asgiref.sync import sync_to_async
@@ -64,7 +65,7 @@ def current() -> Tenants:
     if not aliases():
         return {}
     # Creating a connection object here would make the tasks that this one starts share it.
-    existing: list[Any] = connections.all(initialized_only=True)
+    existing: Sequence[Any] = connections.all(initialized_only=True)
     return {
         each.alias: Selection(each.tenant, each.include_public_schema)
         for each in existing
@@ -138,11 +139,11 @@ def _load(alias: str, schema: str) -> Any:
                 "schema. Restore the schema, or discard the work.",
                 store=alias,
             )
-    from django_tenants.postgresql_backend.base import FakeTenant
-    from django_tenants.utils import get_tenant_database_alias, get_tenant_model
-
-    rows = get_tenant_model()._base_manager.using(get_tenant_database_alias())
-    return rows.filter(schema_name=schema).first() or FakeTenant(schema)
+    utils = import_module("django_tenants.utils")
+    rows = utils.get_tenant_model()._base_manager.using(utils.get_tenant_database_alias())
+    # schema_context() also takes a schema that has no row.
+    fake = import_module("django_tenants.postgresql_backend.base").FakeTenant
+    return rows.filter(schema_name=schema).first() or fake(schema)
 
 
 def _select(tenants: Tenants) -> None:

@@ -23,7 +23,11 @@ PRIVATE = {
         "amqp:Connection": "sock frame_writer self.channels",
         "amqp.method_framing": "frame_writer",
     },
-    "asgiref": {"asgiref.sync:AsyncToSync": "executors"},
+    "asgiref": {
+        "asgiref.sync": "_restore_context",
+        "asgiref.sync:AsyncToSync": "executors",
+        "asgiref.sync:SyncToAsync": "thread_sensitive_context threadlocal",
+    },
     "celery": {
         "celery._state": "_get_active_apps",
         "celery.app.amqp:AMQP": "Queues _producer_pool",

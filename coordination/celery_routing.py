@@ -24,7 +24,7 @@ def direct_to(name: str) -> dict[str, Any]:
     queues: Any = current_app.amqp.queues
     if not is_known(name):
         # A registry of its own, so that the project's workers do not start to consume the queue.
-        queues = current_app.amqp.Queues((), create_missing=True)
+        queues = current_app.amqp.Queues([], create_missing=True)
     return {
         "router": Router(app=current_app),
         "queue": queues[name],

@@ -20,7 +20,7 @@ from coordination.connections.redis_options import ConnectionOptions, parse_opti
 from coordination.connections.redis_wire import Wire, WireLost, left, reason
 
 IDLE_MAX = 32
-_CLASSES: Mapping[str, type[AbstractConnection]] = {
+_CLASSES: Mapping[str, Any] = {
     "redis": Connection,
     "rediss": SSLConnection,
     "unix": UnixDomainSocketConnection,
@@ -127,7 +127,8 @@ class Pool(Idle[Wire, Late]):
         return {}
 
     def _connection(self, *, patience_s: float, **place: object) -> AbstractConnection:
-        return _CLASSES[self._options.scheme](
+        connection_class: type[AbstractConnection] = _CLASSES[self._options.scheme]
+        return connection_class(
             **{
                 **self._options.socket,
                 **place,

@@ -91,7 +91,7 @@ class ZooKeeperStore:
         self.alias = alias
         self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
         self.requested_session_ms: int = limits.get("session_ms", SESSION_MS)
-        self.session_ms = self.requested_session_ms
+        self.session_ms: int = self.requested_session_ms
         """The session timeout that a server granted last; before that, the requested one."""
         self.hosts, _, path = location.partition("/")
         self.root = f"/{path.strip('/')}" if path.strip("/") else ""

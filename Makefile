@@ -5,8 +5,7 @@ BIN := $(VENV)/bin
 PYTHON := $(BIN)/python
 PIP := $(PYTHON) -m pip install --quiet --disable-pip-version-check
 DEBIAN_PACKAGES := python3-venv postgresql redis-server rabbitmq-server pgbouncer \
-	libzookeeper-java default-jre-headless chromium-headless-shell \
-	mariadb-server-core mariadb-client-core
+	libzookeeper-java default-jre-headless chromium-headless-shell
 PURE_TESTS := tests/unit tests/architecture
 ONLY ?=
 MINUTES ?= 60
@@ -29,6 +28,7 @@ up: $(VENV)/.runtime servers ## Run everything here: servers, web, workers, demo
 test: ## Run every check and test against real servers, installing them on Debian
 	@.ci/packages $(DEBIAN_PACKAGES)
 	@$(MAKE) --no-print-directory setup servers static-checks
+	@.ci/mariadb $(VENV)/mariadb
 	$(PYTHON) -m tests.second_look
 	$(BIN)/pytest -m alone tests/faults
 

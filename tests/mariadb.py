@@ -4,6 +4,7 @@ import os
 import secrets
 import shutil
 import subprocess
+import sys
 import tempfile
 import threading
 from collections.abc import Iterator
@@ -17,6 +18,8 @@ import pytest
 from config.servers.ports import free_port
 from tests.conftest import missing
 
+UNPACKED = f"{sys.prefix}/mariadb/usr/sbin"
+"""Where `.ci/mariadb` puts the server."""
 DRIVER = """
 import pymysql
 pymysql.version_info = (2, 2, 1, "final", 0)
@@ -51,7 +54,7 @@ class MariaDB:
 @contextmanager
 def running_mariadb() -> Iterator[MariaDB]:
     """Start a server on an empty data directory, and kill it at the end of the block."""
-    path = os.pathsep.join([os.environ["PATH"], "/usr/sbin"])
+    path = os.pathsep.join([os.environ["PATH"], "/usr/sbin", UNPACKED])
     program = shutil.which("mariadbd", path=path) or missing("mariadb-server-core")
     server = MariaDB(free_port())
     with tempfile.TemporaryDirectory(prefix="mariadb-") as folder:
@@ -59,6 +62,7 @@ def running_mariadb() -> Iterator[MariaDB]:
         data.mkdir()
         command = [
             *(program, "--no-defaults", f"--datadir={data}", f"--socket={folder}/socket"),
+            f"--basedir={Path(program).resolve().parents[1]}",
             *(f"--port={server.port}", "--bind-address=127.0.0.1"),
             # Without accounts the server needs no system tables, which take seconds to install.
             "--skip-grant-tables",

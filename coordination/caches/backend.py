@@ -14,6 +14,7 @@ from django.core.signals import setting_changed
 from coordination.caches.asynchronous import AsynchronousCache
 from coordination.caches.committing import delete_on_commit
 from coordination.caches.computing import Steps, Wanted, compute
+from coordination.caches.keys import base_prefix
 from coordination.caches.near import Held
 from coordination.caches.options import UNNAMED, CacheOptions, parse_options
 from coordination.caches.reading import Ticket, reading
@@ -265,7 +266,10 @@ class CoherentCache(AsynchronousCache):
 
 def name_of(params: Mapping[str, Any]) -> str:
     """What tells an entry of `CACHES` from others in its Redis database."""
-    return str(params.get("KEY_PREFIX") or "default")
+    prefix = params.get("KEY_PREFIX")
+    # Not `prefix or ...`, which would evaluate a lazy prefix here.
+    is_unset = prefix is None or (type(prefix) in (int, bool) and not prefix)
+    return "default" if is_unset else base_prefix(prefix) or "default"
 
 
 def tiers_of(location: str, params: Mapping[str, Any], *, kind: type[Tiers]) -> Tiers:

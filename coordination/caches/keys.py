@@ -1,14 +1,17 @@
 """Cache keys as they are named in Redis: Django's `make_key`, memoised only where that is safe."""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from functools import partial
+from types import NoneType
 from typing import TYPE_CHECKING, Any
 
 from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import BaseCache, default_key_func, memcache_key_warnings
 
+from coordination.caches.apart import tidy
 from coordination.caches.tiers import Tiers
 from coordination.connections import tenants
 from coordination.connections.event_loop import blocks_orm_thread
@@ -24,6 +27,9 @@ _pinned: ContextVar[Mapping[tuple[int, int, int], bytes] | None] = ContextVar(
     "pinned cache keys", default=None
 )
 """Names that an async call has made in advance, by the ids of backend, key and version."""
+
+_base_prefixes: dict[int, tuple[object, str]] = {}
+"""By the id of a lazy prefix. Each entry holds the prefix too, so that its id is not reused."""
 
 
 class KeyedCache(BaseCache):
@@ -133,6 +139,27 @@ class KeyedCache(BaseCache):
             yield
         finally:
             _pinned.reset(token)
+
+
+def base_prefix(prefix: object) -> str:
+    """Return a KEY_PREFIX as text; a lazy one as it is outside any request.
+
+    The result names the cache, so it must not depend on the tenant that a thread served first.
+    """
+    if type(prefix) in (str, int, NoneType):
+        return str(prefix)
+
+    def render() -> str:
+        try:
+            return str(prefix)
+        except (AttributeError, LookupError):  # it needs a current tenant
+            return ""
+
+    if id(prefix) not in _base_prefixes:
+        with ThreadPoolExecutor(1) as thread:
+            text = thread.submit(lambda: Context().run(lambda: tidy(render))).result()
+        _base_prefixes[id(prefix)] = prefix, text
+    return _base_prefixes[id(prefix)][1]
 
 
 def _check_text(value: object, *, what: str) -> None:

@@ -17,6 +17,7 @@ from coordination.caches.behind import Behind
 from coordination.caches.durability import CachePromise
 from coordination.caches.flushing import Flusher
 from coordination.caches.journal_options import KEYS, Durability, parse_journal
+from coordination.caches.keys import base_prefix
 from coordination.caches.options import CacheOptions
 from coordination.caches.schemas import key_layout
 from coordination.caches.stores.journal import Journal
@@ -167,11 +168,12 @@ class WriteBackCache(CoherentCache):
         """See `CoherentCache`."""
         super().stand_on(tiers)
         self.tiers.journalled.loaded_life_ms = super()._life_ms(self.default_timeout) or None
+        prefix = base_prefix(self.key_prefix)
         if self.key_func is default_key_func:
-            self.tiers.behind.prefix = f"{self.key_prefix}:"
+            self.tiers.behind.prefix = f"{prefix}:"
         if not self._inherits("make_key"):
             self.tiers.behind.version = str(self.version)
-        if (layout := key_layout(self.key_func, self.key_prefix)) is not None:
+        if (layout := key_layout(self.key_func, prefix)) is not None:
             self.tiers.behind.tenant_keys = layout
 
     def delete_on_commit(self, *keys: Any, version: int | None = None) -> None:

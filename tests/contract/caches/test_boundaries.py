@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from contextvars import ContextVar
+from uuid import uuid4
 
 import pytest
 from asgiref.sync import sync_to_async
@@ -130,6 +131,30 @@ def test_tenants_do_not_see_each_others_values(make, tenancy):
 
     select("north")
     assert cache.get_many(["invoices", "report"]) == {"invoices": "north", "report": "north"}
+
+
+@pytest.mark.parametrize("default", [("public",), ()], ids=["default-tenant", "no-default"])
+def test_backends_with_a_lazy_prefix_agree_whichever_tenant_created_them(make, default):
+    current, unique = ContextVar("current"), uuid4().hex
+    prefix = lazy(lambda: f"{current.get(*default)}-{unique}", str)()
+    current.set("north")
+    first = make(KEY_PREFIX=prefix)
+    first.set("invoices", "old")
+    current.set("south")
+    second = make(KEY_PREFIX=prefix)
+    assert second.get("invoices") is None
+
+    current.set("north")
+    second.set("invoices", "new")
+
+    assert first.get("invoices") == "new"
+
+
+def test_lazy_prefix_that_never_changes_names_the_same_cache_as_its_text(make):
+    plain = make()
+    plain.set("key", 1)
+
+    assert make(KEY_PREFIX=lazy(lambda: plain.key_prefix, str)()).get("key") == 1
 
 
 async def test_concurrent_tasks_keep_their_tenants(make):

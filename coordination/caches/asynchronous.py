@@ -40,9 +40,9 @@ class AsynchronousCache(KeyedCache):
         value: Any,
         timeout: float | None = DEFAULT_TIMEOUT,
         version: int | None = None,
-    ) -> None:
+    ) -> Any:
         """See `set`."""
-        await self._with_keys([key], version, lambda: self.set(key, value, timeout, version))
+        return await self._with_keys([key], version, lambda: self.set(key, value, timeout, version))
 
     async def aadd(
         self,

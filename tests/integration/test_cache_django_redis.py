@@ -130,6 +130,34 @@ def test_lock_excludes_a_process_that_still_runs_django_redis(make):
         lock.release()
 
 
+@pytest.mark.parametrize("token", [None, "worker-7"])
+def test_expiry_of_a_lock_can_be_changed_by_its_key(make, token):
+    cache = make()
+    lock = cache.lock("import", timeout=60)
+    lock.acquire(token=token)
+
+    assert cache.expire("import", 600)
+    assert tens(cache.ttl("import")) == 600
+    assert cache.persist("import")
+    assert cache.ttl("import") is None
+    assert lock.owned()
+
+
+def test_lock_can_be_released_by_its_key_after_a_clear(make):
+    cache = make()
+    cache.clear()
+    lock = cache.lock("import", timeout=600)
+    lock.acquire()
+
+    assert tens(cache.ttl("import")) == 600
+    assert cache.delete("import")
+    assert not lock.locked()
+
+
+async def test_aset_returns_the_result_of_set(make):
+    assert await make().aset("key", 1) is await make(RedisCache).aset("key", 1) is True
+
+
 @pytest.mark.parametrize(
     "options",
     [

@@ -71,7 +71,8 @@ class InheritedValues(RedisValues):
 
     def changing(self, verb: str) -> Script:
         """See `RedisValues.changing`."""
-        return InheritingScript(self, verb, "remove" if verb == "delete" else "write")
+        manner = {"delete": "remove", "touch": "touch"}.get(verb, "write")
+        return InheritingScript(self, verb, manner)
 
     def former_key(self, key: Argument) -> Argument:
         """Return django-redis's name for a key, or a key that never exists."""

@@ -4,6 +4,7 @@ It is loaded in every run of pytest where Concord is installed, so it imports Dj
 test asks for the fixture.
 """
 
+import inspect
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
@@ -44,10 +45,18 @@ def pytest_pycollect_makeitem(
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """A contract commits for real, in every database: tell pytest-django, if it is there."""
-    if not getattr(getattr(item, "cls", None), CONTRACT, False):
-        return
-    item.add_marker(pytest.mark.participant_contract)
+    """Mark the tests that commit for real, so that pytest-django flushes the databases."""
+    if getattr(getattr(item, "cls", None), CONTRACT, False):
+        item.add_marker(pytest.mark.participant_contract)
+        _mark_transactional(item, databases="__all__")
+    elif "concord" in getattr(item, "fixturenames", ()) and inspect.iscoroutinefunction(
+        getattr(item, "obj", None)
+    ):
+        # Its queries run in another thread, outside the transaction that `db` rolls back.
+        _mark_transactional(item)
+
+
+def _mark_transactional(item: pytest.Item, **options: str) -> None:
     unmarked = item.get_closest_marker("django_db") is None
     if unmarked and item.config.pluginmanager.hasplugin("django"):
-        item.add_marker(pytest.mark.django_db(transaction=True, databases="__all__"))
+        item.add_marker(pytest.mark.django_db(transaction=True, **options))

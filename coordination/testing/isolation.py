@@ -2,11 +2,12 @@
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from django.conf import settings
+from django.core.signals import setting_changed
 from django.db import connections
-from django.test import override_settings
+from django.utils.text import format_lazy
 
 from coordination import conf, registry
 from coordination.connections import namespace
@@ -30,16 +31,36 @@ UPDATE concord_lock SET sole = '' WHERE sole IS DISTINCT FROM ''
 def isolated_servers() -> Iterator[Namespace]:
     """Use a new namespace on Redis, ZooKeeper and RabbitMQ, and a new prefix in every cache."""
     outer, test = namespace.current, Namespace()
-    caches = {
-        alias: {**entry, "KEY_PREFIX": f"{entry.get('KEY_PREFIX') or ''}{test.name}"}
-        for alias, entry in settings.CACHES.items()
-    }
     with ExitStack() as cleanup:
         cleanup.callback(_delete_data, test)
         cleanup.callback(namespace.switch, outer)
         namespace.switch(test)
-        cleanup.enter_context(override_settings(CACHES=caches))
+        cleanup.enter_context(_extended_cache_prefixes(test.name))
         yield test
+
+
+@contextmanager
+def _extended_cache_prefixes(suffix: str) -> Iterator[None]:
+    # Not `override_settings`, whose blocks must nest: pytest-django's fixture `settings` may end
+    # its own later, and would bring this one back for all following tests.
+    entries: list[dict[str, Any]] = list(settings.CACHES.values())
+    prefixes = [entry.get("KEY_PREFIX", "") for entry in entries]
+
+    def assign(values: list[Any], *, enter: bool) -> None:
+        for entry, value in zip(entries, values, strict=True):
+            entry["KEY_PREFIX"] = value
+        setting_changed.send(sender=None, setting="CACHES", value=settings.CACHES, enter=enter)
+
+    try:
+        assign([_extended(prefix, suffix) for prefix in prefixes], enter=True)
+        yield
+    finally:
+        assign(prefixes, enter=False)
+
+
+def _extended(prefix: object, suffix: str) -> object:
+    """A prefix that is no str may depend on the current tenant, so it stays lazy."""
+    return prefix + suffix if type(prefix) is str else format_lazy("{}{}", prefix, suffix)
 
 
 @contextmanager

@@ -1,9 +1,14 @@
 """`published`, `messages` and `drain` of the fixture `concord`, and the mixin's guard."""
 
+from contextlib import ExitStack
+from contextvars import ContextVar
+
 import pytest
+from django.conf import settings as django_settings
 from django.core.cache import caches
 from django.db import transaction
-from django.test import TestCase
+from django.test import TestCase, override_settings
+from django.utils.functional import lazy
 
 from coordination import (
     counter,
@@ -126,6 +131,28 @@ def test_data_outside_the_sandbox_is_hidden_and_kept():
         with sandbox():
             assert state() == (0, None, None, None)
         assert state() == (1, 1, 1, 1)
+
+
+def test_lazy_cache_prefix_still_separates_tenants(settings):
+    tenant = ContextVar("tenant", default="north")
+    settings.CACHES = {
+        "default": settings.CACHES["default"] | {"KEY_PREFIX": lazy(tenant.get, str)()}
+    }
+
+    with sandbox():
+        caches["default"].set("invoices", "north")
+        tenant.set("south")
+        assert caches["default"].get("invoices") is None
+
+
+def test_prefix_is_restored_if_another_setting_is_restored_later():
+    before = caches["default"].key_prefix
+
+    # The order of pytest's teardown for a test that takes `settings` and then `concord`.
+    with ExitStack() as settings_fixture, sandbox():
+        settings_fixture.enter_context(override_settings(APPEND_SLASH=False))
+
+    assert django_settings.CACHES["default"].get("KEY_PREFIX", "") == before
 
 
 def test_mixin_after_testcase_is_rejected():

@@ -99,7 +99,7 @@ def test_mixin_isolates_parallel_tests_on_every_store(project, node):
 
 
 def test_fixture_isolates_tests_under_xdist(project, development):
-    assert "4 passed" in run_pytest(project, "with_fixture", "-n", "2")
+    assert "7 passed" in run_pytest(project, "with_fixture", "-n", "2")
     assert redis_keyspace(project) == b"# Keyspace"
 
 

@@ -196,6 +196,9 @@ class Pipeline:
         connection = self._connection
         assert connection is not None
         if connection.connection is not self.raw or self.raw.closed:
+            # Celery closes it after each task. The server still runs what was sent before that.
+            for exchange in self._under_way:
+                exchange.unheard = False
             self.lose(psycopg.OperationalError("it was closed"))
         elif self._under_way:
             wait(self._under_way[-1])

@@ -34,6 +34,7 @@ from coordination.connections.database_errors import (
     discard,
     translate,
 )
+from coordination.connections.renewing import is_pooled
 from coordination.exceptions import CoordinationError
 
 logger = logging.getLogger(__name__)
@@ -239,7 +240,7 @@ class Pipeline:
         self._in_block = self._pgconn.transaction_status != TransactionStatus.IDLE
         # Whoever wants the connection for himself asks for this first, Django's cursors included.
         connection.ensure_connection = self.finish  # type: ignore[method-assign]
-        if connection.settings_dict["OPTIONS"].get("pool"):
+        if is_pooled(connection):
             connection.close = partial(self._finish_and_close, connection)  # type: ignore[method-assign]
         self._pgconn.enter_pipeline_mode()
         return not self._in_block

@@ -1,6 +1,7 @@
 """Which of this thread's connections to databases are given up between two pieces of work."""
 
 from contextlib import suppress
+from functools import cache
 from typing import Any
 from weakref import WeakSet
 
@@ -11,6 +12,11 @@ from django.db.backends.signals import connection_created
 
 from coordination import testmode
 from coordination.connections.database_errors import left_standby
+
+POOLING_PACKAGES = ("dj_db_conn_pool.", "django_db_geventpool.")
+"""The backends of django-db-connection-pool and django-db-geventpool have pools of their own."""
+POOL_OPTIONS = ("pool", "MAX_CONNS", "REUSE_CONNS")
+POOL_ATTRIBUTES = ("pool", "get_new_connection", "_set_autocommit", "_close", "close")
 
 _persistent: WeakSet[BaseDatabaseWrapper] = WeakSet()
 """During tests: the connections that CONN_MAX_AGE keeps open in Concord's threads."""
@@ -54,22 +60,46 @@ def holds_pooled(connection: BaseDatabaseWrapper) -> bool:
     return getattr(connection.connection, "_pool", None) is not None
 
 
+def is_pooled(connection: BaseDatabaseWrapper) -> bool:
+    """Return whether `close()` returns the connection to Django's pool or to its backend's."""
+    backend: Any = type(connection)
+    return bool(connection.settings_dict["OPTIONS"].get("pool")) or _unpooled(backend) is not None
+
+
 def has_pools() -> bool:
     """Return whether any database uses Django's connection pool."""
     return any(each["OPTIONS"].get("pool") for each in connections.settings.values())
 
 
 def without_pool(using: str) -> BaseDatabaseWrapper:
-    """Return a new connection object that bypasses Django's pool.
+    """Return a new connection object that bypasses Django's pool, or that of its backend.
 
     For a thread that needs a second connection while it holds one: if all holders of the pool's
     connections asked it for another, they would wait for each other.
     """
     connection = connections.create_connection(using)
-    options = dict(connection.settings_dict["OPTIONS"])
-    options.pop("pool", None)
+    given = connection.settings_dict["OPTIONS"]
+    options = {name: value for name, value in given.items() if name not in POOL_OPTIONS}
     connection.settings_dict = {**connection.settings_dict, "OPTIONS": options}
+    backend: Any = type(connection)
+    if connection.vendor == "postgresql" and (unpooled := _unpooled(backend)) is not None:
+        connection.__class__ = unpooled
     return connection
+
+
+@cache
+def _unpooled(backend: type[BaseDatabaseWrapper]) -> type[BaseDatabaseWrapper] | None:
+    """Return a subclass that connects and closes without the backend's pool; None without one."""
+    if not _has_own_pool(backend):
+        return None
+    wrappers = (each for each in backend.__mro__ if issubclass(each, BaseDatabaseWrapper))
+    plain = next(each for each in wrappers if not _has_own_pool(each))
+    attributes = {name: getattr(plain, name) for name in POOL_ATTRIBUTES}
+    return type(backend.__name__, (backend,), attributes)
+
+
+def _has_own_pool(backend: type[BaseDatabaseWrapper]) -> bool:
+    return any(each.__module__.startswith(POOLING_PACKAGES) for each in backend.__mro__)
 
 
 def _close_if_standby(connection: BaseDatabaseWrapper) -> None:

@@ -43,7 +43,7 @@ PRIVATE = {
             "_close _commit self._thread_ident self.atomic_blocks self.run_on_commit "
             "self.needs_rollback"
         ),
-        "django.db.backends.postgresql.base:DatabaseWrapper": "_connection_pools",
+        "django.db.backends.postgresql.base:DatabaseWrapper": "_connection_pools _set_autocommit",
         "django.db.models:Model": "_save_table _do_update _get_pk_val",
         "django.db.models:QuerySet": "_clone self._for_write",
         "django.db.transaction:Atomic": "self._from_testcase",

@@ -1,9 +1,11 @@
 """Concord on PostgreSQL connections that the project configures: setup, isolation, replicas."""
 
 import asyncio
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
+from types import SimpleNamespace
 
 import psycopg
 import pytest
@@ -14,7 +16,7 @@ from django.test import RequestFactory
 
 from coordination import counter, queue
 from coordination.caches import relaying as removals
-from coordination.connections import replicas
+from coordination.connections import blocks, database, replicas
 from coordination.connections.postgresql_pool import Pool
 from coordination.exceptions import StoreUnavailable
 from coordination.locks.continuations import rows as continuations
@@ -138,6 +140,57 @@ def test_connection_class_of_djangos_pool_is_used(monkeypatch):
         patch.setitem(connection.settings_dict["OPTIONS"], "pool", {"connection_class": WithToken})
 
         assert own_setting("application_name") == "token"
+
+
+@pytest.mark.parametrize("package", ["dj_db_conn_pool", "django_db_geventpool"])
+def test_pool_of_a_third_party_backend_is_bypassed(monkeypatch, package):
+    class Exhausted(type(connections["default"])):
+        __module__ = f"{package}.backends.postgresql.base"
+
+        def get_new_connection(self, conn_params):
+            raise OperationalError("the pool is exhausted")
+
+    class OfProject(Exhausted):
+        def get_connection_params(self):
+            return super().get_connection_params() | {"application_name": "token"}
+
+    with transaction.atomic(), monkeypatch.context() as patch:
+        patch.setitem(sys.modules, "pooled.base", SimpleNamespace(DatabaseWrapper=OfProject))
+        patch.setitem(connection.settings_dict, "ENGINE", "pooled")
+        patch.setitem(connection.settings_dict["OPTIONS"], "MAX_CONNS", 1)
+
+        assert own_setting("application_name") == "token"
+        with blocks.outside_transaction("default"):
+            assert execute("default", "SHOW application_name") == [("token",)]
+
+
+def test_connection_is_idle_when_it_returns_to_a_third_party_pool():
+    statuses = []
+
+    class Pooled(type(connections["default"])):
+        __module__ = "dj_db_conn_pool.backends.postgresql.base"
+
+        def _close(self):
+            statuses.append(self.connection.pgconn.pipeline_status)
+            super()._close()
+
+    def post_and_close():
+        connections["default"] = Pooled(connection.settings_dict)
+        database.post("default", database.Statement("SELECT 1"))
+        connection.close()
+
+    with other_thread() as thread:
+        thread.submit(post_and_close).result()
+
+    assert statuses == [psycopg.pq.PipelineStatus.OFF]
+
+
+def test_closing_before_an_unawaited_reply_is_not_reported_as_a_failure(caplog):
+    database.post("default", database.Statement("SELECT 1"))
+    connection.close()  # as Celery does after each task
+
+    assert execute("default", "SELECT 2") == [(2,)]
+    assert "did not take effect" not in caplog.text
 
 
 # Isolation levels

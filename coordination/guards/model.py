@@ -7,7 +7,7 @@ from typing import Any, Self
 
 from django.db import connections, models, router
 
-from coordination.guarded_models import table_of
+from coordination.guarded_models import row_key, table_of
 from coordination.guards import baselines
 
 _loaded: ContextVar[list[Any] | None] = ContextVar("concord_refreshed", default=None)
@@ -44,9 +44,12 @@ class GuardedModel(models.Model):
             super().refresh_from_db(using, fields, *args, **kwargs)
         finally:
             _loaded.reset(reset)
-        # The first is the row itself; the others come from select_related().
-        if loaded:
-            self._refreshed(loaded[0])
+        # The other instances come from select_related(), or from code that `__init__` runs.
+        for fresh in loaded:
+            table: Any = fresh._meta.concrete_model
+            if isinstance(self, table) and row_key(self, table) == row_key(fresh, table):
+                self._refreshed(fresh)
+                break
 
     @classmethod
     def from_db(cls, *args: Any, **kwargs: Any) -> Self:

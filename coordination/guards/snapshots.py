@@ -2,6 +2,7 @@
 
 import copy
 import json
+import math
 import pickle
 from collections.abc import Iterable
 from contextlib import suppress
@@ -41,7 +42,8 @@ def take(values: Iterable[tuple[str, Any]]) -> Snapshot:
         elif isinstance(value, memoryview):
             snapshot[name] = bytes(value)
         else:
-            with suppress(TypeError, copy.Error):  # left out, like a deferred field
+            # A value that cannot be copied is left out, like a deferred field.
+            with suppress(TypeError, RecursionError, copy.Error):
                 snapshot[name] = copy.deepcopy(value)
     return snapshot
 
@@ -64,12 +66,16 @@ def equal(one: Any, other: Any) -> bool:
         return one.astimezone(UTC) == other.astimezone(UTC)
     if hasattr(one, "resolve_expression") or hasattr(other, "resolve_expression"):
         return False
-    with suppress(ValueError):  # an array has no truth value
+    # An array has no truth value, and a custom `__eq__` may accept only its own class.
+    with suppress(ValueError, AttributeError, TypeError):
         if one == other:
             return True
+        # Without `__eq__`, compare the attributes: equal sets may have different pickles.
+        if type(one).__eq__ is object.__eq__ and one.__reduce_ex__(2) == other.__reduce_ex__(2):
+            return True
     try:
-        return pickle.dumps(one) == pickle.dumps(other)  # NaN, or a class without `__eq__`
-    except (pickle.PicklingError, AttributeError, TypeError):
+        return pickle.dumps(one) == pickle.dumps(other)  # NaN, or nested objects without `__eq__`
+    except (pickle.PicklingError, AttributeError, RecursionError, TypeError):
         return False
 
 
@@ -98,13 +104,23 @@ def stored_value(field: "models.Field[Any, Any]", value: Any) -> Any:
         value = scalar.get_prep_value(value)
     except (TypeError, ValueError, ValidationError):
         return UNKNOWN
-    if isinstance(scalar, models.DecimalField) and value is not None:
+    return value if value is None or _is_stored_unchanged(scalar, value) else UNKNOWN
+
+
+def _is_stored_unchanged(scalar: Any, value: Any) -> bool:
+    if isinstance(scalar, models.DecimalField):
         _, digits, exponent = value.as_tuple()
-        if not value.is_finite() or -exponent > scalar.decimal_places:
-            return UNKNOWN
-        if len(digits) > _SQLITE_DIGITS:
-            return UNKNOWN
-    return value
+        is_rounded = not value.is_finite() or -exponent > scalar.decimal_places
+        return not is_rounded and len(digits) <= _SQLITE_DIGITS
+    if isinstance(scalar, models.CharField):  # excess trailing spaces are cut off without an error
+        return scalar.max_length is None or len(value) <= scalar.max_length
+    if isinstance(scalar, models.DurationField):  # PostgreSQL also accepts text
+        return isinstance(value, timedelta)
+    if isinstance(scalar, models.TimeField):
+        return value.tzinfo is None
+    if isinstance(scalar, models.FloatField):  # SQLite stores NaN as NULL
+        return not math.isnan(value)
+    return True
 
 
 def _stored_json(field: Any, value: Any) -> Any:

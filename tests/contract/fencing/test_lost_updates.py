@@ -2,15 +2,18 @@
 
 import copy
 import pickle
+from datetime import UTC, time
 from decimal import Decimal
 
 import pytest
 from asgiref.sync import async_to_sync
-from django.db import connections, transaction
+from django.db import connections, models, transaction
 from django.db.models import F
+from django.db.models.signals import post_init
 from django.test.utils import CaptureQueriesContext
 
 from coordination.exceptions import ConflictError, InvalidArgument, StaleToken
+from coordination.guards import snapshots
 from coordination.models import UNFENCED
 from tests.guarded.models import (
     Account,
@@ -169,6 +172,59 @@ def test_every_type_of_column_is_compared_without_false_conflicts(using, name):
     for _ in range(2):
         CHANGES[name](current)
         current.save(token=NEW)
+
+
+def test_refresh_ignores_rows_that_a_post_init_receiver_loads(using):
+    rows, row = create(using, Savings, balance=1)
+    _, other = create(using, balance=2)
+
+    def load_other(**_):
+        Account.objects.using(using).get(pk=other.pk)
+
+    post_init.connect(load_other, sender=Savings)
+    row.refresh_from_db()
+    post_init.disconnect(load_other, sender=Savings)
+    row.save(token=NEW)
+    assert rows.get().fence_token == NEW
+
+
+@pytest.mark.parametrize(
+    ("model", "values"), [(Account, {"name": "a" + " " * 30}), (Profile, {"ratio": float("nan")})]
+)
+def test_value_that_the_database_alters_is_saved_again(using, model, values):
+    rows, row = create(using, model, **values)
+    row.save(token=NEW)
+    assert rows.get().fence_token == NEW
+
+
+@pytest.mark.parametrize(
+    ("field", "value"),
+    [(models.DurationField(), "1 day"), (models.TimeField(), time(1, tzinfo=UTC))],
+)
+def test_value_that_postgresql_converts_is_not_remembered(field, value):
+    assert snapshots.stored_value(field, value) is snapshots.UNKNOWN
+
+
+def test_json_that_is_too_deep_to_copy_is_loaded_and_saved(using):
+    data = []
+    for _ in range(600):
+        data = [data]
+    rows, _ = create(using, Profile, data=data)
+    rows.get().save(token=NEW)
+    assert rows.get().data == data
+
+
+def test_custom_values_are_compared_whatever_their_eq():
+    class Strict(Label):
+        __hash__ = None
+
+        def __eq__(self, other):
+            return self.text == other.text
+
+    assert not snapshots.equal(None, Strict("a"))
+    # 0 and 8 share a slot, so the order of insertion decides the order in a pickle.
+    assert snapshots.equal(Label(set(range(0, 9, 8))), Label(set(range(8, -1, -8))))
+    assert not snapshots.equal(Label({0}), Label({8}))
 
 
 def pickled(row):

@@ -26,8 +26,9 @@ class _FencedFormMixin:
         super().__init__(*args, **kwargs)
         form: Any = self
         if not form.instance._state.adding:
+            # Not from `form.initial`, to which a form may add values such as the current time.
             shown = [
-                str(form.fields[field.name].prepare_value(form.initial.get(field.name)))
+                str(form.fields[field.name].prepare_value(field.value_from_object(form.instance)))
                 for field in form.instance._meta.concrete_fields
                 if field.name in form.fields
             ]
@@ -57,18 +58,25 @@ class FencedAdmin:
     def get_form(
         self, request: HttpRequest, obj: Model | None = None, change: bool = False, **kwargs: Any
     ) -> Any:
-        """Return the admin's form, with the hidden field if the row is fenced."""
+        """Return the admin's form, with the hidden field if it can change a fenced row."""
         own: Any = super()
-        if isinstance(obj, FencedModel):
+        if self._edits_fenced_row(request, obj):
             form = kwargs.get("form") or self.form  # type: ignore[attr-defined]
             kwargs["form"] = extend_form(form, _FencedFormMixin, SHOWN)
         return own.get_form(request, obj, change=change, **kwargs)
 
     def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:
-        """Return the admin's fieldsets, with the hidden field if the row is fenced."""
+        """Return the admin's fieldsets, with the hidden field if they can change a fenced row."""
         own: Any = super()
         fieldsets = own.get_fieldsets(request, obj)
-        return extend_fieldsets(fieldsets, SHOWN) if isinstance(obj, FencedModel) else fieldsets
+        if self._edits_fenced_row(request, obj):
+            return extend_fieldsets(fieldsets, SHOWN)
+        return fieldsets
+
+    def _edits_fenced_row(self, request: HttpRequest, obj: Model | None) -> bool:
+        # A read-only page would display the hidden field as a labelled row.
+        model_admin: Any = self
+        return isinstance(obj, FencedModel) and model_admin.has_change_permission(request, obj)
 
     def save_model(self, request: HttpRequest, obj: Model, form: Any, change: bool) -> None:
         """Save the row of the page."""

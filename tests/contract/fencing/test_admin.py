@@ -1,8 +1,10 @@
 """Fenced rows in Django's admin, which holds no lock."""
 
 import re
+from uuid import uuid4
 
 import pytest
+from django import forms
 from django.contrib import admin
 from django.contrib.auth.models import User
 from django.db.models.signals import post_init
@@ -11,7 +13,7 @@ from django.urls import path
 
 from coordination.fencing.admin import SHOWN, FencedAdmin
 from tests.contract.threads import at_once
-from tests.guarded.models import Account, Owner
+from tests.guarded.models import Account, Owner, Savings, SmallAccount
 
 
 class AccountInline(admin.TabularInline):
@@ -25,12 +27,29 @@ class AccountAdmin(FencedAdmin, admin.ModelAdmin):
     fields = ("name", "balance")
 
 
+class SuggestingForm(forms.ModelForm):
+    def __init__(self, *args, **kwargs):
+        super().__init__(*args, **kwargs)
+        self.initial["name"] = uuid4().hex[:20]
+
+
+class SuggestingAdmin(AccountAdmin):
+    form = SuggestingForm
+
+
+class ReadOnlyAdmin(AccountAdmin):
+    def has_change_permission(self, request, obj=None):
+        return False
+
+
 class OwnerAdmin(FencedAdmin, admin.ModelAdmin):
     inlines = (AccountInline,)
 
 
 site = admin.AdminSite()
 site.register(Account, AccountAdmin)
+site.register(SmallAccount, SuggestingAdmin)
+site.register(Savings, ReadOnlyAdmin)
 site.register(Owner, OwnerAdmin)
 urlpatterns = [path("admin/", site.urls)]
 
@@ -90,6 +109,21 @@ def test_write_between_the_admins_read_and_its_save_is_not_undone(client):
     post_init.connect(write, sender=Account)
     assert "Nothing was saved" in client.post(url, {"name": "b", "balance": 1}).text
     assert stands() == [("a", 2, 6)]
+
+
+def test_initial_value_that_differs_in_each_request_is_no_conflict(client):
+    url = f"/admin/guarded/smallaccount/{account().pk}/change/"
+    shown = re.search(rf'name="{SHOWN}" value="(\w+)"', client.get(url).text)[1]
+
+    assert client.post(url, {"name": "b", "balance": 2, SHOWN: shown}).status_code == 302
+
+
+def test_read_only_page_does_not_display_the_hidden_field(client):
+    row = Savings.objects.fenced(5).create()
+
+    page = client.get(f"/admin/guarded/savings/{row.pk}/change/")
+    assert page.status_code == 200
+    assert SHOWN not in page.text
 
 
 def test_the_admin_adds_and_deletes(client: Client) -> None:

@@ -35,7 +35,7 @@ class Baseline:
     """What an instance knows about its row."""
 
     snapshot: Snapshot = field(default_factory=dict)
-    """Of a fenced row: the values that the instance last read or wrote."""
+    """The values last read or written: of a fenced row, or of a row read without its version."""
     unconfirmed: Snapshot | None = None
     """Of a versioned row: values that the row must have before the instance's version is trusted.
 

@@ -12,6 +12,7 @@ from coordination.connections.blocks import saving
 from coordination.connections.deadlines import writing
 from coordination.exceptions import ConflictError
 from coordination.guarded_models import Assignment, keeps, unfiltered, unguarded_managers
+from coordination.guards import baselines, snapshots
 from coordination.guards.model import GuardedModel
 from coordination.kernel.reprs import short_repr
 from coordination.versions import comparing, uncommitted
@@ -86,9 +87,12 @@ class VersionedModel(GuardedModel):
         self.version = min(version, self.version)
 
     @classmethod
-    def from_db(cls, *args: Any, **kwargs: Any) -> Self:
+    def from_db(cls, db: Any, field_names: Any, values: Any, *args: Any, **kwargs: Any) -> Self:
         """As Django's."""
-        instance = super().from_db(*args, **kwargs)
+        instance = super().from_db(db, field_names, values, *args, **kwargs)
+        if comparing.FIELD not in instance.__dict__:
+            # If the version is loaded later, the next save checks that it belongs to these values.
+            baselines.of(instance).snapshot = snapshots.take(zip(field_names, values, strict=False))
         uncommitted.note_loaded(instance)
         return instance
 

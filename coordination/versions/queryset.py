@@ -11,6 +11,7 @@ from coordination.exceptions import InvalidArgument
 from coordination.guarded_models import keeps, table_of
 from coordination.versions import uncommitted
 from coordination.versions.comparing import FIELD, bump
+from coordination.versions.fields import SubmittedVersion
 
 M = TypeVar("M", bound=models.Model)
 
@@ -26,6 +27,8 @@ class VersionedQuerySet(models.QuerySet[M]):
 
     def update(self, **kwargs: Any) -> int:
         """As Django's, with the next version in each row."""
+        if isinstance(kwargs.get(FIELD), SubmittedVersion):
+            return self._update_at(kwargs.pop(FIELD), kwargs)
         self._refuse_the_version(kwargs)
         if self._bumped:
             return super().update(**kwargs)
@@ -93,6 +96,14 @@ class VersionedQuerySet(models.QuerySet[M]):
         clone: Self = own._clone()
         clone._bumped = self._bumped
         return clone
+
+    def _update_at(self, version: SubmittedVersion, values: dict[str, Any]) -> int:
+        """Run `update(**validated_data)` of a serializer, if the row has the submitted version."""
+        self._for_write = True
+        written = self.filter(**{FIELD: version}).update(**values)
+        if not written and (current := self.values_list(FIELD, flat=True).first()) is not None:
+            version.require(self.model, current)
+        return written
 
     def _refuse_the_version(self, names: Iterable[str]) -> None:
         if FIELD in names:

@@ -11,7 +11,7 @@ from rest_framework.fields import SkipField
 from coordination.exceptions import ConflictError
 from coordination.guards.baselines import is_versioned
 from coordination.versions.comparing import FIELD
-from coordination.versions.fields import VersionField
+from coordination.versions.fields import SubmittedVersion, VersionField
 
 _Integer: Any = getattr(serializers, "BigIntegerField", serializers.IntegerField)
 """What REST framework itself uses for the column; older releases have only IntegerField."""
@@ -26,6 +26,10 @@ class VersionConflict(exceptions.APIException, ConflictError):
     def __init__(self, message: str | None = None, **details: Any) -> None:
         ConflictError.__init__(self, message, **details)
         exceptions.APIException.__init__(self, message)
+
+
+class _RequestVersion(SubmittedVersion):
+    error = VersionConflict
 
 
 class VersionSerializerField(_Integer):
@@ -46,10 +50,10 @@ class VersionSerializerField(_Integer):
             if isinstance(self.parent, VersionedSerializerMixin) and self._updates_row():
                 self.fail("required")
             raise SkipField
-        version = super().run_validation(data)
+        version = _RequestVersion(super().run_validation(data))
         if not self._updates_row():
             return version  # nested, or many=True: the project's own update() finds the instance
-        _require_version(self.parent.instance, version)
+        version.require(type(self.parent.instance), self.parent.instance.version)
         raise SkipField
 
     def _updates_row(self) -> bool:
@@ -79,9 +83,6 @@ class VersionedSerializerMixin:
     def update(self, instance: Any, validated_data: dict[str, Any]) -> Any:
         """As REST framework's. Raises VersionConflict instead of ConflictError."""
         own: Any = super()
-        if FIELD in validated_data:  # called by a parent serializer or a ListSerializer
-            validated_data = dict(validated_data)
-            _require_version(instance, validated_data.pop(FIELD))
         with _as_http_conflict():
             return own.update(instance, validated_data)
 
@@ -102,15 +103,6 @@ def _as_http_conflict() -> Iterator[None]:
         raise VersionConflict(
             str(error), name=error.name, store=error.store, reason=error.reason
         ) from error
-
-
-def _require_version(instance: Any, version: int) -> None:
-    if version != instance.version:
-        raise VersionConflict(
-            f"The request is based on version {version}, but this {instance._meta.verbose_name} "
-            f"is at version {instance.version}. Fetch it again and repeat the change.",
-            reason=f"now at version {instance.version}",
-        )
 
 
 def register() -> None:

@@ -5,7 +5,6 @@ from django.core.exceptions import ImproperlyConfigured
 from rest_framework import serializers, viewsets
 from rest_framework.test import APIRequestFactory
 
-from coordination.exceptions import ConflictError
 from coordination.versions.rest import VersionConflict, VersionedSerializerMixin
 from tests.contract.versions.test_forms import changed_just_before_the_save, stored
 from tests.guarded.models import Document, Owner
@@ -90,8 +89,8 @@ def test_change_between_validation_and_save_gets_409(serializer):
     assert stored() == [("theirs", 2)]
 
 
-@pytest.mark.parametrize(("child", "error"), [(Plain, ConflictError), (WithMixin, VersionConflict)])
-def test_update_of_many_rows_compares_each_version(child, error):
+@pytest.mark.parametrize("child", [Plain, WithMixin])
+def test_update_of_many_rows_compares_each_version(child):
     def update(title):
         data = [{"title": title, "version": 1}]
         batch = Batch(list(Document.objects.all()), data=data, child=child())
@@ -99,9 +98,38 @@ def test_update_of_many_rows_compares_each_version(child, error):
         batch.save()
 
     update("first")
-    with pytest.raises(error):
+    with pytest.raises(VersionConflict):
         update("second")
     assert stored() == [("first", 2)]
+
+
+def update_nested(write, **document):
+    class Parent(serializers.Serializer):
+        documents = Plain(many=True)
+
+    parent = Parent(Owner(), data={"documents": [document]})
+    parent.is_valid(raise_exception=True)
+    write(parent.validated_data["documents"][0])
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        lambda data: Document.objects.filter(pk=1).update(**data),
+        lambda data: Document.objects.update_or_create(data, pk=1),
+    ],
+    ids=["update", "update_or_create"],
+)
+def test_nested_version_is_compared_by_the_write_that_receives_it(write):
+    update_nested(write, title="first", version=1)
+    with pytest.raises(VersionConflict, match="is at version 2"):
+        update_nested(write, title="second", version=1)
+    assert stored() == [("first", 2)]
+
+
+def test_nested_version_is_not_stored_in_a_new_row():
+    update_nested(lambda data: Document.objects.create(**data), title="new", version=7)
+    assert stored() == [("draft", 1), ("new", 1)]
 
 
 def test_mixin_on_a_model_without_a_version_is_refused():

@@ -281,6 +281,7 @@ def test_version_loaded_after_the_other_fields_hides_no_change(using):
     rows[1].text = "theirs"
     rows[1].save()
 
+    alone.title = "changed before the version is loaded"
     assert (alone.version, overtaken.version) == (1, 2)
     alone.save()
     with pytest.raises(ConflictError, match="other values at version 2"):

@@ -28,7 +28,7 @@ from coordination.locks.renewal import process_renewals
 Wrapper = Callable[[Any], Any]
 
 _FINISHED = frozenset({type(None), bool, int, float, str, bytes, tuple, list, dict})
-_LAZY_ITERATORS = (Generator, map, filter, zip, enumerate, chain, islice, starmap)
+_LAZY_ITERATORS = (Generator, map, filter, chain, islice, starmap)
 
 
 class HeldScope:
@@ -73,7 +73,7 @@ def wrapper_for(result: Any) -> Wrapper | None:
         return None
     if isinstance(result, Coroutine):
         return await_result
-    if isinstance(result, _LAZY_ITERATORS):
+    if _is_lazy(result):
         return iterate
     if isinstance(result, AsyncGenerator):
         return aiterate
@@ -83,6 +83,13 @@ def wrapper_for(result: Any) -> Wrapper | None:
     if isinstance(result, StreamingHttpResponse) and not getattr(result, "file_to_stream", None):
         return aiterate if result.is_async else iterate
     return None
+
+
+def _is_lazy(result: Any) -> bool:
+    if type(result) in (zip, enumerate):  # over lists, for example, no work is left to run
+        _, sources, *_ = result.__reduce__()
+        return any(_is_lazy(source) for source in sources)
+    return isinstance(result, _LAZY_ITERATORS)
 
 
 def hand_over(lock: Lock, result: Any, wrapper: Wrapper) -> Any:

@@ -142,6 +142,15 @@ def test_returned_iterator_holds_the_lock_until_it_is_exhausted(decorate, held, 
     assert not held()
 
 
+@pytest.mark.parametrize("wrap", [enumerate, lambda rows: enumerate(zip("a", rows, strict=True))])
+def test_zip_and_enumerate_hold_the_lock_only_over_a_lazy_iterator(decorate, held, wrap):
+    finished = decorate(lambda: wrap([1]))()
+    assert not held()
+    lazy = decorate(lambda: wrap(row for row in [1]))()
+    assert held()
+    assert list(lazy) == list(finished)
+
+
 def test_generator_that_is_dropped_or_closed_releases_the_lock(decorate, held):
     rows = decorate(lambda: (row for row in range(3)))
 

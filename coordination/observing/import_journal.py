@@ -15,6 +15,7 @@ from typing import Any
 from coordination import clock
 from coordination.connections import database
 from coordination.connections.database import Statement
+from coordination.kernel import texts
 from coordination.observing.fences import run_fenced
 from coordination.observing.streams import Place
 
@@ -182,7 +183,7 @@ def _values(place: int, row: Row) -> dict[str, Any]:
 def _storable(value: Any) -> Any:
     """The same without NUL, lone surrogates and numbers that are none."""
     if isinstance(value, str):
-        return value.replace("\x00", "\N{REPLACEMENT CHARACTER}").encode(errors="replace").decode()
+        return texts.storable(value)
     if isinstance(value, Mapping):
         return {_storable(key): _storable(each) for key, each in value.items()}
     if isinstance(value, list):

@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
+from coordination.kernel import texts
 from coordination.kernel.events import Event
 from coordination.kernel.moments import moment
 from coordination.observing.interventions import intervention
@@ -234,9 +235,7 @@ def _error(data: Mapping[str, Any], index: int) -> str:
     packed = _of(data, "errors", index) or data.get("error")
     if not packed:
         return ""
-    # What PostgreSQL cannot store: NUL, and halves of a surrogate pair.
-    told = str(json.loads(packed)).replace("\x00", "\N{REPLACEMENT CHARACTER}")
-    return told.encode(errors="replace").decode()
+    return texts.storable(str(json.loads(packed)))
 
 
 def _known(**columns: Any) -> dict[str, Any]:

@@ -22,6 +22,7 @@ from coordination.connections.orm_isolation import raise_if_conflict
 from coordination.connections.postgresql_listener import Listener
 from coordination.connections.postgresql_pool import CONNECT_MS, DEADLINE_MS, Pool, Row, Value
 from coordination.exceptions import CoordinationError, StoreUnavailable
+from coordination.kernel import texts
 from coordination.kernel.settings import StoreSettings
 from coordination.locks.bells import Bell, Bells
 from coordination.queues import answers, contents, declaring, options
@@ -403,4 +404,4 @@ def _clean(value: Value) -> Value:
     """As PostgreSQL takes text: no NUL, no lone surrogate."""
     if not isinstance(value, str):
         return value
-    return value.replace("\x00", "\N{REPLACEMENT CHARACTER}").encode(errors="replace").decode()
+    return texts.storable(value)

@@ -13,6 +13,7 @@ from typing import Any
 from coordination.connections import database, isolation
 from coordination.connections.database import ConnectionLost, Exchange, Statement, StatementRefused
 from coordination.exceptions import StoreUnavailable
+from coordination.kernel import texts
 from coordination.transactions import traces
 from coordination.transactions.stores.rows import (
     begun_of,
@@ -367,5 +368,4 @@ def _results_json(results: Sequence[Result]) -> str:
 
 def _storable(text: str) -> str:
     """Text of any origin as PostgreSQL takes it: no NUL, no lone surrogate, not without end."""
-    whole = text[:REASON_LENGTH_MAX].replace("\x00", "\N{REPLACEMENT CHARACTER}")
-    return whole.encode(errors="replace").decode()
+    return texts.storable(text[:REASON_LENGTH_MAX])

@@ -78,6 +78,24 @@ class Project:
     def database(self):
         return self.settings["DATABASES"]["default"]
 
+    def use_tenants(self):
+        """Configure django-tenants, with the shop in each tenant's schema."""
+        shared = ["django_tenants", f"{PACKAGE}.tenants", "coordination", "django_tasks"]
+        shared.append("django.contrib.contenttypes")
+        self.database["ENGINE"] = "django_tenants.postgresql_backend"
+        self.settings |= {
+            "SHARED_APPS": shared,
+            "TENANT_APPS": [f"{PACKAGE}.shop"],
+            "INSTALLED_APPS": [*shared, f"{PACKAGE}.shop"],
+            "MIGRATION_MODULES": {"shop": "shop_migrations", "tenants": "tenant_migrations"},
+            "DATABASE_ROUTERS": ["django_tenants.routers.TenantSyncRouter"],
+            "TENANT_MODEL": "tenants.Tenant",
+            "TENANT_DOMAIN_MODEL": "tenants.Domain",
+        }
+        for package in self.settings["MIGRATION_MODULES"].values():
+            (self.folder / package).mkdir()
+            (self.folder / package / "__init__.py").touch()
+
     def environment(self):
         return os.environ | {
             "DJANGO_SETTINGS_MODULE": f"{PACKAGE}.settings",

@@ -8,9 +8,6 @@ from http.client import HTTPConnection
 import pytest
 
 from tests.setups.launching import PACKAGE, TIMEOUT_S
-from tests.setups.test_setups import project
-
-__all__ = ["project"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(2 * TIMEOUT_S)]
 
@@ -20,22 +17,8 @@ WORKERS = 3
 
 
 @pytest.fixture
-def with_tenants(project, tmp_path):
-    shared = ["django_tenants", f"{PACKAGE}.tenants", "coordination", "django_tasks"]
-    shared.append("django.contrib.contenttypes")
-    project.database["ENGINE"] = "django_tenants.postgresql_backend"
-    project.settings |= {
-        "SHARED_APPS": shared,
-        "TENANT_APPS": [f"{PACKAGE}.shop"],
-        "INSTALLED_APPS": [*shared, f"{PACKAGE}.shop"],
-        "MIGRATION_MODULES": {"shop": "shop_migrations", "tenants": "tenant_migrations"},
-        "DATABASE_ROUTERS": ["django_tenants.routers.TenantSyncRouter"],
-        "TENANT_MODEL": "tenants.Tenant",
-        "TENANT_DOMAIN_MODEL": "tenants.Domain",
-    }
-    for package in project.settings["MIGRATION_MODULES"].values():
-        (tmp_path / package).mkdir()
-        (tmp_path / package / "__init__.py").touch()
+def with_tenants(project):
+    project.use_tenants()
 
 
 @pytest.mark.usefixtures("with_tenants")

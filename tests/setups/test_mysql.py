@@ -3,9 +3,8 @@
 import pytest
 
 from tests.mariadb import mariadb
-from tests.setups.test_setups import project
 
-__all__ = ["mariadb", "project"]
+__all__ = ["mariadb"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 

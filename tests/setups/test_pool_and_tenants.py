@@ -3,41 +3,17 @@
 import pytest
 
 from tests.setups.launching import PACKAGE, TIMEOUT_S
-from tests.setups.test_setups import project
-
-__all__ = ["project"]
 
 pytestmark = pytest.mark.timeout(2 * TIMEOUT_S)
 
 SCENARIOS = f"{PACKAGE}.postgresql_scenarios"
-SHARED_APPS = [
-    "django_tenants",
-    f"{PACKAGE}.tenants",
-    "coordination",
-    "django_tasks",
-    "django.contrib.contenttypes",
-]
 
 
 @pytest.fixture
-def with_tenants(project, tmp_path):
-    project.database["ENGINE"] = "django_tenants.postgresql_backend"
-    project.settings |= {
-        "SHARED_APPS": SHARED_APPS,
-        "TENANT_APPS": [f"{PACKAGE}.shop"],
-        "INSTALLED_APPS": [*SHARED_APPS, f"{PACKAGE}.shop"],
-        "MIGRATION_MODULES": {"shop": "shop_migrations", "tenants": "tenant_migrations"},
-        "DATABASE_ROUTERS": [
-            "coordination.routers.CoordinationRouter",
-            "django_tenants.routers.TenantSyncRouter",
-        ],
-        "TENANT_MODEL": "tenants.Tenant",
-        "TENANT_DOMAIN_MODEL": "tenants.Domain",
-    }
+def with_tenants(project):
+    project.use_tenants()
+    project.settings["DATABASE_ROUTERS"].insert(0, "coordination.routers.CoordinationRouter")
     del project.settings["CACHES"]["entries"]
-    for package in project.settings["MIGRATION_MODULES"].values():
-        (tmp_path / package).mkdir()
-        (tmp_path / package / "__init__.py").touch()
     return project
 
 
@@ -63,7 +39,7 @@ def test_work_runs_in_the_tenant_of_its_caller(with_tenants, tuned):
 
 
 def test_concord_as_an_app_of_tenants_fails_the_checks(with_tenants):
-    with_tenants.settings["SHARED_APPS"] = [app for app in SHARED_APPS if app != "coordination"]
+    with_tenants.settings["SHARED_APPS"].remove("coordination")
     with_tenants.settings["TENANT_APPS"].append("coordination.apps.CoordinationConfig")
 
     with pytest.raises(AssertionError, match=r"(?s)concord\.E130.*concord\.E131"):

@@ -7,9 +7,6 @@ import psycopg
 import pytest
 
 from tests.setups.launching import new_database
-from tests.setups.test_setups import project
-
-__all__ = ["project"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 

@@ -1,17 +1,15 @@
 """Every primitive works in each setup that `docs/supported-setups.md` lists."""
 
 import json
-import os
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from http.client import HTTPConnection
 
 import pytest
 
-from tests.integration.own_redis import OwnRedis
 from tests.integration.postgresql_pair import pair
 from tests.mariadb import running_mariadb
-from tests.setups.launching import PACKAGE, TIMEOUT_S, Project, assert_no_failures, new_database
+from tests.setups.launching import PACKAGE, TIMEOUT_S, assert_no_failures, new_database
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(2 * TIMEOUT_S)]
 
@@ -24,24 +22,6 @@ UWSGI = [
     *("--module", f"{PACKAGE}.wsgi", "--http-socket", "fd://{fd}", "--need-app"),
     *("--master", "--processes", "2", "--die-on-term"),
 ]
-
-
-@pytest.fixture
-def project(tmp_path):
-    redis = OwnRedis(tmp_path)
-    try:
-        with new_database(os.environ["DATABASE_URL"]) as database:
-            yield Project(tmp_path, redis.url.removesuffix("/0"), database)
-    finally:
-        redis.kill()
-
-
-@pytest.fixture
-def all_stores(project, zookeeper_hosts, rabbitmq_url):
-    stores = project.settings["COORDINATION"]["STORES"]
-    options = stores["redis"]["OPTIONS"]
-    stores["zookeeper"] = {"BACKEND": "zookeeper", "LOCATION": zookeeper_hosts, "OPTIONS": options}
-    stores["rabbitmq"] = {"BACKEND": "rabbitmq", "LOCATION": rabbitmq_url, "OPTIONS": options}
 
 
 def test_connection_pool(project):
@@ -76,22 +56,8 @@ def test_rotating_password(project, tmp_path):
         project.passes("rotating_password")
 
 
-def test_schema_per_tenant(project, tmp_path):
-    shared = ["django_tenants", f"{PACKAGE}.tenants", "coordination", "django_tasks"]
-    shared.append("django.contrib.contenttypes")
-    project.database["ENGINE"] = "django_tenants.postgresql_backend"
-    project.settings |= {
-        "SHARED_APPS": shared,
-        "TENANT_APPS": [f"{PACKAGE}.shop"],
-        "INSTALLED_APPS": [*shared, f"{PACKAGE}.shop"],
-        "MIGRATION_MODULES": {"shop": "shop_migrations", "tenants": "tenant_migrations"},
-        "DATABASE_ROUTERS": ["django_tenants.routers.TenantSyncRouter"],
-        "TENANT_MODEL": "tenants.Tenant",
-        "TENANT_DOMAIN_MODEL": "tenants.Domain",
-    }
-    for package in project.settings["MIGRATION_MODULES"].values():
-        (tmp_path / package).mkdir()
-        (tmp_path / package / "__init__.py").touch()
+def test_schema_per_tenant(project):
+    project.use_tenants()
     del project.settings["CACHES"]["entries"]
     for cache in project.settings["CACHES"].values():
         cache["KEY_FUNCTION"] = "django_tenants.cache.make_key"

@@ -10,9 +10,8 @@ from coordination.connections.zookeeper import ZooKeeperStore
 from coordination.connections.zookeeper_requests import Children
 from tests.integration.rabbitmq_store import node
 from tests.setups.launching import ROOT
-from tests.setups.test_setups import all_stores, project
 
-__all__ = ["all_stores", "node", "project"]
+__all__ = ["node"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 

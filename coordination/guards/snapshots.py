@@ -71,7 +71,8 @@ def equal(one: Any, other: Any) -> bool:
         if one == other:
             return True
         # Without `__eq__`, compare the attributes: equal sets may have different pickles.
-        if type(one).__eq__ is object.__eq__ and one.__reduce_ex__(2) == other.__reduce_ex__(2):
+        equals: object = type(one).__eq__
+        if equals is object.__eq__ and one.__reduce_ex__(2) == other.__reduce_ex__(2):
             return True
     try:
         return pickle.dumps(one) == pickle.dumps(other)  # NaN, or nested objects without `__eq__`

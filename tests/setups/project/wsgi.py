@@ -5,11 +5,14 @@ import json
 import django
 from django.db import connections
 
+from coordination import runtime
+
 django.setup()
 
 from tests.setups.project import workout  # noqa: E402
 
-AT_LOAD = workout.run()
+# asyncio does not work under gevent: all greenlets would share the running loop.
+AT_LOAD = workout.run(with_asyncio=not runtime.uses_greenlets())
 # Django requires this of any project that uses its database before a fork.
 connections.close_all()
 

@@ -29,7 +29,7 @@ from coordination.intervening.reasons import require_actor, require_reason
 from coordination.kernel import names
 from coordination.kernel.arguments import list_of
 from coordination.kernel.reprs import short_repr
-from coordination.kernel.texts import note_text
+from coordination.kernel.texts import bounded_text
 
 
 class Counter:
@@ -246,7 +246,7 @@ class Counter:
 def _by_hand(actor: str, reason: str) -> tuple[str, str]:
     require_actor(actor)
     require_reason(reason)
-    return note_text(actor, what="actor"), note_text(reason, what="reason")
+    return bounded_text(actor, what="actor"), bounded_text(reason, what="reason")
 
 
 class CounterFunction:

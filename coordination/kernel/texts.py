@@ -27,20 +27,26 @@ def storable(text: str) -> str:
 
 
 def note_text(value: object, *, what: str) -> str:
-    """Return an actor or a reason as storable text, cut to `NOTE_LENGTH_MAX` characters.
+    """Return an actor or a reason as storable text. Raises as `bounded_text`.
 
-    A single value such as a user or an id is converted with `str`. An odd character is replaced
-    and not rejected, because it must not stop the action that the note describes.
+    An odd character is replaced and not rejected, because it must not stop the action that the
+    note describes.
+    """
+    return storable(bounded_text(value, what=what))
+
+
+def bounded_text(value: object, *, what: str) -> str:
+    """Return `str(value)`, cut to `NOTE_LENGTH_MAX` characters.
 
     Raises:
         InvalidArgument: the value is a collection, or `str` fails on it.
     """
     if isinstance(value, str):
-        return storable(value[:NOTE_LENGTH_MAX])
+        return value[:NOTE_LENGTH_MAX]
     error = InvalidArgument(f"{what} must be a str, not {short_repr(value)}.")
     if isinstance(value, Collection):
         raise error
     try:
-        return storable(str(value)[:NOTE_LENGTH_MAX])
+        return str(value)[:NOTE_LENGTH_MAX]
     except ValueError:
         raise error from None

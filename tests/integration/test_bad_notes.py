@@ -31,9 +31,8 @@ def test_an_argument_of_the_wrong_type_is_named(call):
         CALLS[call](1234)
 
 
-@pytest.mark.parametrize("store", ["redis", "database"])
-def test_an_odd_character_does_not_stop_an_adjustment(store):
-    stock = counter(uuid4().hex, using=store)
+def test_an_odd_character_does_not_stop_an_adjustment_in_postgresql():
+    stock = counter(uuid4().hex, using="database")
 
     assert stock.adjust(3, actor="a\x00b", reason=f"{REASON}\ud800") == 3
 

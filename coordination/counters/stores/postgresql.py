@@ -35,6 +35,7 @@ from coordination.counters.types import (
 )
 from coordination.exceptions import CoordinationError, InvalidArgument, StoreUnavailable
 from coordination.kernel.settings import StoreSettings
+from coordination.kernel.texts import storable
 from coordination.repeating import repeated
 
 SHARDED = "sharded"
@@ -180,7 +181,7 @@ class PostgresCell:
         return (
             *(self._shard(change), change.verb.value, KINDS[change.verb], change.number),
             *(change.expected, change.id, change.said, kept_ms),
-            json.dumps(note_of(self._rules, change)),
+            json.dumps(_storable(note_of(self._rules, change))),
         )
 
     def _shard(self, change: Change) -> int:
@@ -208,3 +209,8 @@ class PostgresCell:
             # The call was answered; if this fails, the next one will.
             with suppress(CoordinationError):
                 self._store.tidy()
+
+
+def _storable(note: Mapping[str, object]) -> dict[str, object]:
+    """Return the note without the characters that jsonb rejects."""
+    return {key: storable(each) if isinstance(each, str) else each for key, each in note.items()}

@@ -117,14 +117,14 @@ def test_a_last_commit_whose_reply_is_lost_is_found_and_not_made_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with behind_a_proxy("bank_a") as proxy:
-        kept = barrier.require_kept
+        kept = barrier.Rows.require_kept
 
-        def lose_what_follows(using: str, gid: str, op: str) -> None:
-            kept(using, gid, op)
+        def lose_what_follows(rows: barrier.Rows, op: str) -> None:
+            kept(rows, op)
             if hooks.pop("till", None) is not None:
                 proxy.lose_the_next_reply()
 
-        monkeypatch.setattr(barrier, "require_kept", lose_what_follows)
+        monkeypatch.setattr(barrier.Rows, "require_kept", lose_what_follows)
         hooks["till"] = lambda: None
         tx = distributed_transaction("sale", deadline=60)
         tx.enlist("test.safe.move", cents=-10)

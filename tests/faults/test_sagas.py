@@ -310,15 +310,15 @@ def test_a_commit_whose_reply_is_lost_is_found_and_not_made_again(
     at: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with behind_a_proxy("bank_a") as proxy:
-        kept = barrier.require_kept
+        kept = barrier.Rows.require_kept
 
-        def lose_what_follows(using: str, gid: str, op: str) -> None:
-            kept(using, gid, op)
+        def lose_what_follows(rows: barrier.Rows, op: str) -> None:
+            kept(rows, op)
             if at in hooks:
                 del hooks[at]
                 proxy.lose_the_next_reply()
 
-        hooks[at] = lambda: monkeypatch.setattr(barrier, "require_kept", lose_what_follows)
+        hooks[at] = lambda: monkeypatch.setattr(barrier.Rows, "require_kept", lose_what_follows)
         tx = saga(refused)
         tx.submit()
         assert proxy.lost.is_set()

@@ -143,8 +143,11 @@ def test_a_fenced_batch_leaves_nothing_behind() -> None:
 
 
 def test_an_observer_killed_between_commit_and_append_loses_nothing(
-    die_at: DieAt, tmp_path: Path
+    die_at: DieAt, tmp_path: Path, settings: Any
 ) -> None:
+    # Other tests may have added a ZooKeeper, with more events than one step of the observer takes.
+    stores = {alias: settings.COORDINATION["STORES"][alias] for alias in ("redis", "database")}
+    settings.COORDINATION = settings.COORDINATION | {"STORES": stores}
     mailbox = conf.current().transactions.mailbox
     assert mailbox is not None
     store, node = registry.redis_store(mailbox), conf.current().node

@@ -6,8 +6,8 @@ from http.client import HTTPConnection
 
 import pytest
 
-from tests.setups.launching import TIMEOUT_S, assert_no_failures
 from tests.setups.conftest import all_stores, project
+from tests.setups.launching import TIMEOUT_S, assert_no_failures
 
 __all__ = ["all_stores", "project"]
 

@@ -14,6 +14,7 @@ MODULES = ("fencing.test_lost_updates", "versions.test_rollbacks", "versions.tes
 NOT_ON_MYSQL = (
     "failed_commit",  # MySQL checks foreign keys at once, not at the commit
     "is_one_statement",  # text is compared under a row lock
+    "'ratio': nan",  # MySQL cannot store NaN
     "tmp_path",
     "on_postgresql",
 )

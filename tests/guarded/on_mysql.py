@@ -15,6 +15,7 @@ NOT_ON_MYSQL = (
     "failed_commit",  # MySQL checks foreign keys at once, not at the commit
     "is_one_statement",  # text is compared under a row lock
     "'ratio': nan",  # MySQL cannot store NaN
+    "too_deep",  # MariaDB stores JSON up to a depth of 32
     "tmp_path",
     "on_postgresql",
 )
@@ -22,6 +23,8 @@ NOT_ON_MYSQL = (
 
 def cases(test):
     """Yield the test's keyword arguments, one dict for each combination of its parameters."""
+    if "using" not in inspect.signature(test).parameters:
+        return  # it needs no database, or a particular one
     axes = []
     for mark in getattr(test, "pytestmark", ()):
         if mark.name != "parametrize" or mark.args[0] == "using":

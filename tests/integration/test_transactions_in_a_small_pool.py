@@ -21,6 +21,7 @@ def pools_of_one(ledgers, monkeypatch):
         settings = connections[using].settings_dict
         monkeypatch.setitem(settings, "CONN_MAX_AGE", 0)
         monkeypatch.setitem(settings["OPTIONS"], "pool", {"min_size": 1, "timeout": 5})
+        connections[using].close_pool()  # Django would reuse a pool that an earlier test left
     yield
     for using in ALIASES:
         connections[using].close()

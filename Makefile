@@ -5,17 +5,17 @@ BIN := $(VENV)/bin
 PYTHON := $(BIN)/python
 PIP := $(PYTHON) -m pip install --quiet --disable-pip-version-check
 DEBIAN_PACKAGES := python3-venv postgresql redis-server rabbitmq-server pgbouncer \
-	libzookeeper-java default-jre-headless chromium-headless-shell
-PURE_TESTS := tests/unit tests/architecture
+	libzookeeper-java default-jre-headless chromium-headless-shell fonts-wqy-microhei
+UNIT_TESTS := $(wildcard tests/*/unit) tests/architecture
 ONLY ?=
 MINUTES ?= 60
 # Debian's goes first: it is optimised, and many a python3 in PATH is not and takes twice as long.
 PYTHON3 ?= /usr/bin/python3 python3
 
-# Each of hundreds of processes would compile all of Django anew.
+# Otherwise each of hundreds of test processes would compile Django again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help setup up test check bench soak services services-stop static-checks servers
+.PHONY: help setup up test check docs translations bench soak services services-stop static-checks servers
 
 help: ## Show these lines
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -29,19 +29,26 @@ test: ## Run every check and test against real servers, installing them on Debia
 	@.ci/packages $(DEBIAN_PACKAGES)
 	@$(MAKE) --no-print-directory setup servers static-checks
 	@.ci/mariadb $(VENV)/mariadb
-	$(PYTHON) -m tests.second_look
-	$(BIN)/pytest -m alone tests/faults
+	$(BIN)/pytest -n auto --dist loadfile --no-loadscope-reorder -m "not alone"
+	$(BIN)/pytest -m alone $$(grep -rl --include='test_*.py' 'pytest\.mark\.alone' tests)
 
 check: setup static-checks ## Lint, types, import rules and the quick tests without servers
-	$(BIN)/pytest -n 2 -m "not slow" $(PURE_TESTS)
+	$(BIN)/pytest -n 2 -m "not slow" $(UNIT_TESTS)
+
+docs: setup ## Build the manual into build/docs
+	$(BIN)/sphinx-build --quiet --fail-on-warning --fresh-env docs build/docs
+	@echo "open build/docs/index.html"
+
+translations: setup ## Update the message catalogs from the source, and compile them
+	@$(PYTHON) -m config.translations
 
 bench: setup servers $(VENV)/.bench ## Measure side by side (ONLY=locks,queues)
 	@exec $(PYTHON) -m bench $(ONLY)
 
-soak: setup servers ## Run simulations and fault tests for a long time (MINUTES=60)
+soak: setup servers ## Run the full simulations, model checks and crash grids (MINUTES=60)
 	SIMULATE_SCHEDULES=$$(( $(MINUTES) * 100000 )) SIMULATE_SEED=$$(date +%s) \
-		$(BIN)/pytest tests/unit/simulation/test_promises.py --timeout 0 -s
-	SOAK_MINUTES=$(MINUTES) $(BIN)/pytest tests/faults --timeout 0
+		$(BIN)/pytest tests/verification/unit/simulation/test_invariants.py --timeout 0 -s
+	SOAK_MINUTES=$(MINUTES) $(BIN)/pytest --soak --timeout 0
 
 services: $(VENV)/.runtime servers ## Start the servers in the background; prints shell exports
 	@$(PYTHON) -m config.servers start

@@ -1,1 +1,1 @@
-"""Measurements side by side: `python -m bench locks`. They print, and assert nothing."""
+"""Benchmarks of Concord beside its peers: `python -m bench locks`. They assert nothing."""

@@ -1,11 +1,11 @@
-"""`python -m bench [PART ...]`: measure side by side and print. Never fails for being slow."""
+"""Run benchmarks and print the results. A slow result never makes the command fail."""
 
 import argparse
 import json
 import subprocess
 import sys
 
-from bench import caches, counters, locks, queues, transactions
+from bench import caches, counters, dashboard, locks, queues, transactions
 from config.servers import ServerError
 
 PARTS = {
@@ -14,16 +14,17 @@ PARTS = {
     "counters": counters.measure,
     "queues": queues.measure,
     "caches": caches.measure,
+    "dashboard": dashboard.measure,
 }
 
 
 def main() -> int:
-    """Entry point; the exit status."""
+    """Run the benchmarks and return the exit status."""
     arguments = _arguments()
     try:
         parts = arguments.parts or list(PARTS)
         if len(parts) > 1:
-            return max(_apart(name, arguments) for name in parts)
+            return max(_run_in_subprocess(name, arguments) for name in parts)
         report = PARTS[parts[0]](seconds=arguments.seconds, broker=arguments.broker)
         print(json.dumps(report.as_json(), indent=2) if arguments.json else report.as_text())
     except KeyboardInterrupt:
@@ -34,8 +35,8 @@ def main() -> int:
     return 0
 
 
-def _apart(name: str, arguments: argparse.Namespace) -> int:
-    """Measure one part in a process of its own: Django knows the servers of its first part only."""
+def _run_in_subprocess(name: str, arguments: argparse.Namespace) -> int:
+    """Run one part in its own process, because Django's settings name the servers of one part."""
     options = ["--seconds", str(arguments.seconds), "--broker", arguments.broker]
     if arguments.json:
         options.append("--json")
@@ -44,15 +45,15 @@ def _apart(name: str, arguments: argparse.Namespace) -> int:
 
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__)
-    parser.add_argument("parts", nargs="*", metavar="PART", help=f"of {', '.join(PARTS)}; or a,b")
-    parser.add_argument("--seconds", type=float, default=80, help="bound of each table (80)")
+    parser.add_argument("parts", nargs="*", metavar="PART", help=f"any of {', '.join(PARTS)}")
+    parser.add_argument("--seconds", type=float, default=80, help="time for each table (80)")
     parser.add_argument("--broker", choices=("redis", "rabbitmq"), default="redis")
     parser.add_argument("--json", action="store_true", help="print data instead of tables")
     arguments = parser.parse_args()
     arguments.parts = [part for several in arguments.parts for part in several.split(",") if part]
     for part in arguments.parts:
         if part not in PARTS:
-            parser.error(f"unknown part {part!r}; there is {', '.join(PARTS)}")
+            parser.error(f"unknown part {part!r}; choose from {', '.join(PARTS)}")
     if arguments.seconds <= 0:
         parser.error("--seconds must be above 0")
     return arguments

@@ -1,4 +1,4 @@
-"""Three Redis servers that keep what they are told through a power cut: a quorum for the bench."""
+"""Three Redis servers that fsync every write, used as the Paxos quorum of the benchmarks."""
 
 import os
 import subprocess
@@ -11,20 +11,20 @@ from config.servers.ports import free_port
 
 NAMES = ("acceptor_1", "acceptor_2", "acceptor_3")
 VARIABLE = "BENCH_ACCEPTORS"
-"""Names their URLs to this process and its children, for the settings."""
+"""The environment variable that passes their URLs to the settings."""
 DURABLE = ("--appendonly", "yes", "--appendfsync", "always", "--save", "")
 
 
 @contextmanager
 def acceptors(folder: Path) -> Iterator[None]:
-    """Run them for the length of the block."""
+    """Run the three servers for the duration of the block."""
     running: list[subprocess.Popen[str]] = []
     urls = []
     try:
         for name in NAMES:
             (folder / name).mkdir()
             port = free_port()
-            running.append(_started(port, folder / name))
+            running.append(_start(port, folder / name))
             urls.append(f"redis://127.0.0.1:{port}/0")
         os.environ[VARIABLE] = ",".join(urls)
         yield
@@ -35,7 +35,7 @@ def acceptors(folder: Path) -> Iterator[None]:
             each.communicate()
 
 
-def _started(port: int, folder: Path) -> "subprocess.Popen[str]":
+def _start(port: int, folder: Path) -> "subprocess.Popen[str]":
     program = str(binaries.redis())
     command = [program, "--port", str(port), "--bind", "127.0.0.1", "--dir", str(folder), *DURABLE]
     server = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
@@ -43,12 +43,12 @@ def _started(port: int, folder: Path) -> "subprocess.Popen[str]":
     for line in server.stdout:
         if "eady to accept connections" in line:
             return server
-    raise RuntimeError(f"no acceptor on port {port}")
+    raise RuntimeError(f"the acceptor on port {port} did not start")
 
 
-def found() -> None:
-    """Let them be a quorum."""
-    from coordination.consensus.founding import found as found_quorum
-    from coordination.consensus.stores import quorum
+def bootstrap_quorum() -> None:
+    """Bootstrap the quorum."""
+    from coordination.consensus.operations import bootstrap as found_quorum
+    from coordination.consensus.stores.backends import quorum
 
     found_quorum(quorum(), deadline_ms=10_000)

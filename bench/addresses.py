@@ -1,34 +1,34 @@
-"""Where the servers of the bench are. What this machine lacks raises NotHere."""
+"""The addresses of the benchmark's servers."""
 
 import os
 
 
-class NotHere(Exception):
-    """This machine lacks a server."""
+class ServerMissing(Exception):
+    """A server that the case needs is not available on this machine."""
 
 
 def redis_url(database: int = 1) -> str:
-    """A database of the Redis; Concord's store is in number 1."""
+    """Return the URL of a Redis database. Concord's store uses database 1."""
     return f"{os.environ['REDIS_URL'].rpartition('/')[0]}/{database}"
 
 
 def postgresql_url() -> str:
-    """The project's own database."""
+    """Return the URL of the project's default database."""
     return os.environ["DATABASE_URL"].replace("postgres://", "postgresql://", 1)
 
 
 def rabbitmq_url() -> str:
-    """The only virtual host."""
-    return _named("RABBITMQ_URL", "RabbitMQ")
+    """Return the URL of RabbitMQ."""
+    return _from_environment("RABBITMQ_URL", "RabbitMQ")
 
 
 def zookeeper_hosts() -> str:
-    """The ensemble."""
-    return _named("ZOOKEEPER_HOSTS", "ZooKeeper")
+    """Return ZooKeeper's hosts."""
+    return _from_environment("ZOOKEEPER_HOSTS", "ZooKeeper")
 
 
-def _named(variable: str, what: str) -> str:
+def _from_environment(variable: str, server: str) -> str:
     try:
         return os.environ[variable]
     except KeyError:
-        raise NotHere(f"there is no {what}") from None
+        raise ServerMissing(f"{server} is not available") from None

@@ -1,10 +1,10 @@
-"""The bench's participants: each does one UPDATE by a cursor of Django's."""
+"""The benchmark's participants. Each runs one UPDATE through a Django cursor."""
 
 from django.db import connections
 
 from bench.rows import UPDATE
 from coordination import participant
-from coordination.transactions.context import Context
+from coordination.transactions.participants.context import Context
 
 
 def _add_one(using: str, row: int) -> None:
@@ -26,5 +26,5 @@ def add_b(ctx: Context, row: int) -> None:
 
 @participant("bench.inline.home", using="default")
 def add_home(ctx: Context, row: int) -> None:
-    """In the coordinator's own database, so it may be the last agent."""
+    """Update the coordinator's own database, which lets this branch be the last resource."""
     _add_one("default", row)

@@ -16,13 +16,13 @@ INSERT INTO bench_row SELECT id, 0 FROM generate_series(1, %s) AS id;
 
 
 def create() -> None:
-    """Create the table afresh in every database."""
+    """Recreate the table in every database."""
     for using in DATABASES:
         with connections[using].cursor() as cursor:
             cursor.execute(_CREATE, (ROWS,))
 
 
-def turns(part: int = 0, parts: int = 1) -> Iterator[int]:
-    """Row ids for ever; of `parts` threads each has its own, so that nobody waits for a row."""
+def row_ids(part: int = 0, parts: int = 1) -> Iterator[int]:
+    """Cycle through row ids. Each of `parts` threads has its own rows, so none blocks another."""
     own = range(1 + part, 1 + ROWS - ROWS % parts, parts)
     return itertools.cycle(own)

@@ -1,4 +1,4 @@
-"""The project's settings with the bench's own participants, naive tasks and stores installed."""
+"""The project's settings plus the benchmark's participants, baseline tasks and stores."""
 
 import os
 
@@ -6,11 +6,11 @@ from config.settings import *  # noqa: F403
 from config.settings import _REDIS_SERVER, COORDINATION, DATABASES, INSTALLED_APPS, NODE
 
 INSTALLED_APPS = [*INSTALLED_APPS, "bench"]
-# `bench.worker.*` runs in workers, every other participant of the bench in its caller.
+# `bench.worker.*` runs in workers; the other participants run in the caller.
 COORDINATION = COORDINATION | {"PARTICIPANTS": [("bench.worker.*", NODE)]}
-# For the naive version alone: Concord's tasks store no results.
+# Only the hand-written baseline needs a result backend.
 CELERY_RESULT_BACKEND = f"{_REDIS_SERVER}/3"
-# Only for what is kept in SQLite.
+# The SQLite store.
 if BENCH_FOLDER := os.environ.get("BENCH_FOLDER"):
     DATABASES["bench_sqlite"] = {
         "ENGINE": "django.db.backends.sqlite3",

@@ -1,4 +1,4 @@
-"""The naive version's Celery tasks: two-phase commit by hand, results in Redis."""
+"""The baseline's Celery tasks: hand-written two-phase commit, with results in Redis."""
 
 from typing import Any
 
@@ -13,7 +13,7 @@ PREPARE, FINISH = f"{NODE}.prepare", f"{NODE}.finish"
 
 @shared_task(name="bench.naive.prepare", queue=PREPARE, ignore_result=False)
 def prepare(using: str, gid: str, row: int) -> bool:
-    """Do the work and prepare it."""
+    """Update the row and prepare the transaction."""
     with connections[using].cursor() as cursor:
         cursor.execute("BEGIN")
         cursor.execute(UPDATE, (row,))
@@ -23,13 +23,13 @@ def prepare(using: str, gid: str, row: int) -> bool:
 
 @shared_task(name="bench.naive.commit", queue=FINISH, ignore_result=False)
 def commit(using: str, gid: str) -> bool:
-    """Commit what was prepared."""
+    """Commit the prepared transaction."""
     with connections[using].cursor() as cursor:
         cursor.execute(f"COMMIT PREPARED '{gid}'")
     return True
 
 
 @shared_task(name="bench.naive.all", queue=FINISH, ignore_result=False)
-def every(answers: list[Any]) -> bool:
-    """The body of the chords: whether all said yes."""
-    return all(answers)
+def every(results: list[Any]) -> bool:
+    """Return whether all tasks of the chord succeeded."""
+    return all(results)

@@ -1,4 +1,4 @@
-"""The Django project that serves Concord: settings, processes, servers."""
+"""The Django project that runs Concord's demo and tests: settings, processes and local servers."""
 
 from config.celery import app as celery_app
 

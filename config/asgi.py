@@ -1,6 +1,6 @@
-"""ASGI entry point: HTTP by Django, WebSockets by the dashboard.
+"""ASGI entry point: Django serves HTTP, and the dashboard serves WebSockets.
 
-Served by ``uvicorn config.asgi:application``.
+Run it with ``uvicorn config.asgi:application``.
 """
 
 import os
@@ -9,18 +9,15 @@ import warnings
 from django.conf import settings
 from django.core.asgi import get_asgi_application
 
+from concord_dashboard.asgi import with_dashboard
+
 os.environ.setdefault("DJANGO_SETTINGS_MODULE", "config.settings")
-# Under ASGI every request has a thread of its own; a connection kept open would stay behind in it.
+# Under ASGI each request runs in its own thread, which would leak a persistent connection.
 os.environ.setdefault("CONN_MAX_AGE", "0")
-# Said of WhiteNoise's files, which are small: Django reads each whole, in a thread.
+# Django warns about WhiteNoise's files. They are small, so reading each in a thread is fine.
 warnings.filterwarnings("ignore", "StreamingHttpResponse must consume synchronous iterators")
 
 http_application = get_asgi_application()
-# Read now: without a key the process must not serve, rather than fail at the first login.
+application = with_dashboard(http_application)
+# Read the key now, so that a missing key stops the process instead of failing the first login.
 SECRET_KEY = settings.SECRET_KEY
-
-from channels.routing import ProtocolTypeRouter  # noqa: E402 - these need the apps to be ready
-
-from dashboard.routing import websocket_application  # noqa: E402
-
-application = ProtocolTypeRouter({"http": http_application, "websocket": websocket_application})

@@ -1,8 +1,8 @@
-"""Liveness and readiness.
+"""Liveness and readiness endpoints.
 
-``/livez`` says that this process answers; ``/readyz`` that it can do its work: every PostgreSQL
-alias reachable and migrated, Redis and the broker answering. Each probe has a deadline of its own,
-so a frozen server gives 503, never a hang.
+``/livez`` reports that the process responds. ``/readyz`` reports that it can work: every PostgreSQL
+alias is reachable and migrated, and Redis and the broker respond. Each probe has its own timeout,
+so a frozen server causes a 503 instead of a hang.
 """
 
 import asyncio
@@ -19,36 +19,36 @@ from django.http import HttpRequest, HttpResponse, JsonResponse
 from django.views.decorators.cache import never_cache
 from django.views.decorators.http import require_safe
 
-from coordination.connections.postgresql_session import conninfos
+from coordination.connections.postgresql.session import conninfos
 
-PROBE_S = 1.5
-# An answer serves for this long, so that asking often does not open connections often.
-FRESH_S = 1.0
+PROBE_TIMEOUT_S = 1.5
+# How long a result is cached, so that frequent probes do not open many connections.
+CACHE_S = 1.0
 
-_answer: tuple[float, dict[str, str]] = (float("-inf"), {})
+_cached: tuple[float, dict[str, str]] = (float("-inf"), {})
 
 
 @require_safe
 @never_cache
 def livez(request: HttpRequest) -> HttpResponse:
-    """200 while the process serves."""
+    """Return 200 while the process is serving requests."""
     return HttpResponse("ok\n", content_type="text/plain")
 
 
 @require_safe
 @never_cache
 async def readyz(request: HttpRequest) -> JsonResponse:
-    """200, or 503 naming each culprit and what is wrong with it."""
-    global _answer  # noqa: PLW0603 - one small memory per process
-    asked_at = monotonic()
-    if asked_at - _answer[0] > FRESH_S:
-        _answer = (asked_at, await problems())
-    found = _answer[1]
-    return JsonResponse({"ready": not found, "problems": found}, status=503 if found else 200)
+    """Return 200, or 503 with the name and the problem of each failing server."""
+    global _cached  # noqa: PLW0603 - one small cache per process
+    now = monotonic()
+    if now - _cached[0] > CACHE_S:
+        _cached = (now, await problems())
+    current = _cached[1]
+    return JsonResponse({"ready": not current, "problems": current}, status=503 if current else 200)
 
 
 async def problems() -> dict[str, str]:
-    """What keeps this process from working: the server's name → the reason; empty when ready."""
+    """Return the problem of each failing server by server name; empty when all are ready."""
     probes: dict[str, Callable[[], Awaitable[None]]] = {
         alias: partial(_probe_database, alias) for alias in settings.DATABASES
     }
@@ -61,22 +61,22 @@ async def problems() -> dict[str, str]:
 
 async def _reason(probe: Callable[[], Awaitable[None]]) -> str:
     try:
-        async with asyncio.timeout(PROBE_S):
+        async with asyncio.timeout(PROBE_TIMEOUT_S):
             await probe()
     except TimeoutError:
-        return f"no answer within {PROBE_S} s"
+        return f"no response within {PROBE_TIMEOUT_S} s"
     except (OSError, psycopg.Error, redis.RedisError, _NotReadyError) as error:
-        # The class alone: messages of clients carry addresses and user names.
+        # Report only the class: client error messages contain addresses and user names.
         return str(error) if isinstance(error, _NotReadyError) else type(error).__name__
     return ""
 
 
 class _NotReadyError(Exception):
-    """The server answers, but cannot be worked with."""
+    """The server responds but cannot be used."""
 
 
 async def _probe_database(alias: str) -> None:
-    connection = await _connected(conninfos(alias))
+    connection = await _connect(conninfos(alias))
     try:
         rows = await (await connection.execute(_MIGRATIONS)).fetchall()
     except psycopg.errors.UndefinedTable:
@@ -88,13 +88,13 @@ async def _probe_database(alias: str) -> None:
         raise _NotReadyError(f"{len(missing)} migrations not applied")
 
 
-async def _connected(places: Sequence[str]) -> psycopg.AsyncConnection:
-    """To the first server of HOST that lets us in; after a failover another one may be silent."""
+async def _connect(dsns: Sequence[str]) -> psycopg.AsyncConnection:
+    """Connect to the first server in HOST that accepts. After a failover, one may not respond."""
     failure: Exception = _NotReadyError("no HOST")
-    for place in places:
+    for dsn in dsns:
         try:
-            async with asyncio.timeout(PROBE_S / len(places)):
-                return await psycopg.AsyncConnection.connect(place, autocommit=True)
+            async with asyncio.timeout(PROBE_TIMEOUT_S / len(dsns)):
+                return await psycopg.AsyncConnection.connect(dsn, autocommit=True)
         except (TimeoutError, psycopg.Error) as error:
             failure = error
     raise failure
@@ -110,7 +110,7 @@ def _known_migrations() -> frozenset[tuple[str, str]]:
 
 async def _probe_redis() -> None:
     client = redis.asyncio.Redis.from_url(
-        settings.REDIS_URL, socket_timeout=PROBE_S, socket_connect_timeout=PROBE_S
+        settings.REDIS_URL, socket_timeout=PROBE_TIMEOUT_S, socket_connect_timeout=PROBE_TIMEOUT_S
     )
     try:
         await client.ping()
@@ -119,7 +119,7 @@ async def _probe_redis() -> None:
 
 
 async def _probe_rabbitmq() -> None:
-    """Speak first, as AMQP 0-9-1 asks; a broker that serves answers with a method frame (1)."""
+    """Send the AMQP 0-9-1 header; a working broker replies with a method frame (type 1)."""
     url = urlsplit(settings.RABBITMQ_URL)
     reader, writer = await asyncio.open_connection(url.hostname or "127.0.0.1", url.port or 5672)
     try:

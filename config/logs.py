@@ -5,11 +5,11 @@ from typing import Any
 import structlog
 from structlog.typing import EventDict
 
-from coordination.transactions.context import current
+from coordination.transactions.participants.context import current
 
 
-def _of_transaction(_logger: object, _method: str, event: EventDict) -> EventDict:
-    """The transaction that a participant's code works for."""
+def _add_transaction(_logger: object, _method: str, event: EventDict) -> EventDict:
+    """Add the current transaction and branch to log records written by a participant."""
     context = current()
     if context is not None:
         event.update(gid=context.gid, branch=context.branch)
@@ -18,7 +18,7 @@ def _of_transaction(_logger: object, _method: str, event: EventDict) -> EventDic
 
 _SHARED = (
     structlog.contextvars.merge_contextvars,
-    _of_transaction,
+    _add_transaction,
     structlog.stdlib.add_logger_name,
     structlog.stdlib.add_log_level,
     structlog.processors.TimeStamper(fmt="iso", utc=True),
@@ -27,7 +27,7 @@ _SHARED = (
 
 
 def logging_settings(*, level: str, as_json: bool) -> dict[str, Any]:
-    """Django's LOGGING: one JSON object a line, or text for people."""
+    """Return Django's LOGGING setting, for one JSON object per line or for readable text."""
     structlog.configure(
         processors=[
             structlog.stdlib.filter_by_level,
@@ -40,7 +40,7 @@ def logging_settings(*, level: str, as_json: bool) -> dict[str, Any]:
     last: tuple[Any, ...] = (
         (structlog.processors.format_exc_info, structlog.processors.JSONRenderer())
         if as_json
-        # Plain tracebacks: the pretty ones print local variables, passwords among them.
+        # Use plain tracebacks: the rich ones print local variables, including passwords.
         else (
             structlog.dev.ConsoleRenderer(
                 colors=False, exception_formatter=structlog.dev.plain_traceback

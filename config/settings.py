@@ -1,6 +1,6 @@
-"""Settings of the project, read from the environment; production values are the defaults.
+"""Project settings, read from the environment. The defaults are production values.
 
-Every variable is described in docs/settings.md. Nothing here is secret or machine specific.
+docs/reference/settings.md describes every variable. Nothing here is secret or machine-specific.
 """
 
 from pathlib import Path
@@ -15,7 +15,7 @@ from config.logs import logging_settings
 BASE_DIR = Path(__file__).resolve().parent.parent
 env = environ.Env()
 
-# --- Who we are ---
+# --- Site ---
 
 DEBUG = env.bool("DEBUG", default=False)
 # Django itself refuses to use an empty key, so production cannot start without one.
@@ -28,8 +28,10 @@ ORIGINS = env.list("ORIGINS", default=[f"http://{host}:{PORT}" for host in LOCAL
 CSRF_TRUSTED_ORIGINS = ORIGINS
 # The demo bank: its app, its two databases, its participants.
 DEMO = env.bool("DEMO", default=False)
+# The staged mishaps of the demo, and its write-back cache, which needs a flusher.
+DEMO_SCENES = DEMO and env.bool("DEMO_SCENES", default=False)
 
-# --- Security: right for HTTPS; `make up` and the tests use HTTPS=0 on the loopback ---
+# --- Security: the defaults assume HTTPS; `make up` and the tests set HTTPS=0 ---
 
 HTTPS = env.bool("HTTPS", default=not DEBUG)
 SECURE_SSL_REDIRECT = env.bool("SECURE_SSL_REDIRECT", default=HTTPS)
@@ -49,7 +51,7 @@ SESSION_COOKIE_SAMESITE = CSRF_COOKIE_SAMESITE = "Lax"
 CONTENT_SECURITY_POLICY = {
     "DIRECTIVES": {
         "default-src": [NONE],
-        # The nonce is sent only with pages that ask for one: the import map.
+        # The nonce is sent only with pages that use it, for the import map.
         "script-src": [SELF, NONCE],
         "style-src": [SELF],
         "img-src": [SELF, "data:"],
@@ -94,6 +96,7 @@ MIDDLEWARE = [
     "whitenoise.middleware.WhiteNoiseMiddleware",
     "csp.middleware.CSPMiddleware",
     "django.contrib.sessions.middleware.SessionMiddleware",
+    "django.middleware.locale.LocaleMiddleware",
     "django.middleware.common.CommonMiddleware",
     "django.middleware.csrf.CsrfViewMiddleware",
     "django.contrib.auth.middleware.AuthenticationMiddleware",
@@ -119,13 +122,14 @@ TEMPLATES = [
 LOGIN_URL = "dashboard:login"
 LOGIN_REDIRECT_URL = "/"
 LANGUAGE_CODE = "en"
+LANGUAGES = [("en", "English"), ("zh-hans", "简体中文")]
 TIME_ZONE = "UTC"
 USE_TZ = True
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 
 STATIC_URL = "static/"
 STATICFILES_DIRS = [BASE_DIR / "static"]
-# Hashed file names from `collectstatic`; off, files are served as they lie in the checkout.
+# Serve the hashed files of `collectstatic`. When off, files are served from the checkout.
 STATIC_MANIFEST = env.bool("STATIC_MANIFEST", default=not DEBUG)
 STATIC_ROOT = (
     env.path("STATIC_ROOT", default=BASE_DIR / "var" / "static") if STATIC_MANIFEST else None
@@ -144,18 +148,18 @@ WHITENOISE_USE_FINDERS = not STATIC_MANIFEST
 
 
 def _database(url_variable: str, **defaults: Any) -> dict[str, Any]:
-    """The DATABASES entry of one alias, from its URL, else from the given parts."""
+    """Return one DATABASES entry, from the URL variable if it is set, else from the defaults."""
     parts = env.db_url(url_variable) if url_variable in env.ENVIRON else defaults
     return parts | {
-        # asgi.py sets 0. Workers and commands keep theirs, and drop it when it failed.
+        # asgi.py sets 0. Workers and commands keep their connections until one fails.
         "CONN_MAX_AGE": env.int("CONN_MAX_AGE", default=None),
         "CONN_HEALTH_CHECKS": True,
         "OPTIONS": {
-            # Of several hosts each new connection tries one after the other, also those that died.
+            # With several hosts, each new connection tries them in turn, including dead ones.
             "connect_timeout": 2 if "," in parts.get("HOST", "") else 5,
             "application_name": "concord",
-            # Concord's own statements are prepared once a connection. 0 behind a pool that lends
-            # connections by transaction and does not know of prepared statements.
+            # Concord's statements are prepared once per connection. Set 0 behind a transaction
+            # pooler that does not support prepared statements.
             "prepare_threshold": env.int("PREPARE_THRESHOLD", default=5) or None,
             **parts.get("OPTIONS", {}),
         },
@@ -171,7 +175,7 @@ if DEMO:
     DATABASES["bank_a"] = _database("BANK_A_URL", **DATABASES["default"] | {"NAME": "bank_a"})
     DATABASES["bank_b"] = _database("BANK_B_URL", **DATABASES["default"] | {"NAME": "bank_b"})
 
-# --- Redis: database 0 broker, 1 the store, 2 the caches ---
+# --- Redis: database 0 is the broker, 1 the store and 2 the caches ---
 
 REDIS_URL = env.str("REDIS_URL", default="redis://127.0.0.1:6379/0")
 _REDIS_SERVER = REDIS_URL.rsplit("/", 1)[0] if REDIS_URL.count("/") > 2 else REDIS_URL
@@ -185,6 +189,13 @@ CACHES: dict[str, dict[str, Any]] = {
 }
 if DEMO:
     CACHES["rates"] = {**CACHES["default"], "KEY_PREFIX": "rates", "TIMEOUT": None}
+if DEMO_SCENES:
+    CACHES["visits"] = {
+        **CACHES["default"],
+        "BACKEND": "coordination.caches.WriteBackCache",
+        "KEY_PREFIX": "visits",
+        "OPTIONS": {"SOURCE": "examples.bank.tellers.VisitCounts"},
+    }
 
 # --- Concord ---
 
@@ -197,14 +208,14 @@ COORDINATION: dict[str, Any] = {
     },
     "DEFAULT": "redis",
     "TRANSACTIONS": {"USING": "default", "REGISTER": "database"},
-    # The demo's participants run in the workers; anything unnamed here runs in the caller.
+    # The demo's participants run in workers. Participants not listed here run in the caller.
     "PARTICIPANTS": [("bank.*", NODE)],
 }
 if ZOOKEEPER_HOSTS := env.str("ZOOKEEPER_HOSTS", default=""):
     COORDINATION["STORES"]["zookeeper"] = {"BACKEND": "zookeeper", "LOCATION": ZOOKEEPER_HOSTS}
 if METRICS_TOKEN := env.str("METRICS_TOKEN", default=""):
     COORDINATION["METRICS_TOKEN"] = METRICS_TOKEN
-# Named crash points, for the fault tests alone.
+# Named crash points, used only by the fault tests.
 if env.bool("FAILPOINTS", default=False):
     COORDINATION["FAILPOINTS"] = True
 
@@ -217,7 +228,7 @@ RABBITMQ_URL = env.str("RABBITMQ_URL", default="amqp://127.0.0.1:5672//")
 CELERY_BROKER_URL = {"redis": f"{_REDIS_SERVER}/0", "rabbitmq": RABBITMQ_URL}[BROKER]
 CELERY_BROKER_TRANSPORT_OPTIONS = {
     "redis": {
-        # A killed worker's messages come back after this long; the sweeper does not wait for it.
+        # A killed worker's messages are redelivered after this time; the sweeper acts sooner.
         "visibility_timeout": 60,
         "socket_connect_timeout": 5,
         "socket_timeout": 10,
@@ -235,19 +246,14 @@ CELERY_TASK_IGNORE_RESULT = True
 CELERY_TASK_ACKS_LATE = True
 CELERY_TASK_REJECT_ON_WORKER_LOST = True
 CELERY_TASK_DEFAULT_QUEUE = "celery"
-CELERY_TASK_ROUTES = {
-    "coordination.branch.prepare": {"queue": f"{NODE}.prepare"},
-    "coordination.branch.finish": {"queue": f"{NODE}.finish"},
-    "coordination.transaction.vote": {"queue": f"{NODE}.decide"},
-    "coordination.*": {"queue": f"{NODE}.call"},
-}
 CELERY_WORKER_PREFETCH_MULTIPLIER = 1
 CELERY_WORKER_CANCEL_LONG_RUNNING_TASKS_ON_CONNECTION_LOSS = True
-# A broadcast that can stop workers is open to whoever reaches the broker; nothing here uses it.
+# Remote control would let any client of the broker stop workers, and nothing here uses it.
 CELERY_WORKER_ENABLE_REMOTE_CONTROL = False
 CELERY_WORKER_SEND_TASK_EVENTS = False
-# Unset, Celery reconnects to every database around every task: 7.5 ms against 0.3.
-CELERY_DB_REUSE_MAX = 10_000
+
+# No service calls this project's tasks by name, so it needs no result backend.
+SILENCED_SYSTEM_CHECKS = ["concord.W014"]
 
 # --- Logs ---
 

@@ -1,8 +1,8 @@
-"""`make up`: everything on this machine, until Ctrl-C.
+"""Run the whole demo on this machine until Ctrl-C (`make up`).
 
-Servers, migrations, the demo login, web, workers, observer, sweeper and the demo's load. All of
-them are children of the servers' keeper, which ends them with this process, even if it is killed;
-this process ends with the ``make`` that started it (``--parent``).
+This starts the servers, migrates, creates the demo login, and runs the web server,
+``concord run`` and the demo load. All are children of the supervisor, which stops them when this
+process exits or is killed. This process exits with the ``make`` that started it (``--parent``).
 """
 
 import argparse
@@ -16,24 +16,24 @@ import urllib.error
 import urllib.request
 from types import FrameType
 
-from config.private import local_secret_key
+from config.private_files import local_secret_key
 from config.servers import ServerError, Servers
-from config.servers.processes import end_with
+from config.servers.processes import exit_with
 
 _HOST = "127.0.0.1"
-_READY_S = 90.0
+_READY_TIMEOUT_S = 90.0
 _PYTHON = sys.executable
 _USER = "demo"
 
 
 def main() -> int:
-    """Entry point; the exit status."""
+    """Run the demo and return the exit status."""
     arguments = _arguments()
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, _stop)
     try:
         if arguments.parent is not None:
-            end_with(arguments.parent)
+            exit_with(arguments.parent)
         port = _free_port()
         with Servers("postgresql", "redis", *_broker()) as servers:
             os.environ.update(servers.environment)
@@ -46,29 +46,29 @@ def main() -> int:
             while servers.pids():
                 time.sleep(0.5)
     except KeyboardInterrupt:
-        _say("stopped")
+        _print("stopped")
         return 0
     except ServerError as error:
-        _say(f"error: {error}")
+        _print(f"error: {error}")
         return 1
     return 0
 
 
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--parent", type=int, help="the process to end with")
+    parser.add_argument("--parent", type=int, help="exit when the process with this pid exits")
     return parser.parse_args()
 
 
 def _stop(number: int, frame: FrameType | None) -> None:
-    # Once: a second Ctrl-C must not cut the cleaning short.
+    # A second Ctrl-C must not interrupt the cleanup.
     for each in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(each, signal.SIG_IGN)
     raise KeyboardInterrupt
 
 
 def _free_port() -> int:
-    """The port to serve on; taken is an error here, not a puzzle later."""
+    """Return the port to serve on, failing early with a clear error if it is in use."""
     text = os.environ.get("PORT", "8000")
     if not text.isdigit() or not 0 < int(text) < 65_536:
         raise ServerError(f"PORT={text}: a port is a number from 1 to 65535")
@@ -88,16 +88,17 @@ def _broker() -> tuple[str, ...]:
 
 
 def _local_profile(port: int) -> dict[str, str]:
-    """Production's settings, but for plain HTTP on the loopback; what is set stays as it is."""
+    """Return environment variables for plain HTTP on loopback, keeping those already set."""
     profile = {
         "DJANGO_SETTINGS_MODULE": "config.settings",
         "DEMO": "1",
+        "DEMO_SCENES": "1",
         "HTTPS": "0",
         "LOG_JSON": "0",
         "LOG_LEVEL": "WARNING",
         "PORT": str(port),
         "PYTHONUNBUFFERED": "1",
-        # Started by root, each worker would explain at length that it should not be.
+        # Under root, each worker would otherwise print a long warning.
         "PYTHONWARNINGS": "ignore:You're running the worker with superuser",
         "SECRET_KEY": "",
         "STATIC_MANIFEST": "0",
@@ -107,23 +108,23 @@ def _local_profile(port: int) -> dict[str, str]:
 
 
 def _prepare_databases() -> str:
-    """Create, migrate, and open the demo login; its password."""
+    """Create and migrate the databases, create the demo login, and return its password."""
     import django
     from django.core.management import call_command
     from django.db import connections
 
     django.setup()
-    _say("preparing the databases")
+    _print("preparing the databases")
     _create_bank_databases()
     for alias in connections:
         call_command("migrate", database=alias, verbosity=0, interactive=False)
-    password = _open_login()
+    password = _create_login()
     connections.close_all()
     return password
 
 
 def _create_bank_databases() -> None:
-    """Beside a DATABASE_URL from the environment, the demo's databases may be missing."""
+    """Create the demo's databases, which an external DATABASE_URL server may not have."""
     from django.db import connection
 
     with connection.cursor() as cursor:
@@ -135,8 +136,8 @@ def _create_bank_databases() -> None:
                 cursor.execute(f"CREATE DATABASE {connection.ops.quote_name(name)}")
 
 
-def _open_login() -> str:
-    """A new password at every start, unless DEMO_PASSWORD says which."""
+def _create_login() -> str:
+    """Create the demo user and return its password: DEMO_PASSWORD, or a new one at every start."""
     from django.contrib.auth import get_user_model
 
     password = os.environ.get("DEMO_PASSWORD") or secrets.token_urlsafe(9)
@@ -148,8 +149,7 @@ def _open_login() -> str:
 
 
 def _processes(port: int) -> dict[str, list[str]]:
-    """Name → command. Preparing and finishing have workers of their own: a prepared branch holds
-    locks, so finishing must never queue behind preparing."""
+    """Return the command of each process by name."""
     manage = [_PYTHON, "manage.py"]
     return {
         "web": [
@@ -158,26 +158,17 @@ def _processes(port: int) -> dict[str, list[str]]:
             *("--log-level", "warning", "--no-server-header", "--ws-max-size", "65536"),
             *("--timeout-graceful-shutdown", "2"),
         ],
-        "worker-prepare": _worker("prepare", "bank.prepare", 2),
-        "worker-finish": _worker("finish", "bank.finish,bank.decide", 2),
-        "worker-call": _worker("call", "bank.call,celery", 1),
-        "observe": [*manage, "concord", "observe"],
-        "sweep": [*manage, "concord", "sweep"],
+        "run": [
+            *(*manage, "concord", "run", "--queues", "celery"),
+            *("--concurrency", "2,call=1", "--drain-timeout", "6"),
+        ],
         "demo": [*manage, "demo", "--clerks", "6", "--letters", "6"],
     }
 
 
-def _worker(name: str, queues: str, concurrency: int) -> list[str]:
-    return [
-        *(_PYTHON, "-m", "celery", "--quiet", "--app", "config", "worker"),
-        *("--queues", queues, "--concurrency", str(concurrency), "--hostname", f"{name}@%h"),
-        *("--without-gossip", "--without-mingle", "--without-heartbeat"),
-    ]
-
-
 def _await_ready(port: int) -> None:
-    deadline = time.monotonic() + _READY_S
-    last = "no answer"
+    deadline = time.monotonic() + _READY_TIMEOUT_S
+    last = "no response"
     while time.monotonic() < deadline:
         try:
             with urllib.request.urlopen(f"http://{_HOST}:{port}/readyz", timeout=5):
@@ -187,18 +178,18 @@ def _await_ready(port: int) -> None:
         except OSError as error:
             last = str(error)
         time.sleep(0.2)
-    raise ServerError(f"not ready after {_READY_S:.0f} s: {last}")
+    raise ServerError(f"not ready after {_READY_TIMEOUT_S:.0f} s: {last}")
 
 
 def _announce(port: int, password: str) -> None:
-    _say(
+    _print(
         f"\n  Concord is up: http://{_HOST}:{port}/\n"
         f"  login {_USER}, password {password}\n"
         "  Ctrl-C stops everything\n"
     )
 
 
-def _say(text: str) -> None:
+def _print(text: str) -> None:
     sys.stdout.write(f"{text}\n")
     sys.stdout.flush()
 

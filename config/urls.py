@@ -1,4 +1,4 @@
-"""Every address this project answers."""
+"""The project's URL configuration."""
 
 from django.contrib import admin
 from django.urls import include, path

@@ -4,35 +4,82 @@ Public names are loaded on first use (PEP 562), because models are not ready whe
 apps in `INSTALLED_APPS`.
 """
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
+
+from coordination import exceptions
+from coordination.kernel.exports import lazy_exports
 
 if TYPE_CHECKING:
     from coordination.counters.api import counter
+    from coordination.exceptions import (
+        BadSignature,
+        BoundExceeded,
+        ConflictError,
+        CoordinationError,
+        Deadlock,
+        InvalidArgument,
+        InvalidName,
+        LockLost,
+        LockTimeout,
+        NoMembers,
+        NotOwner,
+        NotSupportedByStore,
+        OutcomeUnknown,
+        QueueFull,
+        QueuePaused,
+        RegisterForgotten,
+        StaleReceipt,
+        StaleToken,
+        StoreUnavailable,
+        TransactionAborted,
+        UnknownParticipant,
+        Unroutable,
+    )
     from coordination.fencing.api import fenced_value
     from coordination.locks.api import lock
     from coordination.locks.barriers import barrier
-    from coordination.locks.decorating import locked
+    from coordination.locks.client.grant import Grant
+    from coordination.locks.decorators import locked
     from coordination.locks.elections import election
-    from coordination.locks.grant import Grant
     from coordination.locks.multilocks import multilock
     from coordination.locks.semaphores import semaphore
-    from coordination.queues.api import queue
-    from coordination.queues.delivery import Delivery
-    from coordination.queues.message import Message
+    from coordination.queues.api import Delivery, queue
+    from coordination.queues.client.message import Message
     from coordination.transactions.api import distributed_transaction
-    from coordination.transactions.context import Context
-    from coordination.transactions.participants import TCC, Saga, participant
-    from coordination.transactions.read_fence import aread_fence, read_fence
+    from coordination.transactions.client.read_fence import aread_fence, read_fence
+    from coordination.transactions.participants.context import Context
+    from coordination.transactions.participants.registry import TCC, Saga, participant
     from coordination.versions.api import optimistic
 
 __all__ = [
     "TCC",
+    "BadSignature",
+    "BoundExceeded",
+    "ConflictError",
     "Context",
+    "CoordinationError",
+    "Deadlock",
     "Delivery",
     "Grant",
+    "InvalidArgument",
+    "InvalidName",
+    "LockLost",
+    "LockTimeout",
     "Message",
+    "NoMembers",
+    "NotOwner",
+    "NotSupportedByStore",
+    "OutcomeUnknown",
+    "QueueFull",
+    "QueuePaused",
+    "RegisterForgotten",
     "Saga",
+    "StaleReceipt",
+    "StaleToken",
+    "StoreUnavailable",
+    "TransactionAborted",
+    "UnknownParticipant",
+    "Unroutable",
     "aread_fence",
     "barrier",
     "counter",
@@ -50,36 +97,30 @@ __all__ = [
     "semaphore",
 ]
 
-_HOMES = {
-    "Context": "coordination.transactions.context",
-    "Delivery": "coordination.queues.delivery",
-    "Grant": "coordination.locks.grant",
-    "Message": "coordination.queues.message",
-    "Saga": "coordination.transactions.participants",
-    "TCC": "coordination.transactions.participants",
-    "aread_fence": "coordination.transactions.read_fence",
-    "barrier": "coordination.locks.barriers",
-    "counter": "coordination.counters.api",
-    "distributed_transaction": "coordination.transactions.api",
-    "election": "coordination.locks.elections",
-    "fenced_value": "coordination.fencing.api",
-    "lock": "coordination.locks.api",
-    "locked": "coordination.locks.decorating",
-    "multilock": "coordination.locks.multilocks",
-    "optimistic": "coordination.versions.api",
-    "participant": "coordination.transactions.participants",
-    "queue": "coordination.queues.api",
-    "read_fence": "coordination.transactions.read_fence",
-    "semaphore": "coordination.locks.semaphores",
+_MODULES = {
+    "Context": "transactions.participants.context",
+    "Delivery": "queues.api",
+    "Grant": "locks.client.grant",
+    "Message": "queues.client.message",
+    "Saga": "transactions.participants.registry",
+    "TCC": "transactions.participants.registry",
+    "aread_fence": "transactions.client.read_fence",
+    "barrier": "locks.barriers",
+    "counter": "counters.api",
+    "distributed_transaction": "transactions.api",
+    "election": "locks.elections",
+    "fenced_value": "fencing.api",
+    "lock": "locks.api",
+    "locked": "locks.decorators",
+    "multilock": "locks.multilocks",
+    "optimistic": "versions.api",
+    "participant": "transactions.participants.registry",
+    "queue": "queues.api",
+    "read_fence": "transactions.client.read_fence",
+    "semaphore": "locks.semaphores",
 }
-
-
-def __getattr__(name: str) -> Any:
-    if name == "exceptions":
-        return import_module("coordination.exceptions")
-    if name not in _HOMES:
-        raise AttributeError(f"module 'coordination' has no attribute {name!r}")
-    return getattr(import_module(_HOMES[name]), name)
+_ERRORS = {name: "exceptions" for name in __all__ if hasattr(exceptions, name)}
+__getattr__ = lazy_exports(__name__, _ERRORS | _MODULES)
 
 
 def __dir__() -> list[str]:

@@ -1,4 +1,4 @@
-"""Index of admin pages, so that Django finds them. No logic."""
+"""Imports every primitive's ModelAdmin, so that Django's admin discovers them."""
 
 from coordination.caches.admin import CacheRecordAdmin
 from coordination.counters.admin import CounterRecordAdmin

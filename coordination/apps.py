@@ -1,15 +1,16 @@
-"""Start-up of the reusable app."""
+"""The AppConfig of the `coordination` app."""
 
 import select
 
 from django.apps import AppConfig
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import autodiscover_modules
+from django.utils.translation import gettext_lazy
 
 if not hasattr(select, "poll"):
     raise ImproperlyConfigured(
-        "Concord waits for its servers with select.poll. Windows has none, and eventlet takes it "
-        "away: let Celery's workers have the pool prefork, threads, solo or gevent."
+        "Concord needs select.poll, which Windows lacks and eventlet removes. Run it on Linux, "
+        "and use the Celery pool prefork, threads, solo or gevent."
     )
 
 
@@ -17,35 +18,35 @@ class CoordinationConfig(AppConfig):
     """Locks, counters, queues, caches and distributed transactions for a Django project."""
 
     name = "coordination"
-    verbose_name = "Coordination"
+    verbose_name = gettext_lazy("Coordination")
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        """Register the checks and the participants of every installed app."""
-        from coordination import (
-            checks,  # noqa: F401  registers by import
-            schema,
-            server_checks,  # noqa: F401
-            tenant_checks,  # noqa: F401
-            testmode,
-        )
-        from coordination.caches import journal_checks  # noqa: F401
-        from coordination.connections import shared_clients  # noqa: F401  registers by import
+        """Set up Celery, and register the checks, signal receivers and every app's participants."""
+        # The imports that look unused register checks, receivers and fork hooks.
+        from coordination import checks  # noqa: F401
+        from coordination.caches import checks as cache_checks  # noqa: F401
+        from coordination.celery_support import application
+        from coordination.connections import fork_resets  # noqa: F401
         from coordination.http import checks as http_checks  # noqa: F401
-        from coordination.locks import context  # noqa: F401  hears of every task that begins
-        from coordination.workers import celery_workers  # noqa: F401  hears of a worker that begins
+        from coordination.locks.client import caller_context  # noqa: F401
+        from coordination.management import dump_and_flush_hooks
+        from coordination.queues.stores import loaddata  # noqa: F401
+        from coordination.runtime import testmode
+        from coordination.workers import celery_heartbeat, celery_worker, connection_reuse  # noqa: F401
 
-        schema.install(self)
+        dump_and_flush_hooks.install(self)
         testmode.remember_development_databases()
-        _refuse_stray_failpoints()
+        _check_failpoints_are_allowed()
+        application.install()
         autodiscover_modules("participants")
 
 
-def _refuse_stray_failpoints() -> None:
+def _check_failpoints_are_allowed() -> None:
     from coordination import conf, failpoints
 
     if failpoints.enabled() and not conf.current().failpoints:
         raise ImproperlyConfigured(
-            f"{failpoints.ENVIRONMENT} is set: this process would obey a directory that tells it "
-            "to kill itself. Unset it, or in a test set COORDINATION['FAILPOINTS'] = True."
+            f"{failpoints.ENVIRONMENT} is set, so files in that directory could kill this "
+            "process. Unset it or, in tests only, set COORDINATION['FAILPOINTS'] = True."
         )

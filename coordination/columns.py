@@ -7,7 +7,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 
 class ExactTextField(models.TextField):  # type: ignore[type-arg]
-    """Text that compares case-sensitively. MySQL can index it only if it has a `max_length`."""
+    """A text field that compares case-sensitively. MySQL can index it only with a `max_length`."""
 
     def db_type(self, connection: BaseDatabaseWrapper) -> str | None:
         """Return the column type: plain text everywhere except on MySQL."""
@@ -18,7 +18,7 @@ class ExactTextField(models.TextField):  # type: ignore[type-arg]
 
 
 class UniqueTextConstraint(models.UniqueConstraint):
-    """A unique constraint on text of any length. MySQL cannot index that, and goes without it."""
+    """A unique constraint on unbounded text. Omitted on MySQL, which cannot index such a column."""
 
     def constraint_sql(self, model: Any, schema_editor: Any) -> Any:
         """Return the clause for CREATE TABLE, or None on MySQL."""

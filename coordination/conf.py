@@ -1,4 +1,4 @@
-"""The project's COORDINATION setting: the only reader of Django's settings for it."""
+"""Reads the project's COORDINATION setting, and caches the objects that are derived from it."""
 
 from collections.abc import Callable, Mapping
 from functools import cache, lru_cache
@@ -8,37 +8,51 @@ from django.conf import settings as django_settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.signals import setting_changed
 
-from coordination.kernel.nearest import unknown_message
-from coordination.kernel.settings import Settings
-from coordination.kernel.settings_parser import SettingsFault, parse_settings
+from coordination.kernel.settings.parser import SettingsError, parse_settings
+from coordination.kernel.settings.values import Settings
+from coordination.kernel.suggestions import unknown_message
 
 T = TypeVar("T")
 
 
 @lru_cache(maxsize=1)
 def current() -> Settings:
-    """Return the project's settings, parsed once.
+    """Return the parsed COORDINATION setting. The result is cached until the setting changes.
 
     Raises:
-        ImproperlyConfigured: COORDINATION is not valid; the message names key, value and rule.
+        ImproperlyConfigured: COORDINATION is invalid. The message names the key, value and rule.
     """
     try:
         return parse_settings(
             getattr(django_settings, "COORDINATION", {}), cache_server=_cache_server
         )
-    except SettingsFault as fault:
-        raise ImproperlyConfigured(str(fault)) from None
+    except SettingsError as error:
+        raise ImproperlyConfigured(str(error)) from None
+
+
+def is_silenced(name: str) -> bool:
+    """Return whether SILENCED_SYSTEM_CHECKS lists `name`, such as "concord.W041.http".
+
+    Three check ids that have already been released are each shared by two different checks. A
+    suffix such as ".http" silences only one of the two.
+    """
+    return name in django_settings.SILENCED_SYSTEM_CHECKS
 
 
 def _cache_server(alias: str, database: int | None) -> tuple[str, Mapping[str, object]]:
-    """Return the server of a cache, without its timeouts: a lock needs longer ones than a cache."""
-    from coordination.connections.redis_django import connection_of
+    """Return the Redis URL and options of a `CACHES` entry, for a store that uses its server.
+
+    The cache's timeouts are left out, because a lock needs longer ones.
+    """
+    from coordination.connections.redis.cache_settings import connection_of
 
     caches = django_settings.CACHES
     if alias not in caches:
-        raise SettingsFault(unknown_message("cache", alias, caches))
-    found = connection_of(caches[alias], where=f"CACHES[{alias!r}]", database=database)
-    return found.location, {key: value for key, value in found.options.items() if key == "objects"}
+        raise SettingsError(unknown_message("cache", alias, caches))
+    connection = connection_of(caches[alias], where=f"CACHES[{alias!r}]", database=database)
+    return connection.location, {
+        key: value for key, value in connection.options.items() if key == "objects"
+    }
 
 
 def _uses_a_cache() -> bool:
@@ -47,25 +61,25 @@ def _uses_a_cache() -> bool:
     )
 
 
-_forgetting: list[Callable[[], object]] = [current.cache_clear]
+_on_change: list[Callable[[], object]] = [current.cache_clear]
 
 
-def when_changed(forget: Callable[[], object]) -> None:
-    """Have it called whenever COORDINATION becomes another one, as it does between tests."""
-    _forgetting.append(forget)
+def when_changed(callback: Callable[[], object]) -> None:
+    """Register a function to call whenever COORDINATION changes, as it does between tests."""
+    _on_change.append(callback)
 
 
 def cached(function: Callable[..., T]) -> Callable[..., T]:
-    """`functools.cache` of what follows from COORDINATION, for as long as that stays the same."""
-    made = cache(function)
-    when_changed(made.cache_clear)
-    return made
+    """Like `functools.cache`, but the cache is cleared when COORDINATION changes."""
+    cached_function = cache(function)
+    when_changed(cached_function.cache_clear)
+    return cached_function
 
 
 def _changed(*, setting: str, **_: object) -> None:
     if setting == "COORDINATION" or (setting == "CACHES" and _uses_a_cache()):
-        for forget in _forgetting:
-            forget()
+        for callback in _on_change:
+            callback()
 
 
 setting_changed.connect(_changed, dispatch_uid="coordination.conf")

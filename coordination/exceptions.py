@@ -1,11 +1,11 @@
-"""The one exception tree of Concord.
+"""Concord's exceptions.
 
-Every error answers *did it happen?* with ``applied``: ``False`` says the operation was not applied,
-``None`` says its outcome is unknown (it may have been applied; ask again with the same op id or
-key). Each leaf also subclasses the builtin a Python user would catch.
+Every error has ``applied``: ``False`` means that the operation was not applied, and ``None`` that
+its outcome is unknown. In that case, retry with the same op id or key. Each concrete error also
+subclasses the built-in exception that a Python user would catch.
 """
 
-import queue as _queue  # `import *` must not bring it in the place of `coordination.queue`
+import queue as _queue  # so that `import *` does not shadow `coordination.queue`
 import re
 from collections.abc import Mapping, Sequence
 from typing import ClassVar
@@ -32,10 +32,10 @@ class CoordinationError(Exception):
         """Describe one failure.
 
         Args:
-            message: what a person reads; the class's docstring when left out.
-            name: the key of the primitive or the name of the participant concerned.
-            store: alias of the store or database concerned.
-            reason: why, as the store or the participant put it.
+            message: the error message. Defaults to the class's docstring.
+            name: the name of the lock, counter, queue or participant concerned.
+            store: the alias of the store or database concerned.
+            reason: the cause, as the store or the participant reported it.
         """
         super().__init__(message if message is not None else (type(self).__doc__ or "").strip())
         self.name = name
@@ -44,37 +44,37 @@ class CoordinationError(Exception):
 
 
 class StoreUnavailable(CoordinationError, ConnectionError):
-    """The store could not be reached or refused to serve; nothing was applied."""
+    """The store could not be reached or cannot serve requests; nothing was applied."""
 
 
 class OutcomeUnknown(CoordinationError, TimeoutError):
-    """No answer came in time; the operation may or may not have been applied."""
+    """No reply arrived in time; the operation may or may not have been applied."""
 
     applied = None
 
 
 class NotSupportedByStore(CoordinationError, NotImplementedError):
-    """This store cannot do what was asked; nothing was sent to it."""
+    """The store does not support this operation; nothing was sent to it."""
 
 
 class InvalidName(CoordinationError, ValueError):
-    """The name breaks the rules for names."""
+    """The name is empty, too long or contains a character that is not allowed."""
 
 
 class InvalidArgument(CoordinationError, ValueError):
-    """An argument breaks its rule."""
+    """An argument has an invalid type or value."""
 
 
 class LockTimeout(CoordinationError, TimeoutError):
-    """The lock was not granted within the wait."""
+    """The lock was not granted within the `wait` time."""
 
 
 class LockLost(CoordinationError, RuntimeError):
-    """The lease has ended or was taken away: somebody else may hold the lock."""
+    """The lease has expired or was revoked; another caller may hold the lock."""
 
 
 class Deadlock(CoordinationError, RuntimeError):
-    """Waiting any longer would never end: those who are in the way wait for this one."""
+    """The wait can never end, because the lock's holders are waiting for this caller."""
 
     def __init__(
         self,
@@ -85,17 +85,17 @@ class Deadlock(CoordinationError, RuntimeError):
         reason: str | None = None,
         cycle: Sequence[Mapping[str, str]] = (),
     ) -> None:
-        """Describe it with the `cycle`: of each wait its context, owner, waits_for, held_by."""
+        """`cycle` lists each wait of the deadlock: its context, owner, waits_for and held_by."""
         super().__init__(message, name=name, store=store, reason=reason)
         self.cycle = tuple(cycle)
 
 
 class NotOwner(CoordinationError, RuntimeError):
-    """What was to be renewed or given back is not held by this grant."""
+    """This grant does not hold the lock that it tried to renew or release."""
 
 
 class StaleToken(CoordinationError, RuntimeError):
-    """Somebody with a newer token has written: whoever wrote now holds the lock no more."""
+    """A holder with a newer fencing token has already written, so this write was rejected."""
 
     def __init__(
         self,
@@ -107,22 +107,22 @@ class StaleToken(CoordinationError, RuntimeError):
         token: int | None = None,
         newer: int | None = None,
     ) -> None:
-        """Describe it with the `token` that was refused and the `newer` one that had written."""
+        """`token` is the rejected token, and `newer` the token that had already written."""
         super().__init__(message, name=name, store=store, reason=reason)
         self.token = token
         self.newer = newer
 
 
 class ConflictError(CoordinationError, RuntimeError):
-    """What was read has changed since; nothing was written."""
+    """The value has changed since it was read; nothing was written."""
 
 
 class BoundExceeded(CoordinationError, ValueError):
-    """The result would be beyond a bound of the counter; nothing was written."""
+    """The result would exceed the counter's minimum or maximum; nothing was written."""
 
 
 class QueueFull(CoordinationError, _queue.Full):
-    """The queue holds as many messages as it may; nothing was published."""
+    """The queue has reached its maximum length; nothing was published."""
 
 
 class QueuePaused(CoordinationError, RuntimeError):
@@ -130,7 +130,7 @@ class QueuePaused(CoordinationError, RuntimeError):
 
 
 class StaleReceipt(CoordinationError, RuntimeError):
-    """The message is not this taker's any more: its lease ended, or it was settled."""
+    """The consumer no longer holds the message: its lease expired, or it was already settled."""
 
     def __init__(
         self,
@@ -141,7 +141,7 @@ class StaleReceipt(CoordinationError, RuntimeError):
         reason: str | None = None,
         receipts: Sequence[str] = (),
     ) -> None:
-        """Describe it with the stale `receipts`; others of the same call were settled."""
+        """`receipts` lists the stale receipts. The call's other messages were settled."""
         super().__init__(message, name=name, store=store, reason=reason)
         self.receipts = tuple(receipts)
 
@@ -151,23 +151,25 @@ class Unroutable(CoordinationError, LookupError):
 
 
 class BadSignature(CoordinationError, PermissionError):
-    """A message of another service is not signed as it must be; nothing was done."""
+    """A message from another service has no valid signature; it was not processed."""
 
 
 class RegisterForgotten(CoordinationError, LookupError):
-    """The register's period is over: what it held is forgotten, and nothing can be written."""
+    """The register's retention period has ended and it was deleted; it cannot be read or
+    written.
+    """
 
 
 class NoMembers(CoordinationError, LookupError):
-    """The ring has no members, so nobody owns anything."""
+    """The hash ring has no members, so no key has an owner."""
 
 
 class UnknownParticipant(CoordinationError, LookupError):
-    """No participant of this name is registered here or routed to a node."""
+    """No participant with this name is registered in this process or routed to a node."""
 
 
 class TransactionAborted(CoordinationError, RuntimeError):
-    """The transaction was aborted; no branch of it keeps any effect."""
+    """The transaction was aborted; none of its branches has any lasting effect."""
 
     def __init__(
         self,

@@ -1,14 +1,14 @@
-"""Named points at which a test can stop, kill or fail a process.
+"""Named points in the code at which a test can pause, kill or fail a process.
 
-Off unless the environment names a directory in ``CONCORD_FAILPOINTS_DIR``; the app refuses to
-start with that variable unless ``COORDINATION["FAILPOINTS"]`` is True. In the directory:
+Failpoints are off unless ``CONCORD_FAILPOINTS_DIR`` names a directory. With that variable set, the
+app starts only if ``COORDINATION["FAILPOINTS"]`` is True. The directory holds these files:
 
-``<name>.hit``     created by ``hit``: the point was reached (one line, the pid, per process)
-``<name>.arm``     written by the test: JSON ``{"action": ..., "pid": n, "ms": n, "signal": 9}``
-``<name>.fired``   the arm file after one process claimed it, renamed just before it acts
+- ``<name>.hit``: written by ``hit``, with one line for each pid that reached the point.
+- ``<name>.arm``: written by the test, as JSON: ``{"action": ..., "pid": n, "ms": n, "signal": 9}``.
+- ``<name>.fired``: the arm file, renamed by the one process that claimed it just before it acts.
 
-Actions: ``kill`` this process, ``kill-parent``, ``kill-pid`` (``pid``), ``pause`` (``ms``) and
-``raise`` (``FailpointRaised``).
+The actions are ``kill`` (this process), ``kill-parent``, ``kill-pid`` (with ``pid``), ``pause``
+(with ``ms``) and ``raise`` (``FailpointRaised``).
 """
 
 import json
@@ -23,22 +23,22 @@ ENVIRONMENT = "CONCORD_FAILPOINTS_DIR"
 _NAME = re.compile(r"[a-z0-9][a-z0-9_.-]{0,99}")
 
 _directory: str | None = os.environ.get(ENVIRONMENT) or None
-_seen: set[tuple[int, str]] = set()
+_recorded: set[tuple[int, str]] = set()
 
 
 class FailpointRaised(RuntimeError):
-    """An armed failpoint was told to raise here."""
+    """Raised by a failpoint that is armed with the action ``raise``."""
 
 
 def hit(name: str) -> None:
-    """Mark that the named point was reached and perform its action if a test armed it."""
+    """Record that the named point was reached, and perform its action if a test has armed it."""
     if _directory is None:
         return
     _reach(_directory, name)
 
 
 def enabled() -> bool:
-    """Tell whether the environment enables failpoints in this process."""
+    """Return whether failpoints are enabled in this process."""
     return _directory is not None
 
 
@@ -47,18 +47,18 @@ def _reach(directory: str, name: str) -> None:
         raise ValueError(f"{name!r} is not a failpoint name ({_NAME.pattern})")
     path = f"{directory}/{name}"
     pid = os.getpid()
-    if (pid, name) not in _seen:
-        _seen.add((pid, name))
+    if (pid, name) not in _recorded:
+        _recorded.add((pid, name))
         _append(f"{path}.hit", f"{pid}\n")
-    # A name of our own first: two processes must never read one arm file.
+    # Claim the arm file by renaming it first, so that only one process reads it.
     claimed = Path(f"{path}.claimed-{pid}-{threading.get_ident()}")
     try:
         Path(f"{path}.arm").rename(claimed)
     except FileNotFoundError:
         return
-    order = json.loads(claimed.read_bytes())
+    instruction = json.loads(claimed.read_bytes())
     claimed.rename(f"{path}.fired")
-    _perform(name, order)
+    _perform(name, instruction)
 
 
 def _append(path: str, line: str) -> None:
@@ -69,22 +69,22 @@ def _append(path: str, line: str) -> None:
         os.close(descriptor)
 
 
-def _perform(name: str, order: dict[str, object]) -> None:
-    match order:
+def _perform(name: str, instruction: dict[str, object]) -> None:
+    match instruction:
         case {"action": "kill"}:
-            os.kill(os.getpid(), _signal(order))
+            os.kill(os.getpid(), _signal(instruction))
         case {"action": "kill-parent"}:
-            os.kill(os.getppid(), _signal(order))
+            os.kill(os.getppid(), _signal(instruction))
         case {"action": "kill-pid", "pid": int(pid)} if pid > 1:
-            os.kill(pid, _signal(order))
+            os.kill(pid, _signal(instruction))
         case {"action": "pause", "ms": int(ms)}:
             time.sleep(ms / 1000)
         case {"action": "raise"}:
             raise FailpointRaised(name)
         case _:
-            raise ValueError(f"failpoint {name} is armed with an unknown order: {order!r}")
+            raise ValueError(f"failpoint {name} is armed with an invalid action: {instruction!r}")
 
 
-def _signal(order: dict[str, object]) -> signal.Signals:
-    number = order.get("signal", signal.SIGKILL)
+def _signal(instruction: dict[str, object]) -> signal.Signals:
+    number = instruction.get("signal", signal.SIGKILL)
     return signal.Signals(int(str(number)))

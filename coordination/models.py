@@ -1,34 +1,37 @@
-"""Index of models, so that Django finds them. No logic."""
+"""Imports every primitive's models, so that Django discovers them."""
 
-from coordination.caches.records import CacheBucket, CacheRecord
-from coordination.caches.tables import CacheDeadLetter, CacheRemoval, CacheWatermark
-from coordination.consensus.tables import AcceptorCell, ConsensusSeat, RegisterRow
-from coordination.counters.records import CounterRecord, CounterWatch
-from coordination.counters.tables import CounterAnswer, CounterEvent, CounterHold, CounterRow
+from coordination.alerts.tables import AlertDelivery
+from coordination.caches.observe.records import CacheBucket, CacheRecord
+from coordination.caches.stores.tables import CacheDeadLetter, CacheRemoval, CacheWatermark
+from coordination.consensus.stores.tables import AcceptorCell, ConsensusSeat, RegisterRow
+from coordination.counters.observe.records import CounterRecord, CounterWatch
+from coordination.counters.stores.tables import CounterAnswer, CounterEvent, CounterHold, CounterRow
 from coordination.django_tasks.tables import TaskRow
 from coordination.fencing.model import FencedModel
 from coordination.fencing.tokens import UNFENCED
+from coordination.health.records import Incident
+from coordination.history.records import HistoryBucket
 from coordination.locks.continuations.tables import Continuation
-from coordination.locks.records import (
+from coordination.locks.observe.records import (
     LockDeadlock,
     LockGrant,
     LockRecord,
     LockRefusal,
     LockWatch,
 )
-from coordination.locks.tables import LockAnswer, LockClaim, LockFloor, LockRow
+from coordination.locks.stores.tables import LockAnswer, LockClaim, LockFloor, LockRow
 from coordination.observing.records import Intervention, Total, Verdict, Violation
 from coordination.observing.tables import Cursor, Event
-from coordination.queues.outbox.tables import OutboxMessage
-from coordination.queues.records import (
+from coordination.queues.bulk.tables import QueueSweep
+from coordination.queues.observe.records import (
     MessageRecord,
     QueueBucket,
     QueueRecord,
     QueueWatch,
     WatchedMessage,
 )
-from coordination.queues.sweeps.tables import QueueSweep
-from coordination.queues.tables import (
+from coordination.queues.outbox.tables import OutboxMessage
+from coordination.queues.stores.tables import (
     QueueAnswer,
     QueueDedup,
     QueueEvent,
@@ -38,14 +41,15 @@ from coordination.queues.tables import (
     QueueTally,
     QueueWaiter,
 )
-from coordination.transactions.records import RollUp, TransactionRecord
-from coordination.transactions.tables import Barrier, Branch, Transaction, Witness
+from coordination.transactions.observe.records import RollUp, TransactionRecord
+from coordination.transactions.stores.tables import Barrier, Branch, Transaction, Witness
 from coordination.versions.model import VersionedModel
-from coordination.versions.tables import OptimisticValue
+from coordination.versions.stores.tables import OptimisticValue
 
 __all__ = [
     "UNFENCED",
     "AcceptorCell",
+    "AlertDelivery",
     "Barrier",
     "Branch",
     "CacheBucket",
@@ -64,6 +68,8 @@ __all__ = [
     "Cursor",
     "Event",
     "FencedModel",
+    "HistoryBucket",
+    "Incident",
     "Intervention",
     "LockAnswer",
     "LockClaim",

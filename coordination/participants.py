@@ -1,6 +1,8 @@
-"""Index of Concord's own participants, so that every process finds them. No logic."""
+"""Imports the code that enlists counters and queues in transactions, which registers it."""
 
+from coordination.counters import effect_provider as counter_effects
 from coordination.counters import participants as counters
+from coordination.queues import effect_provider as queue_effects
 from coordination.queues import participants as queues
 
-__all__ = ["counters", "queues"]
+__all__ = ["counter_effects", "counters", "queue_effects", "queues"]

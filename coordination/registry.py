@@ -1,36 +1,64 @@
-"""Alias of a store → its connection: made once, shared by the process's threads."""
+"""Maps store aliases to their clients. Each client is created once and shared by all threads."""
 
 from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import quote, unquote, urlsplit
 
-from django.db import connections
+from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils.module_loading import import_string
 
-from coordination import conf, testmode
-from coordination.connections.redis import RedisStore
-from coordination.connections.redis_async import AsyncRedisConnection
-from coordination.connections.sqlite import is_in_memory
+from coordination import conf
+from coordination.connections.redis.aio import AsyncRedisConnection
+from coordination.connections.redis.store import RedisStore
+from coordination.connections.sqlite.sidecar import is_in_memory
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
-from coordination.kernel.nearest import unknown_message
 from coordination.kernel.reprs import short_repr
-from coordination.kernel.settings import RABBITMQ, REDIS, ZOOKEEPER, StoreSettings
+from coordination.kernel.settings.values import DATABASE, RABBITMQ, REDIS, ZOOKEEPER, StoreSettings
+from coordination.kernel.suggestions import unknown_message
+from coordination.runtime import testmode
 
 if TYPE_CHECKING:
-    from coordination.connections.rabbitmq import RabbitMQStore
-    from coordination.connections.zookeeper import ZooKeeperStore
+    from coordination.connections.rabbitmq.store import RabbitMQStore
+    from coordination.connections.zookeeper.store import ZooKeeperStore
 
 
 def route(primitive: str, name: str, *, using: str | None = None) -> str:
-    """Return the alias of the store where this name lives: ``using``, else ROUTES, else DEFAULT.
+    """Return the alias of the store for this name: ``using``, else ROUTES, else DEFAULT.
 
     Raises:
-        InvalidArgument: no store has the alias ``using``.
+        InvalidArgument: ``using`` names no store, or is ambiguous.
     """
     if using is None:
         return conf.current().store_of(primitive, name)
-    return settings_of(using).alias
+    return store_alias(using)
+
+
+def store_alias(using: str) -> str:
+    """Return the alias of the store that a ``using`` argument names.
+
+    A Django database alias stands for the one store in that database.
+
+    Raises:
+        InvalidArgument: ``using`` names no store, or is ambiguous.
+    """
+    settings = conf.current()
+    if not isinstance(using, str) or using in settings.stores:
+        return settings_of(using).alias
+    meanings = {
+        store.alias
+        for store in settings.stores.values()
+        if store.backend == DATABASE and store.using == using
+    }
+    if meanings and using == DEFAULT_DB_ALIAS:
+        meanings.add(settings.default)
+    if len(meanings) > 1:
+        raise InvalidArgument(
+            f"using={using!r} is not a store's alias, and could mean the store "
+            f"{' or '.join(map(repr, sorted(meanings)))}. Pass one of these aliases.",
+            store=using,
+        )
+    return meanings.pop() if meanings else settings_of(using).alias
 
 
 def settings_of(alias: str) -> StoreSettings:
@@ -40,51 +68,51 @@ def settings_of(alias: str) -> StoreSettings:
         InvalidArgument: COORDINATION["STORES"] has no such alias.
     """
     stores = conf.current().stores
-    # A task is given what a message says, also a list.
+    # A task's argument comes from a message and can have any type.
     if not isinstance(alias, str) or alias not in stores:
-        shown = alias[:80] if isinstance(alias, str) else short_repr(alias)
-        raise InvalidArgument(unknown_message("store", alias, stores), store=shown)
+        label = alias[:80] if isinstance(alias, str) else short_repr(alias)
+        raise InvalidArgument(unknown_message("store", alias, stores), store=label)
     return stores[alias]
 
 
 def redis_store(alias: str) -> RedisStore:
-    """Return the connection of a Redis store.
+    """Return the client of a Redis store.
 
     Raises:
         InvalidArgument: no store has this alias.
-        NotSupportedByStore: the store is not a Redis.
+        NotSupportedByStore: the store has another backend.
     """
     return _redis_store(settings_of(alias).alias)
 
 
 def zookeeper_store(alias: str) -> "ZooKeeperStore":
-    """Return the connection of a ZooKeeper store.
+    """Return the client of a ZooKeeper store.
 
     Raises:
         InvalidArgument: no store has this alias.
-        NotSupportedByStore: the store is not a ZooKeeper, or kazoo is not installed.
+        NotSupportedByStore: the store has another backend, or kazoo is not installed.
     """
     return _zookeeper_store(settings_of(alias).alias)
 
 
 def rabbitmq_store(alias: str) -> "RabbitMQStore":
-    """Return the connections of a RabbitMQ store.
+    """Return the client of a RabbitMQ store.
 
     Raises:
         InvalidArgument: no store has this alias.
-        NotSupportedByStore: the store is not a RabbitMQ, or py-amqp is not installed.
+        NotSupportedByStore: the store has another backend, or py-amqp is not installed.
     """
     return _rabbitmq_store(settings_of(alias).alias)
 
 
 def aconnection(alias: str) -> AsyncRedisConnection:
-    """Return a new asyncio connection of a Redis store; the caller closes it.
+    """Return a new asyncio connection to a Redis store, which the caller must close.
 
-    Raises: as for ``redis_store``.
+    Raises like ``redis_store``.
     """
     store = settings_of(alias)
     if store.backend != REDIS:
-        raise _other(store, "Redis")
+        raise _wrong_backend(store, "Redis")
     return AsyncRedisConnection(
         alias,
         store.location,
@@ -94,7 +122,7 @@ def aconnection(alias: str) -> AsyncRedisConnection:
 
 
 def vendor_of(store: StoreSettings) -> str:
-    """Return Django's word for the kind of a ``database`` store, without connecting.
+    """Return the Django vendor of a ``database`` store, without connecting.
 
     Raises:
         InvalidArgument: DATABASES has no such alias.
@@ -107,12 +135,13 @@ def vendor_of(store: StoreSettings) -> str:
 
 
 def sidecar_path(store: StoreSettings) -> Path:
-    """Return where a store on SQLite keeps its own file: OPTIONS["LOCATION"], else beside Django's.
+    """Return the path of a SQLite store's lock file (the sidecar).
 
-    Tests get a temporary file wherever they would otherwise use the development one.
+    The path is OPTIONS["LOCATION"], or next to Django's database file. Tests get a temporary file
+    wherever they would otherwise use the development one.
 
     Raises:
-        NotSupportedByStore: the database is in memory, where no other process could look.
+        NotSupportedByStore: the database is in memory, so other processes could not share it.
     """
     name = str(connections.settings[store.using]["NAME"])
     if _has_temporary_sidecar(store, name):
@@ -121,16 +150,19 @@ def sidecar_path(store: StoreSettings) -> Path:
         return Path(str(location))
     if is_in_memory(name):
         raise NotSupportedByStore(
-            f"Store {store.alias!r}: the database {store.using!r} is {name!r}, and there is no "
-            "place beside it. Outside tests, give the store a file in OPTIONS['LOCATION'], or the "
-            "database one in NAME.",
+            f"Store {store.alias!r}: the database {store.using!r} is in memory ({name!r}), so "
+            "there is no directory for the store's lock file. Set the store's "
+            "OPTIONS['LOCATION'] or the database's NAME to a file.",
             store=store.alias,
         )
-    return _sidecar_beside(name)
+    return _sidecar_next_to(name)
 
 
 def legacy_sidecar_path(store: StoreSettings) -> Path | None:
-    """Return the sidecar path of the first release if NAME is a symlink, else None."""
+    """Return where Concord's first release kept the SQLite lock file, if that path differs now.
+
+    It differs only if the database's NAME is a symlink. Otherwise return None.
+    """
     name = str(connections.settings[store.using]["NAME"])
     if store.options.get("location") or _has_temporary_sidecar(store, name):
         return None
@@ -146,7 +178,7 @@ def _has_temporary_sidecar(store: StoreSettings, name: str) -> bool:
 
 
 @lru_cache(maxsize=64)
-def _sidecar_beside(name: str) -> Path:
+def _sidecar_next_to(name: str) -> Path:
     file = Path(unquote(urlsplit(name).path) if name.startswith("file:") else name)
     # Every link to one database must lead to the same locks.
     return Path(f"{file.resolve() if file.is_symlink() else file}-locks")
@@ -158,58 +190,66 @@ def _redis_store(alias: str) -> RedisStore:
     if store.backend == REDIS:
         return RedisStore(alias, store.location, options=store.options)
     if "." in store.backend:
-        made = import_string(store.backend)(alias, store.location, options=store.options)
-        if isinstance(made, RedisStore):
-            return made
-    raise _other(store, "Redis")
+        try:
+            client = import_string(store.backend)(alias, store.location, options=store.options)
+        except (ImportError, TypeError) as error:
+            raise NotSupportedByStore(
+                f"Store {alias!r} has the BACKEND {store.backend!r}, which cannot be imported or "
+                f"called: {error}. Write 'redis', or the dotted path of a subclass of RedisStore.",
+                store=alias,
+            ) from error
+        if isinstance(client, RedisStore):
+            return client
+    raise _wrong_backend(store, "Redis")
 
 
 @conf.cached
 def _zookeeper_store(alias: str) -> "ZooKeeperStore":
     store = settings_of(alias)
     if store.backend != ZOOKEEPER:
-        raise _other(store, "ZooKeeper")
+        raise _wrong_backend(store, "ZooKeeper")
     try:
-        from coordination.connections.zookeeper import ZooKeeperStore
+        from coordination.connections.zookeeper.store import ZooKeeperStore
     except ImportError as error:
         raise NotSupportedByStore(
             f"Store {alias!r} needs kazoo: pip install django-concord[zookeeper].", store=alias
         ) from error
-    made = ZooKeeperStore(alias, store.location, options=store.options)
-    _threaded.append(made)
-    return made
+    client = ZooKeeperStore(alias, store.location, options=store.options)
+    _clients_with_threads.append(client)
+    return client
 
 
 @conf.cached
 def _rabbitmq_store(alias: str) -> "RabbitMQStore":
     store = settings_of(alias)
     if store.backend != RABBITMQ:
-        raise _other(store, "RabbitMQ")
+        raise _wrong_backend(store, "RabbitMQ")
     try:
-        from coordination.connections.rabbitmq import RabbitMQStore
+        from coordination.connections.rabbitmq.store import RabbitMQStore
     except ImportError as error:
         raise NotSupportedByStore(
             f"Store {alias!r} needs amqp: pip install django-concord[rabbitmq].", store=alias
         ) from error
-    made = RabbitMQStore(alias, store.location, options=store.options)
-    _threaded.append(made)
-    return made
+    client = RabbitMQStore(alias, store.location, options=store.options)
+    _clients_with_threads.append(client)
+    return client
 
 
-_threaded: "list[RabbitMQStore | ZooKeeperStore]" = []
+_clients_with_threads: "list[RabbitMQStore | ZooKeeperStore]" = []
 
 
-def _other(store: StoreSettings, needed: str) -> NotSupportedByStore:
+def _wrong_backend(store: StoreSettings, needed: str) -> NotSupportedByStore:
     return NotSupportedByStore(
-        f"Store {store.alias!r} has the backend {store.backend!r}; a {needed} is needed here.",
+        f"Store {store.alias!r} has the backend {store.backend!r}, but this needs a {needed} "
+        "store.",
         store=store.alias,
     )
 
 
-def _close() -> None:
-    # Their threads would keep the session, and what is held by it, alive.
-    while _threaded:
-        _threaded.pop().close()
+def _close_clients() -> None:
+    # Their threads would keep the sessions, and the locks that depend on them, alive.
+    while _clients_with_threads:
+        _clients_with_threads.pop().close()
 
 
-conf.when_changed(_close)
+conf.when_changed(_close_clients)

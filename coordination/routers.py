@@ -1,19 +1,19 @@
-"""Which of Concord's tables belong into which database."""
+"""The database router that decides which of Concord's tables exist in which database."""
 
 from typing import Any
 
 from django.db import connections
 
 from coordination import conf
-from coordination.kernel.settings import DATABASE
+from coordination.kernel.settings.values import DATABASE
 
 EVERYWHERE = frozenset(
     {"witness", "barrier", "outboxmessage", "cacheremoval", "cachewatermark", "cachedeadletter"}
 )
 LOCKS = frozenset({"lockrow", "lockclaim", "lockanswer", "lockfloor"})
-"""In the databases whose stores have locks; there the events of locks are written, too."""
+"""Tables in each PostgreSQL database that stores locks. Lock events are written there too."""
 CONSENSUS = frozenset({"registerrow", "acceptorcell", "consensusseat"})
-"""In PostgreSQL where stores are."""
+"""Tables in each PostgreSQL database that is a store."""
 QUEUES = frozenset(
     {
         "queuerow",
@@ -25,55 +25,64 @@ QUEUES = frozenset(
         "taskrow",
     }
 )
-"""In the databases whose stores have queues, whichever they are."""
+"""Tables in each database that stores queues, whether PostgreSQL or SQLite."""
 OF_STORES = frozenset({"optimisticvalue", "counterrow", "counteranswer"})
-"""In every database that COORDINATION["STORES"] names."""
+"""Tables in every database that COORDINATION["STORES"] names."""
 
 
 OF_SQLITE = frozenset({"counterevent", "queueevent", "counterhold", "queuehold"})
-"""In SQLite files that are database stores."""
+"""Tables in each SQLite file that is a database store."""
 PORTABLE = frozenset(
     {"outboxmessage", "taskrow", "cacheremoval", "cachewatermark", "cachedeadletter"}
 )
-"""The only tables in other databases, such as MySQL: what commits with the project's rows."""
+"""The only tables that Concord creates in databases other than PostgreSQL and SQLite, such as
+MySQL. Their rows must commit in the same transaction as the project's own rows.
+"""
 
 
 class CoordinationRouter:
-    """Put witnesses, barriers, outboxes everywhere, locks where stores are, the rest centrally.
+    """Routes Concord's tables to the coordinator's database and to the stores' databases.
 
-    The rest is in the coordinator's database; tables of database stores are in each store's own
-    database besides.
+    Tables that are written in the project's own transactions (`EVERYWHERE`, such as the outbox)
+    exist in every database. The tables of a database store also exist in that store's database. All
+    other tables exist only in the coordinator's.
 
-    Add "coordination.routers.CoordinationRouter" to DATABASE_ROUTERS, then run `migrate
-    --database=<alias> coordination` for every alias that participants or database stores use.
+    Only a project with routers of its own needs this one, before them in DATABASE_ROUTERS. Without
+    any router, `migrate --database=<alias>` creates all the tables that the database supports.
     """
 
     def allow_migrate(
         self, db: str, app_label: str, model_name: str | None = None, **hints: Any
     ) -> bool | None:
-        """Say so for our own models; None leaves others to other routers."""
+        """Return whether a Concord model's table belongs in `db`, or None for other apps'
+        models.
+        """
         if app_label != "coordination":
             return None
         if model_name is None:
-            # Our functions: they look themselves at what is there, and tables are worth nothing
-            # without them. A later router that keeps strangers out of a database would refuse them.
+            # An operation without a model installs Concord's SQL functions. It checks for itself
+            # which tables exist, and those tables are useless without it. A later router might
+            # reject it.
             return True
         if model_name in LOCKS | CONSENSUS:
             return has_locks(db)
         if model_name in QUEUES:
             # The coordinator's database holds the results of tasks whose queue is in no database.
             has_results = model_name == "taskrow" and db == conf.current().transactions.using
-            return has_results or has_locks(db) or _keeps_sqlite(db)
+            return has_results or has_locks(db) or _is_sqlite_store(db)
         if model_name in OF_SQLITE:
-            return _keeps_sqlite(db)
+            return _is_sqlite_store(db)
         if model_name == "event" and has_locks(db):
             return True
         if model_name in EVERYWHERE or db == conf.current().transactions.using:
             return True
-        return model_name in OF_STORES and db in _stores()
+        return model_name in OF_STORES and db in _store_databases()
 
     def db_for_read(self, model: Any, **hints: Any) -> str | None:
-        """The coordinator's database; others are always read with an explicit alias."""
+        """Route Concord's models to the coordinator's database, and return None for other apps.
+
+        Wherever Concord needs another database, it passes that alias explicitly.
+        """
         if model._meta.app_label != "coordination":
             return None
         return conf.current().transactions.using
@@ -89,13 +98,13 @@ def vendor_supports(db: str, model_name: str) -> bool:
     return vendor == "postgresql" or model_name in PORTABLE
 
 
-def _stores() -> set[str]:
+def _store_databases() -> set[str]:
     return {store.using for store in conf.current().stores.values()}
 
 
 def has_locks(db: str) -> bool:
-    """Whether a database store's locks are in this PostgreSQL; on SQLite they have a file."""
-    # The coordinator's has them always: a store may be named there later.
+    """Return whether the alias is a PostgreSQL database that stores locks."""
+    # The coordinator's database always has the lock tables: it may become a store later.
     settings = conf.current()
     used = {settings.transactions.using} | {
         store.using for store in settings.stores.values() if store.backend == DATABASE
@@ -103,7 +112,7 @@ def has_locks(db: str) -> bool:
     return db in used and connections[db].vendor == "postgresql"
 
 
-def _keeps_sqlite(db: str) -> bool:
-    """Whether a database store is this SQLite."""
+def _is_sqlite_store(db: str) -> bool:
+    """Return whether the alias is a SQLite file that is used as a database store."""
     used = {store.using for store in conf.current().stores.values() if store.backend == DATABASE}
     return db in used and connections[db].vendor == "sqlite"

@@ -1,4 +1,4 @@
-"""Index of Celery tasks, so that `autodiscover_tasks` finds them. No logic."""
+"""Imports every primitive's Celery tasks, so that `autodiscover_tasks` finds them."""
 
 from coordination.counters.tasks import counter_add, counter_compare_and_set, counter_get
 from coordination.locks.tasks import (

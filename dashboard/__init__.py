@@ -1,4 +1,8 @@
-"""The live dashboard: pages, one feed reader per process, and the socket that serves both.
+"""The live dashboard: one package per page, and a WebSocket feed that keeps the pages up to date.
 
-It acts only through coordination's public API and shows only what coordination's records say.
+Pages display the records that the observer writes. Every action calls the public API of
+`coordination`.
+
+This folder is also imported as `concord_dashboard`, so its modules import each other by relative
+path, and take URL names and template names from `package`.
 """

@@ -1,4 +1,4 @@
-"""Every bound of the dashboard in one place: pages, buffers, sockets, frames. Times in seconds."""
+"""All limits and thresholds of the dashboard. The suffix of a name gives its unit."""
 
 from __future__ import annotations
 
@@ -7,51 +7,59 @@ from typing import Final
 # Pages and queries.
 PAGE_ROWS: Final = 50
 COUNT_MAX: Final = 10_000
-"""Counts stop here and are shown as "10,000+"; a count must not cost more than a page."""
+"""The maximum number of rows to count. A larger total is displayed as "10,000+".
+
+The limit keeps a count query from costing more than loading a page.
+"""
 QUERY_S: Final = 2.0
-STORY_EVENTS: Final = 2_000
-"""Events of one transaction on its page."""
+TRANSACTION_EVENTS: Final = 2_000
+"""The maximum number of events on a transaction's page."""
 VIOLATION_ROWS: Final = 100
-ATTENTION_ROWS: Final = 8
-STANDING_ROWS: Final = 4
-"""Of those, for what is no transaction and breaks no promise."""
+INCIDENT_ROWS: Final = 4
 INTERVENTION_ROWS: Final = 6
 HISTORY_BUCKETS: Final = 60
 FILTER_CHARS: Final = 500
 FILTER_TERMS: Final = 12
 PAYLOAD_CHARS: Final = 20_000
 GRANT_ROWS: Final = 60
-"""Grants of one lock on its page."""
+"""The maximum number of grants on a lock's page."""
 REFUSAL_ROWS: Final = 20
 CHANGE_ROWS: Final = 60
-"""Changes of one counter on its page."""
-QUEUE_ROWS: Final = 100
-"""Waiters of one lock on its page; the number of all is said beside them."""
+"""The maximum number of changes on a counter's page."""
+WAITER_ROWS: Final = 100
+"""Waiters listed on a lock's page. The page also shows their total number."""
 CONTENDED_ROWS: Final = 500
-"""Locks with a queue that the wait-for graph is made of."""
+"""The maximum number of locks with waiters from which the wait-for graph is built."""
 WAIT_ROWS: Final = 400
-"""Waits the page lists."""
+"""The maximum number of waits listed on the wait-for graph page. Waits in a deadlock are always
+listed.
+"""
 DEADLOCK_ROWS: Final = 20
 
 SPARK_BUCKETS: Final = 24
-"""Of a queue's rates, beside its name in the list."""
+"""The number of ten-second intervals in a queue's sparkline on the list page."""
 RATE_BUCKETS: Final = 60
-"""Of a queue's rates, on its own page."""
+"""The number of ten-second intervals of message rates on a queue's detail page."""
 MESSAGE_ROWS: Final = 50
-"""Messages of one queue in each table of its page."""
-MESSAGES_LOOKED_AT: Final = 5_000
-"""The newest of a queue, among which those in flight and dead are looked for."""
-SWEEP_ROWS: Final = 5
+"""Messages in each table of a queue's page."""
+MESSAGES_SCANNED: Final = 5_000
+"""How many of a queue's newest messages are scanned to list its in-flight messages and dead
+letters.
+"""
+BULK_OPERATION_ROWS: Final = 5
 BODY_CHARS: Final = 20_000
 
 # Memory of one web process.
-RING_EVENTS: Final = 5_000
+RECENT_EVENTS: Final = 5_000
 VIEW_ROWS: Final = 400
-"""Rows a live list keeps beyond the page it shows, so that leavers have successors."""
+"""Rows that a live list holds in memory. The spare ones replace rows that leave the first page."""
 VIEWS: Final = 200
 UNFINISHED_ROWS: Final = 2_000
 CATCH_UP_EVENTS: Final = 2_000
-"""A larger gap than this is not filled event by event but answered by a resync."""
+"""The limit on missed feed events that are replayed one by one from the event log.
+
+If this many or more were missed, all live pages are reloaded from the database instead.
+"""
 FEED_LINES: Final = 14
 
 # Sockets.
@@ -65,54 +73,73 @@ SESSION_CHECK_S: Final = 0.5
 FOCUSED_FLUSH_S: Final = 0.05
 FLUSH_S: Final = 0.1
 PENDING_EVENTS: Final = 5_000
-"""A socket this far behind the events of its topic is closed and starts afresh."""
+"""A socket that lags this many events behind its topic is closed, and the client reconnects."""
+
+# Polling, for pages without a socket. The limits on sockets and topics apply to it too.
+BROWSER_POLL_S: Final = 1.0
+SHARED_STATS_S: Final = 0.5
+"""How long a web process reuses the result of a statistics query for pages that poll."""
 
 # Readers.
-BOARD_S: Final = 1.0
-IDLE_BOARD_S: Final = 2.0
-FIGURES_SHARE: Final = 10
-"""Counting may take one tenth of the time, no more."""
+STATS_POLL_S: Final = 1.0
+HEALTH_POLL_S: Final = 1.0
+HEALTH_STALE_S: Final = 10.0
+"""If the health or the coordinator's database could not be read for this long, pages say so."""
+SIDE_READ_S: Final = 2.0
+"""How long the overview waits for an app's panel, or for the workers' heartbeats."""
+IDLE_STATS_POLL_S: Final = 2.0
+POLL_BACKOFF_FACTOR: Final = 10
+"""The minimum interval between runs of a polled query, as a multiple of the query's duration."""
 STREAM_BLOCK_S: Final = 2.0
 STREAM_BATCH: Final = 500
 RECORDS_POLL_S: Final = 1.0
 
 LISTS_REREAD_MS: Final = 10_000
-"""Locks are read again this often: a dispute or a lease beyond the tracked ones is no event."""
+"""The reload interval of the lock and counter lists. Violations and lease expiry emit no event."""
 
 QUEUES_REREAD_MS: Final = 2_000
-"""How a queue stands is sampled, not told by events, so the list is read again this often."""
+"""The reload interval of the queue list. Queue statistics are sampled and emit no event."""
 QUEUE_SILENT_MS: Final = 30_000
-"""A sample older than this says nothing of now."""
+"""A queue whose last sample is older than this has an unknown state."""
 BACKING_UP_MS: Final = 30_000
-"""A queue whose first ready message was published longer ago is backing up."""
+"""A queue whose oldest ready message is older than this is backing up."""
 QUEUE_BUSY_MS: Final = 60_000
-"""An empty queue that was used within this time is flowing, not idle."""
+"""An empty queue that was used within this time is displayed as flowing, not idle."""
 
 CACHE_SILENT_MS: Final = 30_000
-"""A cache whose Redis was not asked for so long may be as it likes."""
+"""A cache whose Redis server was last checked longer ago than this has an unknown state."""
 UNFLUSHED_MS: Final = 30_000
-"""Flushers write every change within a second or so; one that waits for longer has none."""
+"""A write-back change that is unflushed for this long means that no flusher is running.
+
+A flusher normally writes each change within about a second.
+"""
 CACHE_IDLE_MS: Final = 60_000
-"""Processes report while they read; one that said nothing for so long reads no more."""
+"""Processes report while they read. A cache without a report for this long is idle."""
 NEAR_BOUND: Final = 0.5
-"""A copy that is read so late, as a part of what is allowed, is near its bound. News take some
-milliseconds, so it takes a slow Redis or a slow process to come here."""
+"""A cache read is near its staleness bound if it is out of date by more than this fraction of the
+bound.
+
+Invalidations take a few milliseconds, so only a slow Redis server or process reaches this.
+"""
 RECENT_BUCKETS: Final = 3
-"""Of ten seconds each: what rates and shares are taken of."""
+"""The ten-second buckets from which a cache's current rates and shares are computed."""
 CACHE_BUCKETS: Final = 30
-"""Of a cache's figures: five minutes."""
+"""The number of ten-second intervals of statistics that are loaded for a cache (five minutes)."""
 
 WORKER_ROWS: Final = 200
 OUTAGE_S: Final = 5.0
-"""Redis is not asked again for so long after it did not answer."""
+"""After Redis fails to respond, worker heartbeats are not read again for this long."""
 
 ENDING_MS: Final = 5_000
 ENDING_SHARE: Final = 0.25
-"""A lease with less than this left, and less than this share of its length, is ending: whoever
-renews begins with the first third gone."""
+"""A lease is displayed as expiring when its remaining time is below both `ENDING_MS` and this
+fraction of its length.
+
+A healthy holder renews after the first third of the lease.
+"""
 
 COUNTING_MS: Final = 10_000
-"""A counter whose last change is younger than this is counting."""
+"""A counter that changed within this many milliseconds is displayed in the state "counting"."""
 
 IN_DOUBT_AFTER_MS: Final = 1_000
-"""Prepared and undecided for longer than this counts as in doubt."""
+"""A transaction that is prepared and undecided for longer than this is in doubt."""

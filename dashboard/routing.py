@@ -1,4 +1,4 @@
-"""The socket's address, and an answer for every other."""
+"""The WebSocket routes of the dashboard."""
 
 from __future__ import annotations
 
@@ -7,16 +7,23 @@ from channels.routing import URLRouter
 from django.conf import settings
 from django.urls import path, re_path
 
-from dashboard.consumer import FeedConsumer, NowhereConsumer
-from dashboard.origins import ExactOriginValidator
+from .feed.consumer import FeedConsumer, UnknownPathConsumer
+from .feed.origin_check import ExactOriginValidator
 
 websocket_urlpatterns = [
     path("ws/feed", FeedConsumer.as_asgi()),
-    # Without this a stranger's path is a traceback in the log.
-    re_path(r"", NowhereConsumer.as_asgi()),
+    # Without this catch-all route, every request for an unknown path would log a traceback.
+    re_path(r"", UnknownPathConsumer.as_asgi()),
 ]
+
+feed_application = ExactOriginValidator(
+    AuthMiddlewareStack(FeedConsumer.as_asgi()), settings.CSRF_TRUSTED_ORIGINS
+)
+"""The ASGI application that serves the live feed's WebSocket, whatever the URL path.
+`with_dashboard()` routes to it.
+"""
 
 websocket_application = ExactOriginValidator(
     AuthMiddlewareStack(URLRouter(websocket_urlpatterns)), settings.CSRF_TRUSTED_ORIGINS
 )
-"""What an ASGI entry point puts under "websocket"."""
+"""The application to put under "websocket" in the project's `ProtocolTypeRouter`."""

@@ -1,120 +1,57 @@
-"""The dashboard's addresses."""
+"""The URL configuration of the dashboard."""
 
 from __future__ import annotations
 
-from django.urls import path, re_path
+from django.urls import path
 from django.views.generic import RedirectView
 
-from dashboard.pages import (
-    cache,
-    caches,
-    counter,
-    counters,
-    find,
-    icon,
-    interventions,
-    lab,
-    lock,
-    locks,
-    message,
-    overview,
-    queue,
-    queue_acts,
-    queues,
-    ring,
-    transaction,
-    transactions,
-    verdict,
-    waits,
-    workers,
-)
-from dashboard.pages.login import Login, Logout
+from .caches import urls as cache_urls
+from .counters import urls as counter_urls
+from .feed import polling
+from .history import urls as history_urls
+from .interventions import urls as intervention_urls
+from .lab import urls as lab_urls
+from .locks import urls as lock_urls
+from .overview import views as overview_views
+from .package import PACKAGE, route_name
+from .queues import urls as queue_urls
+from .search import urls as search_urls
+from .task_results import urls as task_result_urls
+from .transactions import urls as transaction_urls
+from .verdicts import views as verdict_views
+from .wait_graph import views as wait_graph_views
+from .web import assets, favicon, languages
+from .web.login import DashboardLoginView, DashboardLogoutView
+from .workers import views as worker_views
 
-app_name = "dashboard"
-
-# A name may hold slashes, so what is done to a queue cannot stand behind it.
-_OF_QUEUE = {
-    "queue": ("queues", queue.queue),
-    "queue-pause": ("queue-paused", queue_acts.PAUSE_IT),
-    "queue-resume": ("queue-resumed", queue_acts.RESUME_IT),
-    "queue-redrive": ("queue-redriven", queue_acts.REDRIVE_IT),
-    "queue-move": ("queue-moved", queue_acts.MOVE_IT),
-    "queue-purge": ("queue-purged", queue_acts.PURGE_IT),
-    "queue-go-on": ("queue-sweep-resumed", queue_acts.GO_ON),
-    "queue-stop": ("queue-sweep-stopped", queue_acts.STOP),
-}
-_OF_MESSAGE = {
-    "message": ("message", message.message),
-    "message-requeue": ("message-requeued", message.REQUEUE),
-    "message-transfer": ("message-moved", message.TRANSFER),
-    "message-discard": ("message-discarded", message.DISCARD),
-}
-_GID = r"(?P<gid>[a-z0-9-]{1,64})"
+app_name = PACKAGE
 
 urlpatterns = [
-    path("", overview.overview, name="overview"),
-    path("login/", Login.as_view(), name="login"),
-    path("logout/", Logout.as_view(), name="logout"),
-    path("transactions/", transactions.transactions, name="transactions"),
-    re_path(rf"^transactions/{_GID}/$", transaction.transaction, name="transaction"),
-    re_path(rf"^transactions/{_GID}/events\.json$", transaction.events, name="transaction-events"),
-    re_path(rf"^transactions/{_GID}/retry$", transaction.retry, name="transaction-retry"),
-    re_path(
-        rf"^transactions/{_GID}/retry-all$", transaction.retry_all, name="transaction-retry-all"
-    ),
-    re_path(
-        rf"^transactions/{_GID}/acknowledge$",
-        transaction.acknowledge,
-        name="transaction-acknowledge",
-    ),
-    re_path(rf"^transactions/{_GID}/resolve$", transaction.resolve, name="transaction-resolve"),
-    path("find", find.find, name="find"),
-    path("favicon.ico", icon.favicon, name="favicon"),
-    path("locks/", locks.locks, name="locks"),
-    # A name may hold slashes, so what is done to a lock cannot stand behind it.
-    path("locks/<str:store>/<slug:kind>/<path:name>", lock.lock, name="lock"),
-    path("locks/<str:store>/<slug:kind>/", lock.lock, name="lock-odd"),
-    path("release-asked/<str:store>/<slug:kind>/<path:name>", lock.ask, name="lock-ask"),
-    path("release-asked/<str:store>/<slug:kind>/", lock.ask, name="lock-ask-odd"),
-    path("release-forced/<str:store>/<slug:kind>/<path:name>", lock.force, name="lock-force"),
-    path("release-forced/<str:store>/<slug:kind>/", lock.force, name="lock-force-odd"),
-    path("counters/", counters.counters, name="counters"),
-    path("counters/<str:store>/<path:name>", counter.counter, name="counter"),
-    path("counters/<str:store>/", counter.counter, name="counter-odd"),
-    path("counter-adjusted/<str:store>/<path:name>", counter.adjust, name="counter-adjust"),
-    path("counter-adjusted/<str:store>/", counter.adjust, name="counter-adjust-odd"),
-    path("counter-reset/<str:store>/<path:name>", counter.reset, name="counter-reset"),
-    path("counter-reset/<str:store>/", counter.reset, name="counter-reset-odd"),
-    path("queues/", queues.queues, name="queues"),
-    *(
-        path(f"{word}/<str:store>/<path:name>", view, name=name)
-        for name, (word, view) in _OF_QUEUE.items()
-    ),
-    *(
-        path(f"{word}/<str:store>/", view, name=f"{name}-odd")
-        for name, (word, view) in _OF_QUEUE.items()
-    ),
-    *(
-        path(f"{word}/<str:store>/<str:message_id>", view, name=name)
-        for name, (word, view) in _OF_MESSAGE.items()
-    ),
-    path("caches/", caches.caches, name="caches"),
-    path("caches/<path:alias>/", cache.cache, name="cache"),
-    path("cache-invalidated/<path:alias>", cache.invalidate, name="cache-invalidate"),
-    path("cache-flushed/<path:alias>", cache.flush, name="cache-flush"),
-    path("cache-migrated/<path:alias>", cache.migrate, name="cache-migrate"),
-    path("cache-drained/<path:alias>", cache.drain, name="cache-drain"),
-    path("ring/", ring.ring, name="ring"),
-    path("workers/", workers.workers, name="workers"),
-    path("lab/", lab.lab, name="lab"),
-    path("waits/", waits.waits, name="waits"),
-    path("interventions/", interventions.interventions, name="interventions"),
+    path("", overview_views.overview, name="overview"),
+    path("login/", DashboardLoginView.as_view(), name="login"),
+    path("logout/", DashboardLogoutView.as_view(), name="logout"),
+    path("language", languages.switch_language, name="language"),
+    path("concord-assets/<slug:digest>/<path:name>", assets.asset, name="asset"),
+    path("feed.json", polling.poll, name="poll"),
+    path("favicon.ico", favicon.favicon, name="favicon"),
+    path("workers/", worker_views.workers, name="workers"),
+    path("waits/", wait_graph_views.wait_graph, name="waits"),
     path(
         "verdicts/",
-        RedirectView.as_view(pattern_name="dashboard:verdict"),
+        RedirectView.as_view(pattern_name=route_name("verdict")),
         {"name": "atomicity"},
         name="verdicts",
     ),
-    path("verdicts/<slug:name>/", verdict.show, name="verdict"),
-    path("verdicts/<slug:name>/acknowledge", verdict.acknowledge, name="verdict-acknowledge"),
+    path("verdicts/<slug:name>/", verdict_views.verdict_detail, name="verdict"),
+    path("verdicts/<slug:name>/acknowledge", verdict_views.acknowledge, name="verdict-acknowledge"),
+    *cache_urls.urlpatterns,
+    *counter_urls.urlpatterns,
+    *history_urls.urlpatterns,
+    *intervention_urls.urlpatterns,
+    *lab_urls.urlpatterns,
+    *search_urls.urlpatterns,
+    *lock_urls.urlpatterns,
+    *queue_urls.urlpatterns,
+    *task_result_urls.urlpatterns,
+    *transaction_urls.urlpatterns,
 ]

@@ -1,77 +1,96 @@
-# Rules for Prometheus: what somebody has to be told of, and what to do. See metrics.md.
+# Prometheus alerting rules for Concord. Each alert says what to do. See operations/runbook.md.
 groups:
   - name: concord
     rules:
+      # The first two rules follow the dashboard's health status. The others watch single figures,
+      # and report some of the same problems: keep the set that you prefer.
+      - alert: ConcordDown
+        expr: concord_health_problems{status="down"} > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "Concord is down: {{ $labels.cause }}"
+          description: >-
+            Some work does not get done. The dashboard's Overview and `manage.py concord doctor` show
+            the effect and the fix.
+      - alert: ConcordDegraded
+        expr: concord_health_problems{status="degraded"} > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: "Concord is degraded: {{ $labels.cause }}"
+          description: >-
+            The dashboard's Overview and `manage.py concord doctor` show the effect and the fix.
       - alert: ConcordPromiseBroken
         expr: concord_violations > 0
         labels: {severity: page}
         annotations:
           summary: "{{ $value }} open violations of {{ $labels.promise }}"
           description: >-
-            The dashboard's page Verdicts shows each with its evidence. Put right what it names, then
-            acknowledge it there.
+            The dashboard's Verdicts page shows each violation with its evidence. Repair the data,
+            then acknowledge the violation there.
       - alert: ConcordTransactionInDoubt
         expr: concord_transactions_in_doubt_oldest_seconds > 60
         labels: {severity: page}
         annotations:
           summary: "A transaction has been in doubt for {{ $value | humanizeDuration }}"
           description: >-
-            Its prepared branches keep their locks. `manage.py concord resolve` lists it and says what
-            it waits for.
+            Its prepared branches hold their locks. `manage.py concord resolve` lists it, and
+            `resolve GID --explain` shows what it is waiting for.
       - alert: ConcordTransactionStuck
         expr: concord_transactions_stuck > 0
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "{{ $value }} transactions do not end"
+          summary: "{{ $value }} transactions are stuck"
           description: >-
-            `manage.py concord doctor` says why. When the cause is gone: `manage.py concord resolve
+            `manage.py concord doctor` shows the cause. After you fix it, run `manage.py concord resolve
             --retry-all --reason '...'`.
       - alert: ConcordNobodyWorks
         expr: concord_workers == 0
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "Nobody takes what is sent to {{ $labels.queue }}"
-          description: "Its last worker fell silent; the dashboard's page Workers says which, and where."
+          summary: "No Celery worker consumes {{ $labels.queue }}"
+          description: "Its last worker stopped sending heartbeats. See the dashboard's Workers page."
       - alert: ConcordNobodySweeps
         expr: concord_sweep_late_seconds > 60
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "What a crash interrupts stays as it is"
-          description: "Start `manage.py concord sweep`, or see in its log why it does not get on."
+          summary: "The sweeper is not recovering interrupted transactions"
+          description: "Start `manage.py concord run`, or check the log of its sweep role."
       - alert: ConcordNobodyObserves
         expr: concord_observer_silent_seconds > 60
         labels: {severity: ticket}
         annotations:
-          summary: "The dashboard and the verdicts stand still"
-          description: "Start `manage.py concord observe`, or see in its log why it does not get on."
+          summary: "The dashboard and the verdicts are not being updated"
+          description: "Start `manage.py concord run`, or check the log of its observe role."
       - alert: ConcordSilent
         expr: absent(concord_transactions_unfinished)
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "Nobody tells how Concord is"
+          summary: "Concord's metrics are missing"
           description: >-
-            The web process or the coordinator's database does not answer, or the token is wrong.
+            The web process or the coordinator's database is unreachable, or the token is wrong.
       - alert: ConcordDeadLetters
         expr: concord_queue_messages{state="dead"} > 0
         for: 5m
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.queue }} has dead letters: {{ $value }}"
-          description: "The page of the queue shows their errors, and redrives or purges them."
+          description: "The queue's dashboard page shows their errors and can redrive or purge them."
       - alert: ConcordQueueBacksUp
-        # Nobody takes from a dead letter queue.
+        # A dead-letter queue has no consumer.
         expr: concord_queue_oldest_seconds{queue!~".*\\.dlq"} > 300
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.queue }} backs up for {{ $value | humanizeDuration }}"
-          description: "Do its consumers run, are they enough, is the queue paused?"
+          summary: "The oldest message in {{ $labels.queue }} has waited {{ $value | humanizeDuration }}"
+          description: "Check that the queue is not paused and that enough consumers are running."
       - alert: ConcordWritesWait
         expr: concord_cache_unflushed_oldest_seconds > 60
         labels: {severity: page}
         annotations:
-          summary: "Writes of the cache {{ $labels.cache }} do not reach their database"
-          description: "Start `manage.py concord flush`, or see in its log why it does not get on."
+          summary: "Writes to the cache {{ $labels.cache }} are not reaching the database"
+          description: "Start `manage.py concord run`, or check the log of its flush role."

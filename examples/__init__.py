@@ -1,1 +1,1 @@
-"""Applications that show Concord at work; nothing in the library imports them."""
+"""Example applications that use Concord. The library does not import them."""

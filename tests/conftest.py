@@ -1,12 +1,11 @@
-"""Fixtures every test may use. The servers behind them are started by ``tests/servers.py``."""
+"""Fixtures for all tests. ``tests/support/servers.py`` starts the servers behind them."""
 
 import gc
 import os
 import shutil
 from collections.abc import Iterator
-from typing import NoReturn
-from urllib.parse import urlsplit
 
+import hypothesis
 import pytest
 from django.conf import settings
 from django.contrib.auth.hashers import PBKDF2PasswordHasher
@@ -14,59 +13,65 @@ from django.db import connections
 
 from config.servers import ServerError, Servers, binaries
 from coordination import conf, registry
-from coordination.transactions import breakers
-from tests.databases import _django_db_helper
-from tests.redis_cluster import clustered, redis_cluster
-from tests.servers import servers as run_servers
+from coordination.health.api import reset_health
+from coordination.transactions.participants import breakers
+from tests.support.connections.redis_cluster import clustered, redis_cluster
+from tests.support.databases import _django_db_helper
+from tests.support.environment import database_urls, missing
+from tests.support.servers import servers as run_servers
 
 __all__ = ["_django_db_helper", "clustered", "redis_cluster"]
 
-#: Settings alias → the variable that names its database.
-DATABASE_VARIABLES = {"default": "DATABASE_URL", "bank_a": "BANK_A_URL", "bank_b": "BANK_B_URL"}
 
-# Whoever guesses a password has to hash it a million times; who makes a user for a test need not.
+# Test users do not need a slow password hash.
 PBKDF2PasswordHasher.iterations = 1
+
+# Hypothesis's time limits would measure how busy the machine is.
+hypothesis.settings.register_profile(
+    "concord", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
+)
+hypothesis.settings.load_profile("concord")
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Files with slow tests begin first: a run that is divided ends when the last of them does."""
+    """Start files with slow tests first, so that they do not prolong a parallel run."""
     slow = {item.path for item in items if item.get_closest_marker("slow")}
     items.sort(key=lambda item: item.path not in slow)
 
 
 def pytest_collection_finish() -> None:
-    """Thousands of tests stay to the end: nobody need look through them for garbage."""
+    """Exclude the thousands of collected tests from garbage collection, which is then faster."""
     gc.collect()
     gc.freeze()
 
 
 @pytest.fixture(scope="module", autouse=True)
-def nothing_left_open() -> Iterator[None]:
-    """What a module's tests leave open is told at its end, not in some innocent test after it."""
+def _report_unclosed_resources() -> Iterator[None]:
+    """Report a module's unclosed resources at its end, instead of in an unrelated later test."""
     yield
-    # A server that they killed has taken the connection along.
+    # The module may have killed the server behind a connection.
     connections.close_all()
     gc.collect()
 
 
 @pytest.fixture(autouse=True)
-def nobody_is_unavailable() -> None:
-    """What one test could not reach, the next one may."""
+def _reset_circuit_breakers() -> None:
+    """Keep circuit breakers that one test opened from affecting the next."""
     breakers.clear()
+
+
+@pytest.fixture(autouse=True)
+def _reset_health() -> Iterator[None]:
+    """Keep the cached health and the probes' connections of one test from the next."""
+    yield
+    reset_health()
 
 
 @pytest.fixture(scope="session")
 def servers() -> Servers:
-    """The private servers of this run: their processes, restarts, URLs."""
+    """The private servers of this run."""
     return run_servers
-
-
-def missing(what: str) -> NoReturn:
-    """A service this machine does not have: an error in CI, a named skip elsewhere."""
-    if os.environ.get("CI"):
-        pytest.fail(f"{what} is needed in CI", pytrace=False)
-    pytest.skip(f"{what} is not installed")
 
 
 @pytest.fixture(scope="session")
@@ -79,15 +84,15 @@ def rabbitmq_installed() -> None:
 
 @pytest.fixture(scope="session")
 def chromium() -> str:
-    """The browser's program: the system's, not a download of Playwright's."""
-    # The shell has no window whose menus and tabs are drawn for nobody.
+    """Return the path of the system's Chromium. Playwright's download is not used."""
+    # The headless shell is faster, because it draws no browser window.
     found = shutil.which("chromium-headless-shell") or shutil.which("chromium")
     return found or missing("chromium")
 
 
 @pytest.fixture(scope="session")
 def rabbitmq_url(servers: Servers) -> str:
-    """A real RabbitMQ, started for the first test that asks."""
+    """Start RabbitMQ on first use and return its URL."""
     if "RABBITMQ_URL" not in os.environ:
         try:
             binaries.rabbitmq()
@@ -106,7 +111,7 @@ def zookeeper_installed() -> None:
 
 @pytest.fixture(scope="session")
 def zookeeper_hosts(servers: Servers, request: pytest.FixtureRequest) -> str:
-    """A real ZooKeeper, started for the first test that asks."""
+    """Start ZooKeeper on first use and return its hosts."""
     if "ZOOKEEPER_HOSTS" not in os.environ:
         request.getfixturevalue("zookeeper_installed")
     return servers.start("zookeeper")["ZOOKEEPER_HOSTS"]
@@ -114,20 +119,20 @@ def zookeeper_hosts(servers: Servers, request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture(scope="session")
 def zookeeper_store(zookeeper_hosts: str) -> Iterator[str]:
-    """The alias of a store in it, added to the settings that were read before it was started."""
+    """Add a ZooKeeper store to the settings and yield its alias."""
     store = {"BACKEND": "zookeeper", "LOCATION": zookeeper_hosts}
     settings.COORDINATION["STORES"]["zookeeper"] = store
     conf.current.cache_clear()
     yield "zookeeper"
-    # Before its server ends, which its connection would tell of.
+    # Close before the server stops, or the client would log the lost connection.
     registry.zookeeper_store("zookeeper").close()
 
 
 @pytest.fixture
 def ledgers(transactional_db: None) -> Iterator[None]:
-    """100 in a small table in each database, participants that move it, and an empty broker."""
-    # It registers them, for which Django has to be ready.
-    from tests.integration import broker, ledger
+    """Create a balance of 100 in each database and its participants, and empty the broker."""
+    # The import registers participants, which needs Django to be set up.
+    from tests.support.transactions import broker, ledger
 
     broker.clear()
     with ledger.ledgers():
@@ -136,14 +141,5 @@ def ledgers(transactional_db: None) -> Iterator[None]:
 
 @pytest.fixture
 def process_environment(transactional_db: None) -> dict[str, str]:
-    """The environment of a process that is to work on this test's databases."""
+    """Return the environment for a subprocess that uses this test's databases."""
     return os.environ | database_urls()
-
-
-def database_urls() -> dict[str, str]:
-    """What names the tests' databases to another process."""
-    found = {}
-    for alias, variable in DATABASE_VARIABLES.items():
-        url = urlsplit(os.environ.get(variable, os.environ["DATABASE_URL"]))
-        found[variable] = url._replace(path=f"/{settings.DATABASES[alias]['NAME']}").geturl()
-    return found

@@ -1,5 +1,5 @@
-"""What it costs to read and write cached values, and how soon others know, beside other caches."""
+"""Benchmarks of cache reads, writes, invalidation and flushing, beside other caches."""
 
-from bench.caches.measuring import measure
+from bench.caches.runner import measure
 
 __all__ = ["measure"]

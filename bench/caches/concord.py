@@ -9,18 +9,18 @@ from multiprocessing import Pipe
 from typing import Any
 
 from bench.addresses import redis_url
-from bench.caches import names
-from bench.caches.peers import LIFE_S, repeated
-from bench.caches.ways import KEY, TOGETHER, Way, value
-from bench.chunks import Chunk
+from bench.caches import case_names
+from bench.caches.implementation import CALLS_PER_SAMPLE, KEY, CacheImplementation, value
+from bench.caches.peers import TTL_S, repeated
+from bench.harness.chunks import Chunk
 from coordination.caches import WriteNotifyCache
 
 PAUSE_S = 0.001
-"""Between writes that others are to hear of: how soon they do is asked of an idle machine."""
+"""The pause between writes, so that invalidation latency is measured on an idle machine."""
 
 
 def _cache(**options: Any) -> WriteNotifyCache:
-    # Of another name with other options, so that nobody hears of what the others write.
+    # Use one prefix per set of options, so that no cache receives another's invalidations.
     name = "-".join(["bench", *map(str, options.values())]).lower()
     return WriteNotifyCache(redis_url(2), {"KEY_PREFIX": name, "OPTIONS": options})
 
@@ -33,15 +33,15 @@ def _reading(**options: Any) -> Callable[[], Any]:
 
 def _writing(**options: Any) -> Callable[[], Any]:
     cache = _cache(**options)
-    # Its thread begins with the first read, and hears of every write from then on.
+    # The first read starts the listener thread, which then receives every write.
     cache.get(KEY)
-    return partial(cache.set, KEY, value(), LIFE_S)
+    return partial(cache.set, KEY, value(), TTL_S)
 
 
-class Heard:
-    """A case: how long after the call of `set` another process has taken note of the change."""
+class InvalidationLatency:
+    """Measures the time from calling `set` until another process has received the invalidation."""
 
-    name = names.HEARD
+    name = case_names.INVALIDATION
     chunk_s = 0.1
 
     def __init__(self) -> None:
@@ -54,22 +54,22 @@ class Heard:
     def repeat(self, operations: int) -> int:
         return self._run(lambda _, done: done < operations).operations
 
-    def _run(self, goes_on: Callable[[float, int], bool]) -> Chunk:
+    def _run(self, should_continue: Callable[[float, int], bool]) -> Chunk:
         if self._arrivals is None:
             self._arrivals = _listen()
         latencies: list[float] = []
         cpu, start = time.process_time(), time.perf_counter()
-        while not latencies or goes_on(start, len(latencies)):
-            began = time.monotonic()
-            self._cache.set(KEY, value(), LIFE_S)
-            latencies.append(self._arrivals.recv() - began)
+        while not latencies or should_continue(start, len(latencies)):
+            started = time.monotonic()
+            self._cache.set(KEY, value(), TTL_S)
+            latencies.append(self._arrivals.recv() - started)
             time.sleep(PAUSE_S)
         elapsed, used = sum(latencies), time.process_time() - cpu
         return Chunk(latencies=tuple(latencies), elapsed=elapsed, cpu=used)
 
 
 def _listen() -> Any:
-    """Fork a process that has a copy, and tells when it heard of each change."""
+    """Fork a process that holds a local copy and reports when each invalidation arrives."""
     ours, theirs = Pipe(duplex=False)
     if os.fork():
         theirs.close()
@@ -77,31 +77,35 @@ def _listen() -> Any:
         return ours
     ours.close()
     cache = _cache()
-    with _told(cache, theirs):
+    with _reporting_arrivals(cache, theirs):
         while cache.tiers.near.fresh_at < 0:
             cache.get(KEY)
             time.sleep(0.01)
         theirs.send("ready")
-        # Ends with its parent, whose end of the pipe it looks at.
+        # Exit when the parent does.
         while os.getppid() != 1:
             time.sleep(0.2)
     os._exit(0)
 
 
 @contextmanager
-def _told(cache: WriteNotifyCache, arrivals: Any) -> Iterator[None]:
+def _reporting_arrivals(cache: WriteNotifyCache, arrivals: Any) -> Iterator[None]:
     near = cache.tiers.near
-    hear = near.hear
+    apply_change = near.apply_change
 
-    def telling(change: Any) -> None:
-        hear(change)
+    def report(change: Any) -> None:
+        apply_change(change)
         arrivals.send(time.monotonic())
 
-    near.hear = telling  # type: ignore[method-assign]
+    near.apply_change = report  # type: ignore[method-assign]
     yield
 
 
-READ = Way(name=names.CONCORD, make=_reading, each=TOGETHER)
-READ_FROZEN = Way(name=names.FROZEN, make=partial(_reading, COPY="frozen"), each=TOGETHER)
-WRITE = Way(name=names.CONCORD, make=_writing)
-WRITE_WITHOUT_COPIES = Way(name=names.NO_COPIES, make=partial(_writing, L1=False))
+READ = CacheImplementation(name=case_names.CONCORD, make=_reading, each=CALLS_PER_SAMPLE)
+READ_FROZEN = CacheImplementation(
+    name=case_names.FROZEN, make=partial(_reading, COPY="frozen"), each=CALLS_PER_SAMPLE
+)
+WRITE = CacheImplementation(name=case_names.CONCORD, make=_writing)
+WRITE_WITHOUT_COPIES = CacheImplementation(
+    name=case_names.NO_COPIES, make=partial(_writing, L1=False)
+)

@@ -1,4 +1,4 @@
-"""Other caches for Python."""
+"""The cases of other Python caches."""
 
 import asyncio
 import pickle
@@ -13,17 +13,17 @@ from django.core.cache.backends.redis import RedisCache
 from django_redis.cache import RedisCache as DjangoRedisCache
 
 from bench.addresses import redis_url
-from bench.caches import names
-from bench.caches.ways import KEY, TOGETHER, Way, value
+from bench.caches import case_names
+from bench.caches.implementation import CALLS_PER_SAMPLE, KEY, CacheImplementation, value
 
-LIFE_S = 300
+TTL_S = 300
 
 
 def repeated(call: Callable[[], Any]) -> Callable[[], None]:
-    """`TOGETHER` of them."""
+    """Return an operation that makes the call `CALLS_PER_SAMPLE` times."""
 
     def operation() -> None:
-        for _ in range(TOGETHER):
+        for _ in range(CALLS_PER_SAMPLE):
             call()
 
     return operation
@@ -33,30 +33,30 @@ def _dict() -> Callable[[], Any]:
     return repeated(partial({KEY: value()}.get, KEY))
 
 
-def _reading(make: Callable[[], BaseCache], *, here: bool = False) -> Callable[[], Any]:
+def _reading(make: Callable[[], BaseCache], *, local: bool = False) -> Callable[[], Any]:
     cache = make()
     cache.set(KEY, value())
     read = partial(cache.get, KEY)
-    return repeated(read) if here else read
+    return repeated(read) if local else read
 
 
 def _writing(make: Callable[[], BaseCache]) -> Callable[[], Any]:
-    return partial(make().set, KEY, value(), LIFE_S)
+    return partial(make().set, KEY, value(), TTL_S)
 
 
 def core() -> BaseCache:
-    """Django's own."""
+    """Return Django's built-in Redis cache."""
     return RedisCache(redis_url(2), {})
 
 
 def django_redis() -> BaseCache:
-    """That of django-redis, as it comes."""
+    """Return a django-redis cache with its default options."""
     return DjangoRedisCache(redis_url(2), {"OPTIONS": {}})
 
 
 def _redis_py() -> Callable[[], Any]:
     client, written = redis.Redis.from_url(redis_url(2)), value()
-    return lambda: client.set(KEY, pickle.dumps(written, pickle.HIGHEST_PROTOCOL), ex=LIFE_S)
+    return lambda: client.set(KEY, pickle.dumps(written, pickle.HIGHEST_PROTOCOL), ex=TTL_S)
 
 
 def _cacheops() -> Any:
@@ -70,52 +70,54 @@ def _cacheops() -> Any:
 
 def _read_cacheops() -> Callable[[], Any]:
     cache = _cacheops()
-    cache.set(KEY, value(), timeout=LIFE_S)
+    cache.set(KEY, value(), timeout=TTL_S)
     return partial(cache.get, KEY)
 
 
 def _write_cacheops() -> Callable[[], Any]:
-    return partial(_cacheops().set, KEY, value(), timeout=LIFE_S)
+    return partial(_cacheops().set, KEY, value(), timeout=TTL_S)
 
 
 def _cashews(call: Callable[[Any], Awaitable[Any]], *, times: int = 1) -> Callable[[], Any]:
     from cashews import Cache
 
     loop, cache = asyncio.new_event_loop(), Cache()
-    # RESP3, redis-py's default, would leave its copies without invalidations.
+    # With RESP3, redis-py's default, cashews would receive no invalidations.
     cache.setup(f"{redis_url(2)}?protocol=2", client_side=True)
 
     async def several() -> None:
         for _ in range(times):
             await call(cache)
 
-    loop.run_until_complete(cache.set(KEY, value(), expire=LIFE_S))
+    loop.run_until_complete(cache.set(KEY, value(), expire=TTL_S))
     return lambda: loop.run_until_complete(several())
 
 
 READS_HERE = (
-    Way(name=names.DICT, make=_dict, each=TOGETHER),
-    Way(
-        name=names.LOCMEM,
-        make=partial(_reading, partial(LocMemCache, "bench", {}), here=True),
-        each=TOGETHER,
+    CacheImplementation(name=case_names.DICT, make=_dict, each=CALLS_PER_SAMPLE),
+    CacheImplementation(
+        name=case_names.LOCMEM,
+        make=partial(_reading, partial(LocMemCache, "bench", {}), local=True),
+        each=CALLS_PER_SAMPLE,
     ),
 )
 READS = (
-    Way(name=names.DJANGO_REDIS, make=partial(_reading, django_redis)),
-    Way(name=names.CORE_REDIS, make=partial(_reading, core)),
-    Way(name=names.CACHEOPS, make=_read_cacheops),
+    CacheImplementation(name=case_names.DJANGO_REDIS, make=partial(_reading, django_redis)),
+    CacheImplementation(name=case_names.CORE_REDIS, make=partial(_reading, core)),
+    CacheImplementation(name=case_names.CACHEOPS, make=_read_cacheops),
 )
-READ_CASHEWS = Way(
-    name=names.CASHEWS, make=partial(_cashews, lambda cache: cache.get(KEY), times=100), each=100
+READ_CASHEWS = CacheImplementation(
+    name=case_names.CASHEWS,
+    make=partial(_cashews, lambda cache: cache.get(KEY), times=100),
+    each=100,
 )
 WRITES = (
-    Way(name=names.REDIS_PY, make=_redis_py),
-    Way(name=names.DJANGO_REDIS, make=partial(_writing, django_redis)),
-    Way(name=names.CORE_REDIS, make=partial(_writing, core)),
-    Way(name=names.CACHEOPS, make=_write_cacheops),
+    CacheImplementation(name=case_names.REDIS_PY, make=_redis_py),
+    CacheImplementation(name=case_names.DJANGO_REDIS, make=partial(_writing, django_redis)),
+    CacheImplementation(name=case_names.CORE_REDIS, make=partial(_writing, core)),
+    CacheImplementation(name=case_names.CACHEOPS, make=_write_cacheops),
 )
-WRITE_CASHEWS = Way(
-    name=names.CASHEWS,
-    make=partial(_cashews, lambda cache: cache.set(KEY, value(), expire=LIFE_S)),
+WRITE_CASHEWS = CacheImplementation(
+    name=case_names.CASHEWS,
+    make=partial(_cashews, lambda cache: cache.set(KEY, value(), expire=TTL_S)),
 )

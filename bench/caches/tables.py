@@ -1,14 +1,14 @@
-"""The tables of caches."""
+"""The result tables of the cache benchmarks."""
 
 from collections.abc import Callable
 from typing import Any, ClassVar
 
-from bench.chunks import Series
-from bench.columns import Columns
+from bench.harness.chunks import Series
+from bench.harness.column_table import ColumnTable
 
 
-class Costs(Columns):
-    """What one call costs, as a share of what it costs elsewhere."""
+class CostTable(ColumnTable):
+    """The cost of one call relative to the baseline."""
 
     columns: ClassVar = {
         "cost": ("x base", ".3f"),
@@ -24,7 +24,7 @@ class Costs(Columns):
     }
 
     def cost(self, name: str) -> float | None:
-        """How many times what the base takes."""
+        """Return the case's time as a multiple of the baseline's."""
         speed = self.speed(name)
         return None if speed is None else 1 / speed
 
@@ -32,8 +32,8 @@ class Costs(Columns):
         return super()._common(name) | {"cost": lambda _: self.cost(name)}
 
 
-class Stampedes(Columns):
-    """How many computed what one could have."""
+class StampedeTable(ColumnTable):
+    """How often a value was computed during a stampede."""
 
     columns: ClassVar = {
         "computed": ("computed", ",.2f"),

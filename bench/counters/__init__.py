@@ -1,5 +1,5 @@
-"""What it costs to count, alone and with others, beside other ways to do it."""
+"""Benchmarks of uncontended and contended counters, beside other implementations."""
 
-from bench.counters.measuring import measure
+from bench.counters.runner import measure
 
 __all__ = ["measure"]

@@ -1,4 +1,4 @@
-"""Other ways to count from Python: redis-py, kazoo, Django's ORM."""
+"""The cases of other counters: redis-py, kazoo and Django's ORM."""
 
 from collections.abc import Callable
 from functools import cache, partial
@@ -8,10 +8,10 @@ import redis
 from django.db import models
 
 from bench.addresses import redis_url, zookeeper_hosts
-from bench.counters import names
-from bench.counters.ways import MANY, Way
+from bench.counters import case_names
+from bench.counters.implementation import BATCH_SIZE, CounterImplementation
 
-# What a counter with events does at the least: one script, one round trip.
+# The minimum work for a counter that records events: one script in one round trip.
 _INCR_EVENT = """
 local value = redis.call('INCRBY', KEYS[1], ARGV[1])
 redis.call('XADD', KEYS[2], 'MAXLEN', '~', '10000', '*', 'e', value)
@@ -19,7 +19,7 @@ return value"""
 
 
 class Row(models.Model):
-    """A counter as Django's documentation has it."""
+    """A counter row that is updated with F(), as Django's documentation recommends."""
 
     name = models.CharField(max_length=200, primary_key=True)
     value = models.BigIntegerField(default=0)
@@ -45,7 +45,7 @@ def _incr_pipelined(name: str) -> Callable[[], None]:
 
     def operation() -> None:
         pipeline = client.pipeline(transaction=False)
-        for _ in range(MANY):
+        for _ in range(BATCH_SIZE):
             pipeline.incr(name)
         pipeline.execute()
 
@@ -95,7 +95,7 @@ def _kazoo(name: str) -> Callable[[], None]:
 
     def operation() -> None:
         nonlocal own
-        own += 1  # the same object again
+        own += 1  # returns the same object
 
     return operation
 
@@ -111,7 +111,7 @@ def _orm(name: str, *, using: str) -> Callable[[], None]:
 
     def operation() -> None:
         if rows.filter(name=name).update(value=models.F("value") + 1) != 1:
-            raise RuntimeError("there is no such row")
+            raise RuntimeError("the counter's row is missing")
 
     return operation
 
@@ -120,16 +120,22 @@ def _orm_value(name: str, *, using: str) -> int:
     return Row.objects.using(using).get(name=name).value
 
 
-def _with_orm(name: str, using: str) -> Way:
-    return Way(name=name, make=partial(_orm, using=using), value=partial(_orm_value, using=using))
+def _with_orm(name: str, using: str) -> CounterImplementation:
+    return CounterImplementation(
+        name=name, make=partial(_orm, using=using), value=partial(_orm_value, using=using)
+    )
 
 
 ON_REDIS = (
-    Way(name=names.INCR, make=_incr, value=_redis_value),
-    Way(name=names.INCR_PIPELINED, make=_incr_pipelined, value=_redis_value, each=MANY),
-    Way(name=names.INCR_EVENT, make=_incr_event, value=_redis_value),
-    Way(name=names.WATCH, make=_watch, value=_redis_value),
+    CounterImplementation(name=case_names.INCR, make=_incr, value=_redis_value),
+    CounterImplementation(
+        name=case_names.INCR_PIPELINED, make=_incr_pipelined, value=_redis_value, each=BATCH_SIZE
+    ),
+    CounterImplementation(name=case_names.INCR_EVENT, make=_incr_event, value=_redis_value),
+    CounterImplementation(name=case_names.WATCH, make=_watch, value=_redis_value),
 )
-KAZOO_WAY = Way(name=names.KAZOO, make=_kazoo, value=_kazoo_value, chunk_s=0.1)
-ORM_ON_POSTGRESQL = _with_orm(names.ORM_POSTGRESQL, "default")
-ORM_ON_SQLITE = _with_orm(names.ORM_SQLITE, "bench_sqlite")
+KAZOO_COUNTER = CounterImplementation(
+    name=case_names.KAZOO, make=_kazoo, value=_kazoo_value, chunk_s=0.1
+)
+ORM_ON_POSTGRESQL = _with_orm(case_names.ORM_POSTGRESQL, "default")
+ORM_ON_SQLITE = _with_orm(case_names.ORM_SQLITE, "bench_sqlite")

@@ -1,15 +1,15 @@
-"""The two tables of counters."""
+"""The result tables of the counter benchmarks."""
 
 import statistics
 from typing import ClassVar
 
-from bench.chunks import Series
-from bench.columns import Columns
-from bench.counters.rush import Turn
+from bench.counters.contended import CounterChunk
+from bench.harness.chunks import Series
+from bench.harness.column_table import ColumnTable
 
 
-class Free(Columns):
-    """One process."""
+class UncontendedTable(ColumnTable):
+    """Results for one process."""
 
     columns: ClassVar = {
         "speed": ("x INCR", ".3f"),
@@ -25,12 +25,12 @@ class Free(Columns):
 
 
 def _fairness(series: Series) -> float:
-    turns = [chunk for chunk in series.chunks if isinstance(chunk, Turn)]
+    turns = [chunk for chunk in series.chunks if isinstance(chunk, CounterChunk)]
     return statistics.median(turn.fairness for turn in turns)
 
 
-class Contended(Free):
-    """One counter that many processes want."""
+class ContendedTable(UncontendedTable):
+    """Results for many processes that share one counter."""
 
-    columns: ClassVar = Free.columns | {"fairness": ("Jain", ".3f")}
+    columns: ClassVar = UncontendedTable.columns | {"fairness": ("Jain", ".3f")}
     own: ClassVar = {"fairness": _fairness}

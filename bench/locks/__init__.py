@@ -1,5 +1,5 @@
-"""What a lock costs, alone and contended, beside other ways to have one."""
+"""Benchmarks of uncontended and contended locks, beside other implementations."""
 
-from bench.locks.measuring import measure
+from bench.locks.runner import measure
 
 __all__ = ["measure"]

@@ -1,24 +1,24 @@
-"""Concord's locks by the public API, on every store there is."""
+"""The cases of Concord's locks on every store, through the public API."""
 
 from functools import partial
 from types import TracebackType
 
-from bench.locks.names import (
+from bench.locks.case_names import (
     CONCORD,
     CONCORD_PAIR,
     CONCORD_POSTGRESQL,
     CONCORD_SQLITE,
     CONCORD_ZOOKEEPER,
 )
-from bench.locks.ways import LEASE_S, PATIENCE_S, Hold, Way
+from bench.locks.implementation import LEASE_S, WAIT_S, Hold, LockImplementation
 from coordination import lock
 
 
 class _AcquireRelease:
-    """Both calls, without a renewal."""
+    """Calls `acquire` and `release` without lease renewal."""
 
     def __init__(self, name: str) -> None:
-        self._lock = lock(name, ttl=LEASE_S, wait=PATIENCE_S, renew=False, using="redis")
+        self._lock = lock(name, ttl=LEASE_S, wait=WAIT_S, renew=False, using="redis")
 
     def __enter__(self) -> None:
         if self._lock.acquire() is None:
@@ -34,13 +34,15 @@ class _AcquireRelease:
 
 
 def _on(alias: str) -> Hold:
-    return partial(lock, ttl=LEASE_S, wait=PATIENCE_S, using=alias)
+    return partial(lock, ttl=LEASE_S, wait=WAIT_S, using=alias)
 
 
 ON_REDIS = (
-    Way(name=CONCORD, make=partial(_on, "redis")),
-    Way(name=CONCORD_PAIR, make=lambda: _AcquireRelease),
+    LockImplementation(name=CONCORD, make=partial(_on, "redis")),
+    LockImplementation(name=CONCORD_PAIR, make=lambda: _AcquireRelease),
 )
-ON_POSTGRESQL = Way(name=CONCORD_POSTGRESQL, make=partial(_on, "database"))
-ON_SQLITE = Way(name=CONCORD_SQLITE, make=partial(_on, "sqlite"))
-ON_ZOOKEEPER = Way(name=CONCORD_ZOOKEEPER, make=partial(_on, "zookeeper"), chunk_s=0.1)
+ON_POSTGRESQL = LockImplementation(name=CONCORD_POSTGRESQL, make=partial(_on, "database"))
+ON_SQLITE = LockImplementation(name=CONCORD_SQLITE, make=partial(_on, "sqlite"))
+ON_ZOOKEEPER = LockImplementation(
+    name=CONCORD_ZOOKEEPER, make=partial(_on, "zookeeper"), chunk_s=0.1
+)

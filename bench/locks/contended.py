@@ -1,51 +1,54 @@
-"""Eight processes that contend for one lock. An agent's module: its process has no client."""
+"""Eight processes that contend for one lock. An agent loads this module and opens no client."""
 
 import os
 import secrets
 from functools import partial
 from pathlib import Path
 
-from bench.chunks import Case
-from bench.crowd import together
+from bench.harness.chunks import Case
+from bench.harness.forked_processes import run_forked
 from bench.locks.contender import Round, contend
-from bench.locks.contest import Contest, judged
-from bench.locks.ways import PATIENCE_S, Way, groups
+from bench.locks.contention_stats import Contest, summarize
+from bench.locks.groups import groups
+from bench.locks.implementation import WAIT_S, LockImplementation
 
 CONTENDERS = 8
 CHUNK_S = 0.8
 
 
-class Contended:
-    """A case: every chunk has contenders and a lock of its own."""
+class ContendedLock:
+    """Runs each chunk with new processes and a new lock."""
 
     chunk_s = CHUNK_S
 
-    def __init__(self, way: Way) -> None:
-        self.name = way.name
-        self._way = way
+    def __init__(self, implementation: LockImplementation) -> None:
+        self.name = implementation.name
+        self._implementation = implementation
 
     def run(self, seconds: float) -> Contest:
         round_ = Round(
-            way=self._way,
+            implementation=self._implementation,
             lock=f"bench:{secrets.token_hex(6)}",
             inside=Path(os.environ["BENCH_FOLDER"]) / secrets.token_hex(6),
             seconds=seconds,
         )
         works = [partial(contend, round_)] * CONTENDERS
-        answers = together(works, patience_s=seconds + PATIENCE_S)
-        return judged(
-            [each["records"] for each in answers],
-            due=min(each["due"] for each in answers),
+        reports = run_forked(works, timeout_s=seconds + WAIT_S)
+        return summarize(
+            [each["records"] for each in reports],
+            due=min(each["due"] for each in reports),
             seconds=seconds,
-            cpu=sum(each["cpu"] for each in answers),
-            met=sum(each["met"] for each in answers),
+            cpu=sum(each["cpu"] for each in reports),
+            met=sum(each["met"] for each in reports),
         )
 
     def repeat(self, operations: int) -> int:
-        """One short chunk, however many that are."""
+        """Run one short chunk, regardless of `operations`."""
         return sum(self.run(CHUNK_S / 4).grants)
 
 
 def cases() -> list[Case]:
-    """Every way to have a lock."""
-    return [Contended(way) for ways in groups().values() for way in ways]
+    """Return a case for every implementation."""
+    return [
+        ContendedLock(implementation) for group in groups().values() for implementation in group
+    ]

@@ -1,4 +1,4 @@
-"""One process that takes the lock again and again, holds it for a moment, and notes when."""
+"""One process that repeatedly acquires the lock, holds it briefly, and records the times."""
 
 import os
 import time
@@ -6,43 +6,43 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from bench.crowd import Ready
-from bench.locks.contest import Record
-from bench.locks.ways import Way
+from bench.harness.forked_processes import Ready
+from bench.locks.contention_stats import Record
+from bench.locks.implementation import LockImplementation
 
 HOLD_S = 0.001
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Round:
-    """What all contenders of a chunk have in common."""
+    """The parameters that all contenders of a chunk share."""
 
-    way: Way
+    implementation: LockImplementation
     lock: str
     inside: Path
-    """A file that is there while somebody is inside."""
+    """A file that exists while a process holds the lock."""
     seconds: float
 
 
 def contend(round_: Round, ready: Ready) -> dict[str, Any]:
-    """Contend; the records."""
-    hold = round_.way.make()
+    """Contend for the lock until the round is over, and return the recorded times."""
+    hold = round_.implementation.make()
     with hold(f"{round_.lock}:{os.getpid()}"):
-        pass  # connected, and the scripts are loaded
+        pass  # Connect and load the scripts.
     records: list[Record] = []
-    met = 0
+    overlaps = 0
     ready()
-    cpu, begun = time.process_time(), time.monotonic()
-    due = begun + round_.seconds
-    while (asked := time.monotonic()) < due:
+    cpu, started = time.process_time(), time.monotonic()
+    due = started + round_.seconds
+    while (requested := time.monotonic()) < due:
         with hold(round_.lock):
-            had = time.monotonic()
-            met += not _enters_alone(round_.inside)
+            acquired = time.monotonic()
+            overlaps += not _enters_alone(round_.inside)
             time.sleep(HOLD_S)
             round_.inside.unlink(missing_ok=True)
-            left = time.monotonic()
-        records.append((asked, had, left))
-    return {"records": records, "due": due, "cpu": time.process_time() - cpu, "met": met}
+            released = time.monotonic()
+        records.append((requested, acquired, released))
+    return {"records": records, "due": due, "cpu": time.process_time() - cpu, "met": overlaps}
 
 
 def _enters_alone(inside: Path) -> bool:

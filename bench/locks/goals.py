@@ -1,65 +1,65 @@
-"""What the tables are to reach. Only printed; a bench asserts nothing."""
+"""The speed goals. They are printed, never asserted."""
 
 from collections.abc import Callable, Mapping
 
-from bench.chunks import Series
-from bench.columns import violations
-from bench.locks import names
-from bench.locks.contest import Contest, median, ratio
-from bench.locks.tables import Contended, Pairs, Waiters
-from bench.report import Goal
+from bench.harness.chunks import Series
+from bench.harness.column_table import violations
+from bench.harness.report import Goal
+from bench.locks import case_names
+from bench.locks.contention_stats import Contest, median, ratio
+from bench.locks.tables import ContendedTable, UncontendedTable, WaitersTable
 
 OWNER_CHECKING = (
-    names.REDIS_PY,
-    names.REDIS_PY_1MS,
-    names.REDIS_LOCK,
-    names.SHERLOCK,
-    names.DJANGO_REDIS,
-    names.POTTERY,
-    names.TOOZ_REDIS,
+    case_names.REDIS_PY,
+    case_names.REDIS_PY_1MS,
+    case_names.REDIS_LOCK,
+    case_names.SHERLOCK,
+    case_names.DJANGO_REDIS,
+    case_names.POTTERY,
+    case_names.TOOZ_REDIS,
 )
 
 
-def goals(free: Pairs, contended: Contended, waiters: Waiters) -> list[Goal]:
-    """Goals of the three tables, with None for what could not be measured."""
+def goals(free: UncontendedTable, contended: ContendedTable, waiters: WaitersTable) -> list[Goal]:
+    """Return the goals, with None for figures that could not be measured."""
     busy = contended.series
     return [
-        Goal("free, Concord on Redis x EVALSHA pair", 1.1, free.speed(names.CONCORD)),
-        Goal("free, with renew=False x EVALSHA pair", 1.1, free.speed(names.CONCORD_PAIR)),
+        Goal("free, Concord on Redis x EVALSHA pair", 1.1, free.speed(case_names.CONCORD)),
+        Goal("free, with renew=False x EVALSHA pair", 1.1, free.speed(case_names.CONCORD_PAIR)),
         Goal(f"free, Concord on Redis x best peer: {_best(free)}", 1.0, _ahead(free)),
         Goal(
             "free, Concord on ZooKeeper x kazoo Lock",
             1.0,
-            _faster(free.series, names.CONCORD_ZOOKEEPER, names.KAZOO),
+            _faster(free.series, case_names.CONCORD_ZOOKEEPER, case_names.KAZOO),
         ),
         Goal(
             "contended, wait p99 : redis-py Lock's",
             0.25,
-            _against(busy, names.REDIS_PY, lambda each: each.wait_ms(99)),
+            _against(busy, case_names.REDIS_PY, lambda each: each.wait_ms(99)),
             at_most=True,
         ),
         Goal(
             "contended, hand-off p50 : python-redis-lock's",
             0.75,
-            _against(busy, names.REDIS_LOCK, lambda each: each.hand_off_us(50)),
+            _against(busy, case_names.REDIS_LOCK, lambda each: each.hand_off_us(50)),
             at_most=True,
         ),
-        Goal("contended, Jain on Redis", 0.98, _fairness(busy, names.CONCORD)),
-        Goal("contended, Jain on PostgreSQL", 0.98, _fairness(busy, names.CONCORD_POSTGRESQL)),
-        Goal("contended, Jain on ZooKeeper", 0.98, _fairness(busy, names.CONCORD_ZOOKEEPER)),
-        Goal("contended, Jain on SQLite", 0.9, _fairness(busy, names.CONCORD_SQLITE)),
+        Goal("contended, Jain on Redis", 0.98, _fairness(busy, case_names.CONCORD)),
+        Goal("contended, Jain on PostgreSQL", 0.98, _fairness(busy, case_names.CONCORD_POSTGRESQL)),
+        Goal("contended, Jain on ZooKeeper", 0.98, _fairness(busy, case_names.CONCORD_ZOOKEEPER)),
+        Goal("contended, Jain on SQLite", 0.9, _fairness(busy, case_names.CONCORD_SQLITE)),
         Goal("violations of Concord's", 0, violations(contended, waiters), at_most=True),
     ]
 
 
-def _best(free: Pairs) -> str:
+def _best(free: UncontendedTable) -> str:
     known = [name for name in OWNER_CHECKING if name in free.series]
     return min(known, key=lambda name: free.series[name].per_operation_us, default="none")
 
 
-def _ahead(free: Pairs) -> float | None:
-    """How many times faster than the fastest of the peers that check the owner."""
-    speeds = [_faster(free.series, names.CONCORD, peer) for peer in OWNER_CHECKING]
+def _ahead(free: UncontendedTable) -> float | None:
+    """Return how many times faster Concord is than the fastest peer that checks the owner."""
+    speeds = [_faster(free.series, case_names.CONCORD, peer) for peer in OWNER_CHECKING]
     return min((speed for speed in speeds if speed is not None), default=None)
 
 
@@ -72,9 +72,9 @@ def _faster(series: Mapping[str, Series], name: str, other: str) -> float | None
 def _against(
     series: Mapping[str, Series], other: str, figure: Callable[[Contest], float]
 ) -> float | None:
-    if names.CONCORD not in series or other not in series:
+    if case_names.CONCORD not in series or other not in series:
         return None
-    return ratio(series[names.CONCORD], series[other], figure)
+    return ratio(series[case_names.CONCORD], series[other], figure)
 
 
 def _fairness(series: Mapping[str, Series], name: str) -> float | None:

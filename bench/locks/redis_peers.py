@@ -1,4 +1,4 @@
-"""Python's other locks in Redis, each with a lease and a check of the owner."""
+"""The cases of other Redis locks. Each has a lease and checks the owner."""
 
 from functools import partial
 from typing import Any
@@ -6,7 +6,7 @@ from typing import Any
 import redis
 
 from bench.addresses import redis_url
-from bench.locks.names import (
+from bench.locks.case_names import (
     DJANGO_REDIS,
     POTTERY,
     REDIS_LOCK,
@@ -14,7 +14,7 @@ from bench.locks.names import (
     REDIS_PY_1MS,
     SHERLOCK,
 )
-from bench.locks.ways import LEASE_S, PATIENCE_S, Hold, Way
+from bench.locks.implementation import LEASE_S, WAIT_S, Hold, LockImplementation
 
 
 def _client() -> redis.Redis:
@@ -34,7 +34,7 @@ def _redis_lock() -> Hold:
 def _sherlock() -> Hold:
     from sherlock import RedisLock
 
-    return partial(RedisLock, client=_client(), expire=LEASE_S, timeout=PATIENCE_S)
+    return partial(RedisLock, client=_client(), expire=LEASE_S, timeout=WAIT_S)
 
 
 def _django_redis() -> Hold:
@@ -53,10 +53,10 @@ def _pottery() -> Hold:
 
 
 WITHOUT_THREADS = (
-    Way(name=REDIS_PY, make=partial(_redis_py, 0.1)),
-    Way(name=REDIS_PY_1MS, make=partial(_redis_py, 0.001)),
-    Way(name=REDIS_LOCK, make=_redis_lock),
-    Way(name=SHERLOCK, make=_sherlock),
-    Way(name=DJANGO_REDIS, make=_django_redis),
+    LockImplementation(name=REDIS_PY, make=partial(_redis_py, 0.1)),
+    LockImplementation(name=REDIS_PY_1MS, make=partial(_redis_py, 0.001)),
+    LockImplementation(name=REDIS_LOCK, make=_redis_lock),
+    LockImplementation(name=SHERLOCK, make=_sherlock),
+    LockImplementation(name=DJANGO_REDIS, make=_django_redis),
 )
-POTTERY_WAY = Way(name=POTTERY, make=_pottery)
+POTTERY_LOCK = LockImplementation(name=POTTERY, make=_pottery)

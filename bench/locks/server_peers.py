@@ -1,6 +1,6 @@
-"""Python's locks that need a session with a server: tooz, kazoo, django-pglock.
+"""The cases of session-based locks: tooz, kazoo and django-pglock.
 
-A kazoo lock is kept and used again, as its documentation has it: a new one looks for its folder.
+A kazoo lock object is reused, as its documentation advises: a new one first checks its parent node.
 """
 
 import secrets
@@ -9,8 +9,8 @@ from functools import cache, partial
 from typing import Any
 
 from bench.addresses import redis_url, zookeeper_hosts
-from bench.locks.names import KAZOO, PGLOCK, TOOZ_REDIS, TOOZ_ZOOKEEPER
-from bench.locks.ways import Hold, Way
+from bench.locks.case_names import KAZOO, PGLOCK, TOOZ_REDIS, TOOZ_ZOOKEEPER
+from bench.locks.implementation import Hold, LockImplementation
 
 
 def _tooz(url: Callable[[], str]) -> Hold:
@@ -35,9 +35,9 @@ def _pglock() -> Hold:
     return partial(pglock.advisory, timeout=None)
 
 
-TOOZ_REDIS_WAY = Way(name=TOOZ_REDIS, make=partial(_tooz, redis_url))
-TOOZ_ZOOKEEPER_WAY = Way(
+TOOZ_REDIS_LOCK = LockImplementation(name=TOOZ_REDIS, make=partial(_tooz, redis_url))
+TOOZ_ZOOKEEPER_LOCK = LockImplementation(
     name=TOOZ_ZOOKEEPER, make=partial(_tooz, lambda: f"kazoo://{zookeeper_hosts()}"), chunk_s=0.1
 )
-KAZOO_WAY = Way(name=KAZOO, make=_kazoo, chunk_s=0.1)
-PGLOCK_WAY = Way(name=PGLOCK, make=_pglock)
+KAZOO_LOCK = LockImplementation(name=KAZOO, make=_kazoo, chunk_s=0.1)
+ADVISORY_LOCK = LockImplementation(name=PGLOCK, make=_pglock)

@@ -1,13 +1,13 @@
-"""The three tables of locks."""
+"""The result tables of the lock benchmarks."""
 
 from typing import ClassVar
 
-from bench.columns import Columns
-from bench.locks.contest import median
+from bench.harness.column_table import ColumnTable
+from bench.locks.contention_stats import median
 
 
-class Pairs(Columns):
-    """Free locks."""
+class UncontendedTable(ColumnTable):
+    """Results for uncontended locks."""
 
     columns: ClassVar = {
         "speed": ("x pair", ".3f"),
@@ -20,8 +20,8 @@ class Pairs(Columns):
     }
 
 
-class Contended(Columns):
-    """One lock that many processes want; every figure is the median over the cycles."""
+class ContendedTable(ColumnTable):
+    """Results for one lock shared by many processes. Figures are medians over the cycles."""
 
     columns: ClassVar = {
         "per_second": ("grants/s", ",.0f"),
@@ -48,8 +48,8 @@ class Contended(Columns):
     }
 
 
-class Waiters(Columns):
-    """One lock that many tasks of a process want."""
+class WaitersTable(ColumnTable):
+    """Results for one lock shared by many asyncio tasks."""
 
     columns: ClassVar = {
         "speed": ("x redis-py", ".3f"),

@@ -1,5 +1,5 @@
-"""What a message costs from publishing to its ack, and how long it takes, beside other ways."""
+"""Benchmarks of queue throughput and latency, beside other implementations."""
 
-from bench.queues.measuring import measure
+from bench.queues.runner import measure
 
 __all__ = ["measure"]

@@ -1,14 +1,14 @@
-"""A Celery task: acked when it has returned, by one process of the pool "solo"."""
+"""The Celery case: one solo-pool worker that acks each task after it returns."""
 
 import threading
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from bench.queues.ways import MANY, WAIT_S, Hands, Publish
+from bench.queues.implementation import BATCH_SIZE, WAIT_S, Progress, Publish
 
 
 def publisher(url: Callable[[], str], name: str) -> Publish:
-    """One message after the other; on RabbitMQ each is confirmed."""
+    """Return a function that publishes messages one by one, with confirms on RabbitMQ."""
     work = _task(_app(url, name), lambda body: None)
 
     def publish(bodies: Sequence[str]) -> None:
@@ -18,20 +18,20 @@ def publisher(url: Callable[[], str], name: str) -> Publish:
     return publish
 
 
-def consume(url: Callable[[], str], name: str, hands: Hands) -> None:
-    """A worker, until it is complete."""
+def consume(url: Callable[[], str], name: str, progress: Progress) -> None:
+    """Run a worker until all messages have been consumed."""
     from celery.worker import WorkController, state
 
     app = _app(url, name)
-    _task(app, lambda body: hands.take([body]))
+    _task(app, lambda body: progress.received([body]))
 
     def watch() -> None:
-        while not hands.complete:
+        while not progress.complete:
             threading.Event().wait(WAIT_S)
         state.should_stop = 0
 
     def ready(_: object) -> None:
-        hands.ready()
+        progress.ready()
         threading.Thread(target=watch, daemon=True).start()
 
     WorkController(
@@ -60,7 +60,7 @@ def _app(url: Callable[[], str], name: str) -> Any:
     app = Celery("bench", broker=url(), set_as_current=False, fixups=())
     app.conf.update(
         task_default_queue=name,
-        worker_prefetch_multiplier=MANY,
+        worker_prefetch_multiplier=BATCH_SIZE,
         worker_hijack_root_logger=False,
         broker_transport_options={"confirm_publish": True} if url().startswith("amqp") else {},
     )

@@ -1,73 +1,73 @@
-"""Concord's queues by the public API, on every store there is."""
+"""The cases of Concord's queues on every store, through the public API."""
 
 import threading
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from bench.queues import names
-from bench.queues.ways import MANY, WAIT_S, Hands, Publish, Way
+from bench.queues import case_names
+from bench.queues.implementation import BATCH_SIZE, WAIT_S, Progress, Publish, QueueImplementation
 from coordination import queue
 
-Consume = Callable[[str, str, Hands], None]
+Consume = Callable[[str, str, Progress], None]
 
 
 def _publisher(name: str, *, using: str) -> Publish:
-    own = queue(name, using=using)
+    bench_queue = queue(name, using=using)
 
     def publish(bodies: Sequence[str]) -> None:
         if len(bodies) == 1:
-            own.publish(bodies[0])
+            bench_queue.publish(bodies[0])
         else:
-            own.publish_many(bodies)
+            bench_queue.publish_many(bodies)
 
     return publish
 
 
-def _in_batches(using: str, name: str, hands: Hands) -> None:
-    own = queue(name, using=using)
-    own.reserve(MANY)
-    hands.ready()
-    while not hands.complete:
-        taken = own.reserve(MANY, wait=WAIT_S)
-        if taken:
-            hands.take([each.body for each in taken])
-            own.ack(taken)
-            hands.acked()
-    own.stats()  # also brings away the acks that RabbitMQ is told of afterwards
+def _in_batches(using: str, name: str, progress: Progress) -> None:
+    bench_queue = queue(name, using=using)
+    bench_queue.reserve(BATCH_SIZE)
+    progress.ready()
+    while not progress.complete:
+        deliveries = bench_queue.reserve(BATCH_SIZE, wait=WAIT_S)
+        if deliveries:
+            progress.received([each.body for each in deliveries])
+            bench_queue.ack(deliveries)
+            progress.acked()
+    bench_queue.stats()  # Also flushes the acks that are sent to RabbitMQ later.
 
 
-def _one_by_one(using: str, name: str, hands: Hands) -> None:
-    own = queue(name, using=using)
-    own.reserve()
-    hands.ready()
-    while not hands.complete:
-        for message in own.consume(wait=WAIT_S):
-            hands.take([message.body])
+def _one_by_one(using: str, name: str, progress: Progress) -> None:
+    bench_queue = queue(name, using=using)
+    bench_queue.reserve()
+    progress.ready()
+    while not progress.complete:
+        for message in bench_queue.consume(wait=WAIT_S):
+            progress.received([message.body])
             message.ack()
-            hands.acked()
-    own.stats()
+            progress.acked()
+    bench_queue.stats()
 
 
-def _running(using: str, name: str, hands: Hands) -> None:
-    """`run()`, whose own threads ack when the handler has returned."""
-    own, stop, mutex = queue(name, using=using), threading.Event(), threading.Lock()
-    own.reserve()
+def _running(using: str, name: str, progress: Progress) -> None:
+    """Consume with `run()`, whose threads ack after the handler returns."""
+    bench_queue, stop, mutex = queue(name, using=using), threading.Event(), threading.Lock()
+    bench_queue.reserve()
 
     def handle(body: str) -> None:
         with mutex:
-            hands.take([body])
+            progress.received([body])
 
     def watch() -> None:
-        hands.ready()
-        while not hands.complete:
+        progress.ready()
+        while not progress.complete:
             stop.wait(WAIT_S)
         stop.set()
 
     watcher = threading.Thread(target=watch)
     watcher.start()
-    own.run(lambda message: handle(message.body), stop=stop)
+    bench_queue.run(lambda message: handle(message.body), stop=stop)
     watcher.join()
-    own.stats()
+    bench_queue.stats()
 
 
 def _make(name: str, *, using: str) -> None:
@@ -75,16 +75,18 @@ def _make(name: str, *, using: str) -> None:
 
 
 def _left(name: str, *, using: str) -> int:
-    own = queue(name, using=using)
+    bench_queue = queue(name, using=using)
     if using == "rabbitmq":
-        # What is acked may still be on the server: it is dropped when it is delivered again.
-        return len(own.reserve(MANY, wait=WAIT_S))
-    told = own.stats()
-    return (told.ready or 0) + (told.delayed or 0) + (told.in_flight or 0) + (told.dead or 0)
+        # An acked message may still be on the broker; it is dropped when it is redelivered.
+        return len(bench_queue.reserve(BATCH_SIZE, wait=WAIT_S))
+    stats = bench_queue.stats()
+    return (stats.ready or 0) + (stats.delayed or 0) + (stats.in_flight or 0) + (stats.dead or 0)
 
 
-def _way(name: str, using: str, consume: Consume, *, batch: int = MANY) -> Way:
-    return Way(
+def _implementation(
+    name: str, using: str, consume: Consume, *, batch: int = BATCH_SIZE
+) -> QueueImplementation:
+    return QueueImplementation(
         name=name,
         publisher=partial(_publisher, using=using),
         consume=partial(consume, using),
@@ -95,19 +97,19 @@ def _way(name: str, using: str, consume: Consume, *, batch: int = MANY) -> Way:
 
 
 ON_REDIS = (
-    _way(names.CONCORD, "redis", _in_batches),
-    _way(names.CONCORD_ONE, "redis", _one_by_one, batch=1),
-    _way(names.CONCORD_RUN, "redis", _running),
+    _implementation(case_names.CONCORD, "redis", _in_batches),
+    _implementation(case_names.CONCORD_ONE, "redis", _one_by_one, batch=1),
+    _implementation(case_names.CONCORD_RUN, "redis", _running),
 )
 ON_RABBITMQ = (
-    _way(names.CONCORD_RABBITMQ, "rabbitmq", _in_batches),
-    _way(names.CONCORD_RABBITMQ_ONE, "rabbitmq", _one_by_one, batch=1),
-    _way(names.CONCORD_RABBITMQ_RUN, "rabbitmq", _running),
+    _implementation(case_names.CONCORD_RABBITMQ, "rabbitmq", _in_batches),
+    _implementation(case_names.CONCORD_RABBITMQ_ONE, "rabbitmq", _one_by_one, batch=1),
+    _implementation(case_names.CONCORD_RABBITMQ_RUN, "rabbitmq", _running),
 )
 ON_DATABASES = (
-    _way(names.CONCORD_POSTGRESQL, "database", _in_batches),
-    _way(names.CONCORD_POSTGRESQL_ONE, "database", _one_by_one, batch=1),
-    _way(names.CONCORD_POSTGRESQL_RUN, "database", _running),
-    _way(names.CONCORD_SQLITE, "sqlite", _in_batches),
-    _way(names.CONCORD_SQLITE_ONE, "sqlite", _one_by_one, batch=1),
+    _implementation(case_names.CONCORD_POSTGRESQL, "database", _in_batches),
+    _implementation(case_names.CONCORD_POSTGRESQL_ONE, "database", _one_by_one, batch=1),
+    _implementation(case_names.CONCORD_POSTGRESQL_RUN, "database", _running),
+    _implementation(case_names.CONCORD_SQLITE, "sqlite", _in_batches),
+    _implementation(case_names.CONCORD_SQLITE_ONE, "sqlite", _one_by_one, batch=1),
 )

@@ -1,7 +1,8 @@
-"""A table as a queue, by psycopg and SKIP LOCKED, as many write it by hand.
+"""A hand-written PostgreSQL queue: psycopg, SKIP LOCKED, and NOTIFY to wake the consumer.
 
-Woken by NOTIFY. Within: a batch is taken and acked by one transaction that stays open while it is
-worked on. Lease: taken for 30 s and counted in one transaction, deleted in another, as ours is.
+"Within" reserves and acks a batch in one transaction that stays open during the work. "Lease"
+reserves a batch for 30 s and counts the attempt in one transaction, then deletes it in another, as
+Concord does.
 """
 
 from collections.abc import Callable, Sequence
@@ -11,8 +12,8 @@ from typing import Any
 import psycopg
 
 from bench.addresses import postgresql_url
-from bench.queues import names
-from bench.queues.ways import MANY, WAIT_S, Hands, Publish, Way
+from bench.queues import case_names
+from bench.queues.implementation import BATCH_SIZE, WAIT_S, Progress, Publish, QueueImplementation
 
 _CREATE = """
 CREATE TABLE "{0}" (id bigserial PRIMARY KEY, body text NOT NULL,
@@ -30,8 +31,8 @@ UPDATE "{0}" SET until = now() + interval '30 s', attempts = attempts + 1 WHERE 
 RETURNING id, body"""
 _ACK = 'DELETE FROM "{0}" WHERE id = ANY(%s)'
 
-Take = Callable[[Any, str, int, Hands], bool]
-"""Takes and acks a batch; whether there was one."""
+ConsumeBatch = Callable[[Any, str, int, Progress], bool]
+"""Reserves and acks a batch, and returns whether there was one."""
 
 
 def _connect() -> Any:
@@ -60,47 +61,47 @@ def _publisher(name: str) -> Publish:
     return publish
 
 
-def _within(connection: Any, name: str, count: int, hands: Hands) -> bool:
+def _within(connection: Any, name: str, count: int, progress: Progress) -> bool:
     with connection.transaction():
         rows = connection.execute(_WITHIN.format(name), (count,)).fetchall()
         if rows:
-            hands.take([body for (body,) in rows])
+            progress.received([body for (body,) in rows])
     return bool(rows)
 
 
-def _lease(connection: Any, name: str, count: int, hands: Hands) -> bool:
+def _lease(connection: Any, name: str, count: int, progress: Progress) -> bool:
     rows = connection.execute(_LEASE.format(name), (count,)).fetchall()
     if rows:
-        hands.take([body for _, body in rows])
+        progress.received([body for _, body in rows])
         connection.execute(_ACK.format(name), ([id_ for id_, _ in rows],))
     return bool(rows)
 
 
-def _consume(name: str, hands: Hands, *, take: Take, count: int) -> None:
+def _consume(name: str, progress: Progress, *, consume_batch: ConsumeBatch, count: int) -> None:
     connection = _connect()
     connection.execute(f'LISTEN "{name}"')
-    hands.ready()
-    while not hands.complete:
-        if take(connection, name, count, hands):
-            hands.acked()
+    progress.ready()
+    while not progress.complete:
+        if consume_batch(connection, name, count, progress):
+            progress.acked()
         else:
             for _ in connection.notifies(timeout=WAIT_S, stop_after=1):
                 pass
 
 
-def _way(name: str, take: Take, count: int) -> Way:
-    return Way(
+def _implementation(name: str, consume_batch: ConsumeBatch, count: int) -> QueueImplementation:
+    return QueueImplementation(
         name=name,
         publisher=_publisher,
-        consume=partial(_consume, take=take, count=count),
+        consume=partial(_consume, consume_batch=consume_batch, count=count),
         make=_make,
         left=_left,
         batch=count,
     )
 
 
-WAYS = (
-    _way(names.SKIP_LOCKED, _within, MANY),
-    _way(names.SKIP_LOCKED_LEASE, _lease, MANY),
-    _way(names.SKIP_LOCKED_ONE, _within, 1),
+IMPLEMENTATIONS = (
+    _implementation(case_names.SKIP_LOCKED, _within, BATCH_SIZE),
+    _implementation(case_names.SKIP_LOCKED_LEASE, _lease, BATCH_SIZE),
+    _implementation(case_names.SKIP_LOCKED_ONE, _within, 1),
 )

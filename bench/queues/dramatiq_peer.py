@@ -1,4 +1,4 @@
-"""A dramatiq actor, by one worker of 8 threads, its default."""
+"""The dramatiq case: one worker with the default 8 threads."""
 
 import threading
 from collections.abc import Callable, Sequence
@@ -8,27 +8,27 @@ import redis
 
 from bench.addresses import rabbitmq_url, redis_url
 from bench.queues import rabbitmq_peers
-from bench.queues.ways import WAIT_S, Hands, Publish
+from bench.queues.implementation import WAIT_S, Progress, Publish
 
 Broker = Callable[[], Any]
 
 
 def on_redis() -> Any:
-    """A broker in the same Redis."""
+    """Return a broker on the benchmark's Redis."""
     from dramatiq.brokers.redis import RedisBroker
 
     return RedisBroker(url=redis_url(0))
 
 
 def on_rabbitmq() -> Any:
-    """A broker with confirms."""
+    """Return a RabbitMQ broker with publisher confirms."""
     from dramatiq.brokers.rabbitmq import RabbitmqBroker
 
     return RabbitmqBroker(url=rabbitmq_url(), confirm_delivery=True)
 
 
 def publisher(broker: Broker, name: str) -> Publish:
-    """One message after the other."""
+    """Return a function that publishes messages one by one."""
     actor = _actor(broker(), name, lambda body: None)
 
     def publish(bodies: Sequence[str]) -> None:
@@ -38,27 +38,27 @@ def publisher(broker: Broker, name: str) -> Publish:
     return publish
 
 
-def consume(broker: Broker, name: str, hands: Hands) -> None:
-    """A worker, until it is complete."""
+def consume(broker: Broker, name: str, progress: Progress) -> None:
+    """Run a worker until all messages have been consumed."""
     import dramatiq
 
     mutex, own = threading.Lock(), broker()
 
     def work(body: str) -> None:
         with mutex:
-            hands.take([body])
+            progress.received([body])
 
     _actor(own, name, work)
     worker = dramatiq.Worker(own)
     worker.start()
-    hands.ready()
-    while not hands.complete:
+    progress.ready()
+    while not progress.complete:
         threading.Event().wait(WAIT_S)
     worker.stop()
 
 
 def left_in_redis(name: str) -> int:
-    """What is not acked is in the hash of its messages."""
+    """Return the number of unacked messages, and delete the queue."""
     client: Any = redis.Redis.from_url(redis_url(0))
     left: int = client.hlen(f"dramatiq:{name}.msgs")
     client.delete(f"dramatiq:{name}", f"dramatiq:{name}.msgs")
@@ -66,12 +66,12 @@ def left_in_redis(name: str) -> int:
 
 
 def make_in_rabbitmq(name: str) -> None:
-    """Its queue, and those for delays and dead messages."""
+    """Declare the queue and its delay and dead-letter queues."""
     on_rabbitmq().declare_queue(name, ensure=True)
 
 
 def left_in_rabbitmq(name: str) -> int:
-    """In all three of its queues."""
+    """Return the number of messages left in all three queues, and delete them."""
     return sum(rabbitmq_peers.left(f"{name}{suffix}") for suffix in ("", ".DQ", ".XQ"))
 
 

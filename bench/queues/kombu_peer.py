@@ -1,4 +1,4 @@
-"""kombu, as Celery uses it, on either broker."""
+"""The kombu case, configured as Celery does, on either broker."""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -6,11 +6,11 @@ from typing import Any
 import redis
 
 from bench.addresses import redis_url
-from bench.queues.ways import MANY, WAIT_S, Hands, Publish
+from bench.queues.implementation import BATCH_SIZE, WAIT_S, Progress, Publish
 
 
 def publisher(url: Callable[[], str], name: str) -> Publish:
-    """One message after the other; on RabbitMQ each is confirmed."""
+    """Return a function that publishes messages one by one, with confirms on RabbitMQ."""
     producer = _connection(url).Producer(serializer="json")
     queue = _queue(name)
 
@@ -21,21 +21,21 @@ def publisher(url: Callable[[], str], name: str) -> Publish:
     return publish
 
 
-def consume(url: Callable[[], str], name: str, hands: Hands) -> None:
-    """Each message is acked by itself."""
+def consume(url: Callable[[], str], name: str, progress: Progress) -> None:
+    """Consume all messages, acking each separately."""
     from kombu import Consumer
 
-    def taken(body: str, message: Any) -> None:
-        hands.take([body])
+    def on_message(body: str, message: Any) -> None:
+        progress.received([body])
         message.ack()
-        hands.acked()
+        progress.acked()
 
     with (
         _connection(url) as connection,
-        Consumer(connection, [_queue(name)], callbacks=[taken], prefetch_count=MANY),
+        Consumer(connection, [_queue(name)], callbacks=[on_message], prefetch_count=BATCH_SIZE),
     ):
-        hands.ready()
-        while not hands.complete:
+        progress.ready()
+        while not progress.complete:
             try:
                 connection.drain_events(timeout=WAIT_S)
             except TimeoutError:
@@ -43,7 +43,7 @@ def consume(url: Callable[[], str], name: str, hands: Hands) -> None:
 
 
 def left_in_redis(name: str) -> int:
-    """Ready ones of this queue, and what is taken and not acked of any."""
+    """Count this queue's ready messages and all queues' unacked ones, and delete the queue."""
     client: Any = redis.Redis.from_url(redis_url(0))
     left: int = client.llen(name) + client.hlen("unacked")
     client.delete(name)

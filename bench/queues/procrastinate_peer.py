@@ -1,4 +1,4 @@
-"""procrastinate: jobs in PostgreSQL, by one worker with 10 at once; what is done is deleted."""
+"""The procrastinate case: one worker runs 10 jobs at once and deletes the finished ones."""
 
 import asyncio
 from collections.abc import Sequence
@@ -8,20 +8,20 @@ from typing import Any
 import psycopg
 
 from bench.addresses import postgresql_url
-from bench.queues.ways import WAIT_S, Hands, Publish
+from bench.queues.implementation import WAIT_S, Progress, Publish
 
 CONCURRENCY = 10
 
 
 def create_tables() -> None:
-    """Its own schema, in the project's database."""
+    """Create procrastinate's schema in the project's database."""
     app = _app("SyncPsycopgConnector")
     with app.open():
         app.schema_manager.apply_schema()
 
 
 def publisher(name: str) -> Publish:
-    """One statement for all that are given at once."""
+    """Return a function that publishes a batch in one statement."""
     app = _app("SyncPsycopgConnector")
     app.open()
     jobs = app.task(lambda body: None, name="bench.work").configure(queue=name)
@@ -35,16 +35,16 @@ def publisher(name: str) -> Publish:
     return publish
 
 
-def consume(name: str, hands: Hands) -> None:
-    """A worker, until it is complete."""
-    asyncio.run(_consuming(name, hands))
+def consume(name: str, progress: Progress) -> None:
+    """Run a worker until all messages have been consumed."""
+    asyncio.run(_consuming(name, progress))
 
 
-async def _consuming(name: str, hands: Hands) -> None:
+async def _consuming(name: str, progress: Progress) -> None:
     app = _app("PsycopgConnector")
 
     async def work(body: str) -> None:
-        hands.take([body])
+        progress.received([body])
 
     app.task(work, name="bench.work")
     async with app.open_async():
@@ -56,8 +56,8 @@ async def _consuming(name: str, hands: Hands) -> None:
                 delete_jobs="successful",
             )
         )
-        await asyncio.to_thread(hands.ready)
-        while not hands.complete:  # noqa: ASYNC110 - what it waits for is another process's
+        await asyncio.to_thread(progress.ready)
+        while not progress.complete:  # noqa: ASYNC110 - the state is set by another process
             await asyncio.sleep(WAIT_S)
         worker.cancel()
         with suppress(asyncio.CancelledError):
@@ -65,7 +65,7 @@ async def _consuming(name: str, hands: Hands) -> None:
 
 
 def left(name: str) -> int:
-    """Jobs of the queue that are not done, and thus not deleted."""
+    """Return the number of unfinished jobs in the queue."""
     with psycopg.connect(postgresql_url(), autocommit=True) as connection:
         row = connection.execute(
             "SELECT count(*) FROM procrastinate_jobs WHERE queue_name = %s", (name,)

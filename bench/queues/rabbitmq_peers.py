@@ -1,4 +1,4 @@
-"""RabbitMQ by pika and aio-pika: durable queues, persistent messages, all confirmed."""
+"""The pika and aio-pika cases: durable queues, persistent messages and publisher confirms."""
 
 import asyncio
 from collections.abc import Sequence
@@ -6,8 +6,8 @@ from functools import partial
 from typing import Any
 
 from bench.addresses import rabbitmq_url
-from bench.queues import names
-from bench.queues.ways import MANY, WAIT_S, Hands, Publish, Way
+from bench.queues import case_names
+from bench.queues.implementation import BATCH_SIZE, WAIT_S, Progress, Publish, QueueImplementation
 
 QUORUM, CLASSIC = {"x-queue-type": "quorum"}, {}
 PERSISTENT = 2
@@ -27,7 +27,7 @@ def make(name: str, *, arguments: dict[str, str]) -> None:
 
 
 def left(name: str) -> int:
-    """What the broker still has, when nobody consumes any more."""
+    """Return the number of messages left on the broker, and delete the queue."""
     connection = _pika()
     channel = connection.channel()
     count: int = channel.queue_declare(name, passive=True).method.message_count
@@ -45,23 +45,23 @@ def _pika_publisher(name: str) -> Publish:
 
     def publish(bodies: Sequence[str]) -> None:
         for body in bodies:
-            # Returns when it is confirmed; raises when it is not.
+            # This blocks until the broker confirms, and raises otherwise.
             channel.basic_publish("", name, body.encode(), properties, mandatory=True)
 
     return publish
 
 
-def _pika_consume(name: str, hands: Hands) -> None:
+def _pika_consume(name: str, progress: Progress) -> None:
     connection = _pika()
     channel = connection.channel()
-    channel.basic_qos(prefetch_count=MANY)
-    hands.ready()
+    channel.basic_qos(prefetch_count=BATCH_SIZE)
+    progress.ready()
     for method, _, body in channel.consume(name, inactivity_timeout=WAIT_S):
         if method is not None:
-            hands.take([body.decode()])
+            progress.received([body.decode()])
             channel.basic_ack(method.delivery_tag)
-            hands.acked()
-        if hands.complete:
+            progress.acked()
+        if progress.complete:
             break
     connection.close()
 
@@ -91,32 +91,34 @@ def _aio_pika_publisher(name: str) -> Publish:
     return lambda bodies: runner.run(publish(bodies))
 
 
-def _aio_pika_consume(name: str, hands: Hands) -> None:
-    asyncio.run(_aio_pika_consuming(name, hands))
+def _aio_pika_consume(name: str, progress: Progress) -> None:
+    asyncio.run(_aio_pika_consuming(name, progress))
 
 
-async def _aio_pika_consuming(name: str, hands: Hands) -> None:
+async def _aio_pika_consuming(name: str, progress: Progress) -> None:
     import aio_pika
 
     connection = await aio_pika.connect(rabbitmq_url())
     channel = await connection.channel()
-    await channel.set_qos(prefetch_count=MANY)
+    await channel.set_qos(prefetch_count=BATCH_SIZE)
     queue = await channel.declare_queue(name, passive=True)
 
-    async def taken(message: Any) -> None:
-        hands.take([message.body.decode()])
+    async def on_message(message: Any) -> None:
+        progress.received([message.body.decode()])
         await message.ack()
-        hands.acked()
+        progress.acked()
 
-    hands.ready()
-    await queue.consume(taken)
-    while not hands.complete:  # noqa: ASYNC110 - what it waits for is another process's
+    progress.ready()
+    await queue.consume(on_message)
+    while not progress.complete:  # noqa: ASYNC110 - the state is set by another process
         await asyncio.sleep(WAIT_S)
     await connection.close()
 
 
-def _way(name: str, publisher: Any, consume: Any, arguments: dict[str, str]) -> Way:
-    return Way(
+def _implementation(
+    name: str, publisher: Any, consume: Any, arguments: dict[str, str]
+) -> QueueImplementation:
+    return QueueImplementation(
         name=name,
         publisher=publisher,
         consume=consume,
@@ -125,9 +127,9 @@ def _way(name: str, publisher: Any, consume: Any, arguments: dict[str, str]) -> 
     )
 
 
-WAYS = (
-    _way(names.PIKA_QUORUM, _pika_publisher, _pika_consume, QUORUM),
-    _way(names.PIKA_CLASSIC, _pika_publisher, _pika_consume, CLASSIC),
-    _way(names.AIO_PIKA_QUORUM, _aio_pika_publisher, _aio_pika_consume, QUORUM),
-    _way(names.AIO_PIKA_CLASSIC, _aio_pika_publisher, _aio_pika_consume, CLASSIC),
+IMPLEMENTATIONS = (
+    _implementation(case_names.PIKA_QUORUM, _pika_publisher, _pika_consume, QUORUM),
+    _implementation(case_names.PIKA_CLASSIC, _pika_publisher, _pika_consume, CLASSIC),
+    _implementation(case_names.AIO_PIKA_QUORUM, _aio_pika_publisher, _aio_pika_consume, QUORUM),
+    _implementation(case_names.AIO_PIKA_CLASSIC, _aio_pika_publisher, _aio_pika_consume, CLASSIC),
 )

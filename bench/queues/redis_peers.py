@@ -1,4 +1,4 @@
-"""Redis streams with a consumer group, by redis-py: one by one, and pipelined."""
+"""The Redis streams cases: a consumer group through redis-py, one by one and pipelined."""
 
 from functools import partial
 from typing import Any
@@ -6,8 +6,8 @@ from typing import Any
 import redis
 
 from bench.addresses import redis_url
-from bench.queues import names
-from bench.queues.ways import MANY, WAIT_S, Hands, Publish, Way
+from bench.queues import case_names
+from bench.queues.implementation import BATCH_SIZE, WAIT_S, Progress, Publish, QueueImplementation
 
 GROUP, CONSUMER = "bench", "one"
 
@@ -21,7 +21,7 @@ def _make(name: str) -> None:
 
 
 def _left(name: str) -> int:
-    """Taken and not acked; what was never taken is known otherwise."""
+    """Count the unacked messages and delete the stream. Unread ones count as lost elsewhere."""
     client = _client()
     left: int = client.xpending(name, GROUP)["pending"]
     client.delete(name)
@@ -43,24 +43,24 @@ def _publisher(name: str) -> Publish:
     return lambda bodies: (publish if len(bodies) > 1 else publish_one)(list(bodies))
 
 
-def _consume(name: str, hands: Hands, *, count: int) -> None:
+def _consume(name: str, progress: Progress, *, count: int) -> None:
     client = _client()
     client.ping()
-    hands.ready()
-    while not hands.complete:
-        found = client.xreadgroup(
+    progress.ready()
+    while not progress.complete:
+        reply = client.xreadgroup(
             GROUP, CONSUMER, {name: ">"}, count=count, block=int(WAIT_S * 1000)
         )
-        if not found:
+        if not reply:
             continue
-        entries = found[0][1] if isinstance(found, list) else found[name.encode()][0]
-        hands.take([fields[b"body"].decode() for _, fields in entries])
+        entries = reply[0][1] if isinstance(reply, list) else reply[name.encode()][0]
+        progress.received([fields[b"body"].decode() for _, fields in entries])
         client.xack(name, GROUP, *(id_ for id_, _ in entries))
-        hands.acked()
+        progress.acked()
 
 
-def _streams(name: str, count: int) -> Way:
-    return Way(
+def _streams(name: str, count: int) -> QueueImplementation:
+    return QueueImplementation(
         name=name,
         publisher=_publisher,
         consume=partial(_consume, count=count),
@@ -70,4 +70,4 @@ def _streams(name: str, count: int) -> Way:
     )
 
 
-WAYS = (_streams(names.STREAMS, MANY), _streams(names.STREAMS_ONE, 1))
+IMPLEMENTATIONS = (_streams(case_names.STREAMS, BATCH_SIZE), _streams(case_names.STREAMS_ONE, 1))

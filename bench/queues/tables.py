@@ -1,12 +1,12 @@
-"""The tables of queues."""
+"""The result tables of the queue benchmarks."""
 
 from typing import ClassVar
 
-from bench.columns import Columns
+from bench.harness.column_table import ColumnTable
 
 
-class Throughput(Columns):
-    """As fast as they can; figures are of one message."""
+class Throughput(ColumnTable):
+    """Results at full speed, per message."""
 
     columns: ClassVar = {
         "speed": ("x base", ".3f"),
@@ -20,8 +20,8 @@ class Throughput(Columns):
     }
 
 
-class Latency(Columns):
-    """One message each 10 ms."""
+class Latency(ColumnTable):
+    """Results at one message every 10 ms."""
 
     columns: ClassVar = {
         "p50_ms": ("p50 ms", ",.2f"),

@@ -1,37 +1,37 @@
-"""Which of Python's messaging and task libraries are compared, on which server."""
+"""Lists the messaging and task libraries that are compared on each server."""
 
 from functools import partial
 
 from bench.addresses import rabbitmq_url, redis_url
-from bench.queues import celery_peer, dramatiq_peer, kombu_peer, names, procrastinate_peer
+from bench.queues import case_names, celery_peer, dramatiq_peer, kombu_peer, procrastinate_peer
+from bench.queues.implementation import BATCH_SIZE, QueueImplementation
 from bench.queues.rabbitmq_peers import left, make
-from bench.queues.ways import MANY, Way
 
 _classic = partial(make, arguments={})
 _broker_url = partial(redis_url, 0)
 
 
 def _nothing(name: str) -> None:
-    """Their own publishers make it."""
+    """Do nothing: the library's publisher creates the queue."""
 
 
 ON_REDIS = (
-    Way(
-        name=names.KOMBU_REDIS,
+    QueueImplementation(
+        name=case_names.KOMBU_REDIS,
         publisher=partial(kombu_peer.publisher, _broker_url),
         consume=partial(kombu_peer.consume, _broker_url),
         make=_nothing,
         left=kombu_peer.left_in_redis,
     ),
-    Way(
-        name=names.DRAMATIQ_REDIS,
+    QueueImplementation(
+        name=case_names.DRAMATIQ_REDIS,
         publisher=partial(dramatiq_peer.publisher, dramatiq_peer.on_redis),
         consume=partial(dramatiq_peer.consume, dramatiq_peer.on_redis),
         make=_nothing,
         left=dramatiq_peer.left_in_redis,
     ),
-    Way(
-        name=names.CELERY_REDIS,
+    QueueImplementation(
+        name=case_names.CELERY_REDIS,
         publisher=partial(celery_peer.publisher, _broker_url),
         consume=partial(celery_peer.consume, _broker_url),
         make=_nothing,
@@ -39,22 +39,22 @@ ON_REDIS = (
     ),
 )
 ON_RABBITMQ = (
-    Way(
-        name=names.KOMBU_RABBITMQ,
+    QueueImplementation(
+        name=case_names.KOMBU_RABBITMQ,
         publisher=partial(kombu_peer.publisher, rabbitmq_url),
         consume=partial(kombu_peer.consume, rabbitmq_url),
         make=_classic,
         left=left,
     ),
-    Way(
-        name=names.DRAMATIQ_RABBITMQ,
+    QueueImplementation(
+        name=case_names.DRAMATIQ_RABBITMQ,
         publisher=partial(dramatiq_peer.publisher, dramatiq_peer.on_rabbitmq),
         consume=partial(dramatiq_peer.consume, dramatiq_peer.on_rabbitmq),
         make=dramatiq_peer.make_in_rabbitmq,
         left=dramatiq_peer.left_in_rabbitmq,
     ),
-    Way(
-        name=names.CELERY_RABBITMQ,
+    QueueImplementation(
+        name=case_names.CELERY_RABBITMQ,
         publisher=partial(celery_peer.publisher, rabbitmq_url),
         consume=partial(celery_peer.consume, rabbitmq_url),
         make=_classic,
@@ -62,7 +62,7 @@ ON_RABBITMQ = (
     ),
 )
 ON_POSTGRESQL = tuple(
-    Way(
+    QueueImplementation(
         name=name,
         publisher=procrastinate_peer.publisher,
         consume=procrastinate_peer.consume,
@@ -70,5 +70,5 @@ ON_POSTGRESQL = tuple(
         left=procrastinate_peer.left,
         batch=batch,
     )
-    for name, batch in ((names.PROCRASTINATE_BATCH, MANY), (names.PROCRASTINATE, 1))
+    for name, batch in ((case_names.PROCRASTINATE_BATCH, BATCH_SIZE), (case_names.PROCRASTINATE, 1))
 )

@@ -1,5 +1,5 @@
-"""What one distributed transaction costs, beside other ways to have it."""
+"""Benchmarks of one distributed transaction, beside other implementations."""
 
-from bench.transactions.measuring import measure
+from bench.transactions.runner import measure
 
 __all__ = ["measure"]

@@ -1,7 +1,7 @@
-"""The same work as a durable workflow of DBOS: one step a database. An agent's module.
+"""The same work as a DBOS workflow with one step per database. An agent loads this module.
 
-A workflow is not atomic: between its steps others see one half. It is here for what durable
-orchestration costs.
+A workflow is not atomic: other transactions see its first step before the second. It shows the cost
+of durable orchestration.
 """
 
 import os
@@ -13,10 +13,10 @@ from urllib.parse import urlsplit
 import psycopg
 from dbos import DBOS, DBOSConfig
 
-from bench.chunks import Case
-from bench.crew import Crew
-from bench.rows import UPDATE, turns
-from bench.transactions.names import DBOS_1, DBOS_32
+from bench.harness.chunks import Case
+from bench.harness.threaded_case import ThreadedCase
+from bench.rows import UPDATE, row_ids
+from bench.transactions.case_names import DBOS_1, DBOS_32
 
 SYSTEM_DATABASE = "bench_dbos"
 
@@ -25,19 +25,19 @@ _own = threading.local()
 
 @DBOS.step()
 def update_a(row: int) -> None:
-    """The first half, committed by itself."""
+    """Update the first database and commit."""
     _update("BANK_A_URL", row)
 
 
 @DBOS.step()
 def update_b(row: int) -> None:
-    """The second half."""
+    """Update the second database and commit."""
     _update("BANK_B_URL", row)
 
 
 @DBOS.workflow()
 def transfer(row: int) -> None:
-    """Both, each at least once."""
+    """Run both steps, each at least once."""
     update_a(row)
     update_b(row)
 
@@ -50,7 +50,7 @@ def _update(variable: str, row: int) -> None:
 
 
 def cases() -> list[Case]:
-    """One and 32 callers; DBOS keeps its tables in a database of its own in the same cluster."""
+    """Return cases with 1 and 32 callers. DBOS uses its own database in the same cluster."""
     url = urlsplit(os.environ["DATABASE_URL"])._replace(scheme="postgresql")
     config = DBOSConfig(
         name="bench",
@@ -60,13 +60,13 @@ def cases() -> list[Case]:
     DBOS(config=config)
     DBOS.launch()
     return [
-        Crew(DBOS_1, _make, chunk_s=0.3),
-        Crew(DBOS_32, _make, threads=32, chunk_s=1.0),
+        ThreadedCase(DBOS_1, _make, chunk_s=0.3),
+        ThreadedCase(DBOS_32, _make, threads=32, chunk_s=1.0),
     ]
 
 
 def _make(part: int, parts: int) -> Callable[[], None]:
-    return partial(_transfer, turns(part, parts))
+    return partial(_transfer, row_ids(part, parts))
 
 
 def _transfer(rows: Iterator[int]) -> None:

@@ -1,7 +1,7 @@
-"""What one writes with Celery alone: prepare everywhere, then commit everywhere. An agent's module.
+"""Hand-written two-phase commit with Celery alone. An agent loads this module.
 
-No outcome is recorded, so a crash leaves prepared transactions to be guessed about. The forms are
-the ways to wait for results; the last one returns before anything is committed.
+No outcome is recorded, so a crash leaves prepared transactions in doubt. The variants differ in how
+they wait for results; the last one returns before anything is committed.
 """
 
 import itertools
@@ -13,11 +13,11 @@ from celery import chord
 from celery.result import AsyncResult
 
 from bench import tasks
-from bench.chunks import Case
-from bench.crew import Crew
-from bench.rows import turns
-from bench.transactions.names import CHORDS, GETS, UNAWAITED
-from bench.transactions.settling import prepared, wait_for_none
+from bench.harness.chunks import Case
+from bench.harness.threaded_case import ThreadedCase
+from bench.rows import row_ids
+from bench.transactions.case_names import CHORDS, GETS, UNAWAITED
+from bench.transactions.completion import prepared, wait_for_none
 from config.celery import app
 
 PARTICIPANTS = ("bank_a", "bank_b")
@@ -28,17 +28,18 @@ Transaction = Callable[[str, int], None]
 
 
 def cases() -> list[Case]:
-    """One caller in each form."""
+    """Return a case with one caller for each variant."""
     app.set_current()
     settle = partial(wait_for_none, prepared)
     forms = {CHORDS: by_chords, GETS: by_gets, UNAWAITED: by_gets_unawaited}
     return [
-        Crew(name, partial(_make, form), chunk_s=0.3, settle=settle) for name, form in forms.items()
+        ThreadedCase(name, partial(_make, form), chunk_s=0.3, settle=settle)
+        for name, form in forms.items()
     ]
 
 
 def _make(form: Transaction, part: int, parts: int) -> Callable[[], None]:
-    return partial(_run, form, turns(part, parts))
+    return partial(_run, form, row_ids(part, parts))
 
 
 def _run(form: Transaction, rows: Iterator[int]) -> None:
@@ -46,7 +47,7 @@ def _run(form: Transaction, rows: Iterator[int]) -> None:
 
 
 def by_chords(gid: str, row: int) -> None:
-    """A chord of prepares, then a chord of commits."""
+    """Run a chord of prepares, then a chord of commits."""
     signatures = [tasks.prepare.s(using, f"{gid}-{using}", row) for using in PARTICIPANTS]
     _require(chord(signatures)(tasks.every.s()).get())
     signatures = [tasks.commit.s(using, f"{gid}-{using}") for using in PARTICIPANTS]
@@ -54,14 +55,14 @@ def by_chords(gid: str, row: int) -> None:
 
 
 def by_gets(gid: str, row: int) -> None:
-    """Both tasks of a phase sent at once, then each result fetched."""
+    """Send both tasks of a phase at once, then fetch each result."""
     _prepare(gid, row)
     for result in _commit(gid):
         _require(result.get())
 
 
 def by_gets_unawaited(gid: str, row: int) -> None:
-    """As `by_gets`, but nobody looks whether the commits were done."""
+    """Run like `by_gets`, but do not wait for the commits."""
     _prepare(gid, row)
     for result in _commit(gid):
         result.forget()
@@ -77,6 +78,6 @@ def _commit(gid: str) -> list[AsyncResult[bool]]:
     return [tasks.commit.delay(using, f"{gid}-{using}") for using in PARTICIPANTS]
 
 
-def _require(answer: object) -> None:
-    if answer is not True:
-        raise RuntimeError(f"a task answered {answer!r}")
+def _require(result: object) -> None:
+    if result is not True:
+        raise RuntimeError(f"a task returned {result!r}")

@@ -1,4 +1,4 @@
-"""Floors: two-phase commit over two databases by psycopg alone, recorded nowhere."""
+"""Baselines: two-phase commit over two databases with psycopg alone, recording nothing."""
 
 import itertools
 import os
@@ -9,17 +9,17 @@ import psycopg
 from psycopg.pq import ExecStatus
 from psycopg.pq.abc import PGconn
 
-from bench.rows import UPDATE, turns
+from bench.rows import UPDATE, row_ids
 
 _gids = (f"bench-{os.getpid()}-{number}" for number in itertools.count())
 
 
 class Sequential:
-    """One client, one step after another, by psycopg's `tpc_*` methods."""
+    """Runs the steps one after another with psycopg's `tpc_*` methods."""
 
     def __init__(self, urls: Sequence[str]) -> None:
         self._connections = [psycopg.connect(url) for url in urls]
-        self._rows = turns()
+        self._rows = row_ids()
 
     def __call__(self) -> None:
         gid, row = next(_gids), next(self._rows)
@@ -32,12 +32,12 @@ class Sequential:
 
 
 class InFlight:
-    """Both databases at once, one round trip a phase, by libpq's simple queries."""
+    """Runs both databases concurrently, one round trip per phase, with libpq's simple queries."""
 
     def __init__(self, urls: Sequence[str]) -> None:
-        self._kept = [psycopg.connect(url, autocommit=True) for url in urls]
-        self._connections = [connection.pgconn for connection in self._kept]
-        self._rows = turns()
+        self._psycopg_connections = [psycopg.connect(url, autocommit=True) for url in urls]
+        self._connections = [connection.pgconn for connection in self._psycopg_connections]
+        self._rows = row_ids()
 
     def __call__(self) -> None:
         gid, update = next(_gids), UPDATE % next(self._rows)

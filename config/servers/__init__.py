@@ -1,7 +1,8 @@
-"""Private servers: PostgreSQL, Redis, RabbitMQ and ZooKeeper, found or started for one command.
+"""Private PostgreSQL, Redis, RabbitMQ and ZooKeeper servers for the demo, tests and benchmarks.
 
-``with Servers("postgresql", "redis") as servers:`` gives ``servers.environment``, the URLs every
-other process is told. Whatever the environment already names is used and never started.
+``with Servers("postgresql", "redis") as servers:`` starts them, and ``servers.environment`` holds
+their URLs for other processes. If the environment already names a server, that server is used
+instead.
 """
 
 from config.servers.client import Servers

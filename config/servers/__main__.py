@@ -1,8 +1,7 @@
-"""`make services`: servers that stay up in the background until they are told to stop.
+"""Start or stop the background servers of `make services`.
 
-``python -m config.servers start | stop | missing``. ``start`` prints shell exports and nothing
-else; ``missing`` ends with 1 when PostgreSQL or Redis would have to come from a wheel that is not
-installed.
+Usage: ``python -m config.servers start | stop | missing``. ``start`` prints only shell exports.
+``missing`` exits with 1 if PostgreSQL or Redis is neither installed on the system nor as a wheel.
 """
 
 import os
@@ -11,11 +10,11 @@ import sys
 
 from config.servers import background, binaries
 from config.servers.errors import ServerError
-from config.servers.kinds import VARIABLES
+from config.servers.server_types import VARIABLES
 
 
 def main(action: str) -> int:
-    """Entry point; the exit status."""
+    """Run the action and return the exit status."""
     match action:
         case "start":
             for variable, url in background.start().items():

@@ -1,7 +1,8 @@
-"""Whose rights a server runs with.
+"""The system account that a private server runs as.
 
-An ordinary user's servers are that user's. Started by root they drop to the package's own account,
-else to ``nobody``: PostgreSQL refuses root, and no account is ever added to the machine.
+Servers started by an ordinary user run as that user. Servers started by root switch to the
+package's account, or to ``nobody``: PostgreSQL refuses to run as root, and no account is ever
+created.
 """
 
 import os
@@ -12,20 +13,20 @@ from pathlib import Path
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Account:
-    """A system account to drop to."""
+    """A system account that a server switches to."""
 
     uid: int
     gid: int
 
-    def owns(self, path: Path) -> None:
-        """Hand ``path`` and everything in it to this account."""
+    def chown(self, path: Path) -> None:
+        """Make this account the owner of ``path`` and everything in it."""
         os.chown(path, self.uid, self.gid)
         for entry in path.rglob("*") if path.is_dir() else ():
             os.chown(entry, self.uid, self.gid, follow_symlinks=False)
 
 
 def account_for(*names: str) -> Account | None:
-    """The first existing account of ``names`` or ``nobody``; None when we are not root."""
+    """Return the first of ``names`` that exists, else ``nobody``; None when not running as root."""
     if os.geteuid() != 0:
         return None
     for name in (*names, "nobody"):

@@ -1,4 +1,4 @@
-"""Servers without an owner, remembered in ``var/`` between `make services` and its stop."""
+"""Servers that outlive `make services`. Their state is kept in ``var/`` until they are stopped."""
 
 import fcntl
 import json
@@ -10,28 +10,30 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from config.private import private_folder, write_private
+from config.private_files import private_folder, write_private
 from config.servers import binaries
 from config.servers.errors import ServerError
-from config.servers.keeper_process import KeeperProcess
-from config.servers.kinds import VARIABLES
 from config.servers.processes import send
+from config.servers.server_types import VARIABLES
+from config.servers.supervisor_process import SupervisorProcess
 
-_STOP_S = 40.0
+_STOP_TIMEOUT_S = 40.0
 _NAMES = ("postgresql", "redis", "rabbitmq", "zookeeper")
 _OPTIONAL = {"rabbitmq": binaries.rabbitmq, "zookeeper": binaries.zookeeper}
 
 
 def start() -> dict[str, str]:
-    """Start what is not running and not named by the environment; every URL, by variable.
+    """Start the servers that are not running or named by the environment; return URLs by variable.
 
-    RabbitMQ and ZooKeeper are left out where they are not installed.
+    RabbitMQ and ZooKeeper are skipped if they are not installed.
     """
     given = {v: os.environ[v] for v in VARIABLES.values() if v in os.environ}
     with _state_file() as path:
         state = _running(path)
         if state is None:
-            names = [name for name in _NAMES if VARIABLES[name] not in given and _have(name)]
+            names = [
+                name for name in _NAMES if VARIABLES[name] not in given and _is_installed(name)
+            ]
             state = _launch(names) if names else {"environment": {}}
             if names:
                 write_private(path, json.dumps(state))
@@ -40,34 +42,36 @@ def start() -> dict[str, str]:
 
 
 def stop() -> bool:
-    """Stop them, and wait until the last process is gone; False when none ran."""
+    """Stop the servers and wait for their processes to exit. Return False if none was running."""
     with _state_file() as path:
         state = _running(path)
         path.unlink(missing_ok=True)
         if state is None:
             return False
         send(state["pid"], signal.SIGTERM)
-        deadline = time.monotonic() + _STOP_S
-        while _is_keeper(state["pid"]):
+        deadline = time.monotonic() + _STOP_TIMEOUT_S
+        while _is_supervisor(state["pid"]):
             if time.monotonic() > deadline:
-                raise ServerError(f"process {state['pid']} does not end")
+                raise ServerError(
+                    f"the supervisor (process {state['pid']}) did not exit after SIGTERM"
+                )
             time.sleep(0.05)
         return True
 
 
 def _launch(names: list[str]) -> dict[str, Any]:
     with (private_folder() / "services.log").open("wb") as log:
-        keeper = KeeperProcess(0, log=log)
+        supervisor = SupervisorProcess(0, log=log)
     try:
-        answer = keeper.ask("start", names=names)
+        response = supervisor.request("start", names=names)
     except BaseException:
-        send(keeper.pid, signal.SIGTERM)
+        send(supervisor.pid, signal.SIGTERM)
         raise
-    keeper.release()
-    return {"pid": keeper.pid, "environment": answer["environment"]}
+    supervisor.detach()
+    return {"pid": supervisor.pid, "environment": response["environment"]}
 
 
-def _have(name: str) -> bool:
+def _is_installed(name: str) -> bool:
     if name not in _OPTIONAL:
         return True
     with suppress(ServerError):
@@ -77,7 +81,7 @@ def _have(name: str) -> bool:
 
 @contextmanager
 def _state_file() -> Iterator[Path]:
-    """Its path, with nobody else starting or stopping meanwhile."""
+    """Yield the path of the state file while holding a lock against concurrent starts and stops."""
     folder = private_folder()
     with (folder / "services.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -89,13 +93,13 @@ def _running(path: Path) -> dict[str, Any] | None:
         state: dict[str, Any] = json.loads(path.read_text())
     except (OSError, ValueError):
         return None
-    return state if _is_keeper(state["pid"]) else None
+    return state if _is_supervisor(state["pid"]) else None
 
 
-def _is_keeper(pid: int) -> bool:
-    """Whether the number still belongs to a keeper of ours, not to a later process."""
+def _is_supervisor(pid: int) -> bool:
+    """Return whether the pid still belongs to our supervisor and has not been reused."""
     try:
         arguments = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
     except OSError:
         return False
-    return b"config.servers.keeper" in arguments
+    return b"config.servers.supervisor" in arguments

@@ -1,5 +1,5 @@
-"""What can go wrong with a private server."""
+"""The error raised for private servers."""
 
 
 class ServerError(RuntimeError):
-    """A server could not be found, installed or started; the message says what to do."""
+    """A server could not be found, installed or started. The message names the fix."""

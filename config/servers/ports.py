@@ -1,4 +1,4 @@
-"""Free ports on the loopback."""
+"""Finds free ports on the loopback interface."""
 
 import secrets
 import socket
@@ -11,10 +11,10 @@ _RANGE = Path("/proc/sys/net/ipv4/ip_local_port_range")
 
 
 def free_port() -> int:
-    """A free port below the range the system hands to clients.
+    """Return a free port below the system's range of ephemeral ports.
 
-    A port from that range could be taken, while its server restarts, by a client connecting out,
-    even by one of the server's own, which would then be connected to itself.
+    While a server restarts, an outgoing connection could take an ephemeral port. If it came from
+    one of the server's own clients, that client would be connected to itself.
     """
     last = _first_client_port() - 1
     for _ in range(200):
@@ -36,7 +36,7 @@ def _first_client_port() -> int:
 
 
 def listens(port: int) -> bool:
-    """Whether somebody accepts connections on the loopback port."""
+    """Return whether a process accepts connections on the loopback port."""
     with socket.socket() as probe:
         probe.settimeout(1)
         return probe.connect_ex(("127.0.0.1", port)) == 0

@@ -10,9 +10,9 @@ import psycopg.sql
 from config.servers import binaries
 from config.servers.accounts import account_for
 from config.servers.errors import ServerError
-from config.servers.folders import RunFolder
 from config.servers.ports import free_port
 from config.servers.processes import Program
+from config.servers.run_folder import RunFolder
 
 _CONFIGURATION = """
 listen_addresses = '127.0.0.1'
@@ -31,7 +31,7 @@ _ROLE = "concord"
 
 
 class PostgreSQL:
-    """One cluster on a loopback port, its data in the run's folder."""
+    """A cluster on a loopback port, with its data in the run's folder."""
 
     def __init__(self, run: RunFolder) -> None:
         self._account = account_for("postgres")
@@ -48,10 +48,11 @@ class PostgreSQL:
         password_file.touch(mode=0o600)
         password_file.write_text(self._superuser_password)
         if self._account is not None:
-            self._account.owns(self._folder)
+            self._account.chown(self._folder)
         self._initdb(str(password_file))
         password_file.unlink()
-        # Now: while the cluster was made, which takes seconds, somebody else could have taken it.
+        # Choose the port only now: initdb takes seconds, during which another process could take
+        # it.
         self._port = free_port()
         with (self._data / "postgresql.conf").open("a") as configuration:
             configuration.write(_CONFIGURATION.format(port=self._port))
@@ -59,11 +60,11 @@ class PostgreSQL:
             Program(
                 name="postgresql",
                 arguments=(str(self._binaries / "postgres"), "-D", str(self._data)),
-                environment=self._surroundings(),
+                environment=self._process_environment(),
                 folder=self._folder,
                 account=self._account,
                 log=self._folder / "log",
-                # Fast shutdown: sessions end, shared memory is given back.
+                # Fast shutdown: sessions are closed and shared memory is released.
                 stop_signal=signal.SIGINT,
             ),
         )
@@ -77,7 +78,7 @@ class PostgreSQL:
                 *("--auth", "scram-sha-256", "--pwfile", password_file),
             ],
             cwd=self._folder,
-            env=self._surroundings(),
+            env=self._process_environment(),
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
@@ -90,7 +91,7 @@ class PostgreSQL:
         if done.returncode:
             raise ServerError(f"initdb failed: {done.stderr.strip() or done.stdout.strip()}")
 
-    def _surroundings(self) -> dict[str, str]:
+    def _process_environment(self) -> dict[str, str]:
         return {"HOME": str(self._folder), "LANG": "C.UTF-8", "PATH": "/usr/bin:/bin", "TZ": "UTC"}
 
     def ready(self) -> bool:
@@ -111,8 +112,10 @@ class PostgreSQL:
             autocommit=True,
         )
 
-    def complete(self) -> None:
-        """The role everybody works as: it may create databases, and is no superuser."""
+    def initialize(self) -> None:
+        """Create the databases and the application role, which has CREATEDB but is not a
+        superuser.
+        """
         with self._connect() as connection:
             connection.execute(
                 psycopg.sql.SQL("CREATE ROLE {} LOGIN CREATEDB PASSWORD {}").format(

@@ -1,4 +1,4 @@
-"""Starting a program so that it cannot outlive its keeper, and finding what it started."""
+"""Starts programs so that they cannot outlive the supervisor, and finds their descendants."""
 
 import contextlib
 import ctypes
@@ -19,42 +19,42 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Program:
-    """What to run, and how it is told to end."""
+    """A program to run, and the signal that stops it."""
 
     name: str
     arguments: tuple[str, ...]
     environment: Mapping[str, str]
     folder: Path
     account: Account | None = None
-    #: Where its output goes; None: a pipe that the keeper prefixes with the name and shows.
+    #: The log file. With None, the supervisor prints the output, prefixed with the name.
     log: Path | None = None
     stop_signal: int = signal.SIGTERM
     restarts: bool = True
 
 
 def adopt_orphans() -> None:
-    """Become the parent of every descendant whose own parent ends."""
+    """Become the parent of every descendant whose own parent exits."""
     _libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
-def end_with(parent: int) -> None:
-    """Have the kernel send this process SIGTERM when ``parent`` ends, however it ends."""
+def exit_with(parent: int) -> None:
+    """Make the kernel send SIGTERM to this process when ``parent`` exits for any reason."""
     _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)
     if os.getppid() != parent:
         os.kill(os.getpid(), signal.SIGTERM)
 
 
 def spawn(program: Program) -> subprocess.Popen[bytes]:
-    """Start ``program`` in a session of its own, killed by the kernel if this process ends.
+    """Start ``program`` in its own session. The kernel kills it when this process exits.
 
-    Only for a process without threads: the kernel's promise is bound to the thread that forks.
+    Call this only in a single-threaded process: the kernel ties the child to the forking thread.
     """
-    keeper = os.getpid()
+    parent = os.getpid()
 
-    def tie() -> None:
-        # After the change of account, which would undo it.
+    def set_death_signal() -> None:
+        # This must follow the change of account, which would reset it.
         _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-        if os.getppid() != keeper:
+        if os.getppid() != parent:
             os._exit(1)
 
     account = program.account
@@ -68,22 +68,22 @@ def spawn(program: Program) -> subprocess.Popen[bytes]:
             stdout=subprocess.PIPE if log is None else log,
             stderr=subprocess.STDOUT,
             start_new_session=True,
-            preexec_fn=tie,  # noqa: PLW1509 - no threads here
+            preexec_fn=set_death_signal,  # noqa: PLW1509 - no threads here
             user=None if account is None else account.uid,
             group=None if account is None else account.gid,
             extra_groups=None if account is None else [],
         )
 
 
-def descendants(of: int) -> list[int]:
-    """The living processes below ``of``, whatever sessions they moved to."""
+def descendants(pid: int) -> list[int]:
+    """Return the pids of all live descendants of a process, in any session."""
     children: dict[int, list[int]] = {}
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
             state, parent = _state_and_parent(entry)
             if state not in ("Z", "X", ""):
                 children.setdefault(parent, []).append(int(entry.name))
-    found, queue = [], [of]
+    found, queue = [], [pid]
     while queue:
         below = children.get(queue.pop(), [])
         found += below
@@ -93,7 +93,7 @@ def descendants(of: int) -> list[int]:
 
 def _state_and_parent(entry: Path) -> tuple[str, int]:
     try:
-        # The command's name, in parentheses, may itself hold spaces and parentheses.
+        # The command name, in parentheses, may itself contain spaces and parentheses.
         state, parent, *_ = (entry / "stat").read_text().rpartition(")")[2].split()
     except (OSError, ValueError):
         return "", 0
@@ -101,6 +101,6 @@ def _state_and_parent(entry: Path) -> tuple[str, int]:
 
 
 def send(pid: int, number: int) -> None:
-    """Send a signal to a process that may be gone by now."""
+    """Send a signal to a process that may already have exited."""
     with contextlib.suppress(ProcessLookupError):
         os.kill(pid, number)

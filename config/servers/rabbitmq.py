@@ -1,7 +1,7 @@
-"""A private RabbitMQ node, with a port mapper (epmd) of its own beside it.
+"""A private RabbitMQ node with its own port mapper (epmd).
 
-The node is started without the package's wrapper, which insists on root and on one fixed place, and
-without its shell in between, so that the process we hold is the node itself.
+The node is started without the package's wrapper, which requires root and a fixed folder, and
+without an intermediate shell, so that the supervised process is the node itself.
 """
 
 import secrets
@@ -10,9 +10,9 @@ from pathlib import Path
 
 from config.servers import binaries
 from config.servers.accounts import account_for
-from config.servers.folders import RunFolder
 from config.servers.ports import free_port
 from config.servers.processes import Program
+from config.servers.run_folder import RunFolder
 
 _CONFIGURATION = """
 default_user = concord
@@ -50,13 +50,13 @@ class RabbitMQ:
         configuration.touch(mode=0o600)
         configuration.write_text(_CONFIGURATION.format(port=self._port, password=self._password))
         (folder / "enabled_plugins").write_text("[].\n")
-        # In a file of its own: an argument or a variable could be read by others.
+        # Keep the cookie in a file: other users could read an argument or an environment variable.
         cookie = folder / ".erlang.cookie"
         cookie.touch(mode=0o600)
         cookie.write_text(self._cookie)
         cookie.chmod(0o400)
         if self._account is not None:
-            self._account.owns(folder)
+            self._account.chown(folder)
         return (
             self._program(
                 "epmd", (self._epmd, "-port", str(self._map_port), "-address", "127.0.0.1")
@@ -68,13 +68,13 @@ class RabbitMQ:
         return Program(
             name=name,
             arguments=arguments,
-            environment=self._surroundings(),
+            environment=self._process_environment(),
             folder=self._folder,
             account=self._account,
             log=self._folder / f"{name}.log",
         )
 
-    def _surroundings(self) -> dict[str, str]:
+    def _process_environment(self) -> dict[str, str]:
         folder = str(self._folder)
         return {
             "HOME": folder,
@@ -91,7 +91,7 @@ class RabbitMQ:
             "RABBITMQ_CONFIG_FILE": f"{folder}/rabbitmq",
             "RABBITMQ_ENABLED_PLUGINS_FILE": f"{folder}/enabled_plugins",
             "RABBITMQ_CONF_ENV_FILE": "/dev/null",
-            # Idle schedulers that spin would take a core from the tests.
+            # Idle schedulers that busy-wait would take a core from the tests.
             "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS": (
                 "+S 1:1 +sbwt none +sbwtdcpu none +sbwtdio none"
                 " -kernel inet_dist_use_interface {127,0,0,1}"
@@ -101,7 +101,7 @@ class RabbitMQ:
         }
 
     def ready(self) -> bool:
-        """Speak first, as AMQP asks; a node that serves answers with a method frame."""
+        """Send the AMQP header; a working node replies with a method frame."""
         try:
             with socket.create_connection(("127.0.0.1", self._port), timeout=2) as connection:
                 connection.sendall(b"AMQP\x00\x00\x09\x01")
@@ -109,8 +109,8 @@ class RabbitMQ:
         except OSError:
             return False
 
-    def complete(self) -> None:
-        """Nothing to do: the user is made before the port opens."""
+    def initialize(self) -> None:
+        """Do nothing: the user is created before the port opens."""
 
     def environment(self) -> dict[str, str]:
         return {"RABBITMQ_URL": f"amqp://concord:{self._password}@127.0.0.1:{self._port}/%2F"}

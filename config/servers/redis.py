@@ -6,9 +6,9 @@ import redis
 
 from config.servers import binaries
 from config.servers.accounts import account_for
-from config.servers.folders import RunFolder
 from config.servers.ports import free_port
 from config.servers.processes import Program
+from config.servers.run_folder import RunFolder
 
 _CONFIGURATION = """
 bind 127.0.0.1
@@ -26,7 +26,7 @@ maxmemory-policy noeviction
 
 
 class Redis:
-    """One server on a loopback port, behind a password."""
+    """A password-protected server on a loopback port."""
 
     def __init__(self, run: RunFolder) -> None:
         self._account = account_for("redis")
@@ -42,7 +42,7 @@ class Redis:
             _CONFIGURATION.format(port=self._port, password=self._password, folder=self._folder)
         )
         if self._account is not None:
-            self._account.owns(self._folder)
+            self._account.chown(self._folder)
         return (
             Program(
                 name="redis",
@@ -63,8 +63,8 @@ class Redis:
             except redis.RedisError:
                 return False
 
-    def complete(self) -> None:
-        """Nothing to do: Redis is whole from the start."""
+    def initialize(self) -> None:
+        """Do nothing: Redis needs no setup after it starts."""
 
     def environment(self) -> dict[str, str]:
         return {"REDIS_URL": f"redis://:{self._password}@127.0.0.1:{self._port}/0"}

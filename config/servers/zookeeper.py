@@ -1,12 +1,12 @@
-"""A private ZooKeeper: one server that answers on the loopback alone."""
+"""A private, standalone ZooKeeper that listens only on the loopback interface."""
 
 import socket
 
 from config.servers import binaries
 from config.servers.accounts import account_for
-from config.servers.folders import RunFolder
 from config.servers.ports import free_port
 from config.servers.processes import Program
+from config.servers.run_folder import RunFolder
 
 _CONFIGURATION = """
 tickTime=500
@@ -17,7 +17,7 @@ maxClientCnxns=0
 maxSessionTimeout=60000
 admin.enableServer=false
 4lw.commands.whitelist=srvr
-# Its logs would take 64 MB each, and say nothing that a run keeps.
+# By default each transaction log preallocates 64 MB.
 preAllocSize=64
 autopurge.purgeInterval=1
 """
@@ -42,7 +42,7 @@ class ZooKeeper:
         configuration = self._folder / "zoo.cfg"
         configuration.write_text(_CONFIGURATION.format(folder=self._folder, port=self._port))
         if self._account is not None:
-            self._account.owns(self._folder)
+            self._account.chown(self._folder)
         main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
         return (
             Program(
@@ -59,17 +59,17 @@ class ZooKeeper:
         )
 
     def ready(self) -> bool:
-        """Whether it serves: it answers sooner, but says that it does not."""
+        """Return whether the server is serving. It accepts connections earlier than that."""
         try:
             with socket.create_connection(("127.0.0.1", self._port), timeout=2) as connection:
                 connection.sendall(b"srvr")
-                answer = connection.makefile("rb").read()
+                response = connection.makefile("rb").read()
         except OSError:
             return False
-        return b"Mode:" in answer
+        return b"Mode:" in response
 
-    def complete(self) -> None:
-        """Nothing to do: its tree is empty, and whoever uses it makes what he needs."""
+    def initialize(self) -> None:
+        """Do nothing: clients create the nodes that they need."""
 
     def environment(self) -> dict[str, str]:
         return {"ZOOKEEPER_HOSTS": f"127.0.0.1:{self._port}"}

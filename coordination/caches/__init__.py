@@ -1,39 +1,48 @@
-"""Caches that know how stale they are, as backends of Django's `CACHES`.
+"""Django cache backends whose local copies have a guaranteed staleness bound.
 
-The backends are loaded on first use, so that settings can name them before any app is ready.
+Names are loaded on first use, so that settings can refer to them before any app is ready.
 """
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
+
+from coordination.kernel.exports import lazy_exports
 
 if TYPE_CHECKING:
-    from coordination.caches.sessions import read_your_writes
-    from coordination.caches.sources import ModelSource
-    from coordination.caches.write_back import WriteBackCache
-    from coordination.caches.write_migrate import WriteMigrateCache
-    from coordination.caches.write_notify import WriteNotifyCache
+    from coordination.caches.backends.write_back import WriteBackCache
+    from coordination.caches.backends.write_migrate import WriteMigrateCache
+    from coordination.caches.backends.write_notify import WriteNotifyCache
+    from coordination.caches.balance import Balance, dead_letters
+    from coordination.caches.client.consistency_levels import SessionTicket
+    from coordination.caches.client.write_back.model_source import ModelSource, WriteBackSource
+    from coordination.caches.core.types import CacheEntry
+    from coordination.caches.middleware import read_your_writes
 
 __all__ = [
+    "Balance",
+    "CacheEntry",
     "ModelSource",
+    "SessionTicket",
     "WriteBackCache",
+    "WriteBackSource",
     "WriteMigrateCache",
     "WriteNotifyCache",
+    "dead_letters",
     "read_your_writes",
 ]
 
-_HOMES = {
-    "ModelSource": "coordination.caches.sources",
-    "WriteBackCache": "coordination.caches.write_back",
-    "WriteMigrateCache": "coordination.caches.write_migrate",
-    "WriteNotifyCache": "coordination.caches.write_notify",
-    "read_your_writes": "coordination.caches.sessions",
+_MODULES = {
+    "Balance": "balance",
+    "CacheEntry": "core.types",
+    "ModelSource": "client.write_back.model_source",
+    "SessionTicket": "client.consistency_levels",
+    "WriteBackCache": "backends.write_back",
+    "WriteBackSource": "client.write_back.model_source",
+    "WriteMigrateCache": "backends.write_migrate",
+    "WriteNotifyCache": "backends.write_notify",
+    "dead_letters": "balance",
+    "read_your_writes": "middleware",
 }
-
-
-def __getattr__(name: str) -> Any:
-    if name not in _HOMES:
-        raise AttributeError(f"module 'coordination.caches' has no attribute {name!r}")
-    return getattr(import_module(_HOMES[name]), name)
+__getattr__ = lazy_exports(__name__, _MODULES)
 
 
 def __dir__() -> list[str]:

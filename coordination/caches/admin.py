@@ -1,4 +1,4 @@
-"""Caches in Django's admin: to be read, and acted on through `operations` alone."""
+"""The Django admin for caches. Records are read-only, and every action calls `operations`."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -6,95 +6,172 @@ from typing import Any
 
 from django.contrib import admin, messages
 from django.http import HttpRequest
+from django.utils.text import format_lazy
+from django.utils.translation import gettext_lazy as _
+from django.utils.translation import ngettext_lazy
 
+from coordination.admin_base.actors import display_name
+from coordination.admin_base.columns import AdminColumns
+from coordination.admin_base.model_admins import ActionResult, InterventionAdmin, confirmed_action
 from coordination.caches import operations
-from coordination.caches.records import CacheRecord
+from coordination.caches.observe.records import CacheRecord
 from coordination.exceptions import CoordinationError
-from coordination.intervening.actors import display_name
-from coordination.intervening.admin import Answer, InterventionAdmin, deed
 
-NODE = "node:"
-"""Before the alias of a cache: the node that was chosen for it."""
+NODE_FIELD_PREFIX = "node:"
+"""Prefix of the form field in which the operator picks a process (node) of a cache.
+
+The cache's alias follows the prefix.
+"""
+
+CACHE = AdminColumns(
+    {
+        "key": _("alias"),
+        "name": _("name"),
+        "policy": _("policy"),
+        "address": _("Redis"),
+        "max_staleness_ms": _("staleness bound (ms)"),
+        "hits": _("local hits"),
+        "fetched": _("reads from Redis"),
+        "absent": _("misses"),
+        "above": _("reads over the bound"),
+        "gaps": _("missed notifications"),
+        "gap_at": _("last missed notification"),
+        "heard_at": _("last report"),
+        "seen_at": _("sampled at"),
+        "processes": _("processes"),
+        "journal": _("write-back journal"),
+        "found": _("violations found"),
+        "disputed": _("violation"),
+    }
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ToConfirm:
-    """A record, and under `field` the node that its deed will be about, if it is about one."""
+class CacheConfirmationRow:
+    """One cache on the confirmation page of an admin action.
+
+    `field` names the form field in which the operator picks one of the cache's processes (nodes).
+    """
 
     record: CacheRecord
     field: str
 
     def nodes(self) -> Sequence[str]:
-        """Those to choose from; none where nobody can tell."""
+        """Return the live processes (nodes) that can own this cache's keys, for the form.
+
+        Return an empty sequence if they cannot be listed.
+        """
         try:
             return operations.nodes(self.record.key)
         except CoordinationError:
             return ()
 
 
-def _invalidate(request: HttpRequest, record: CacheRecord, reason: str) -> Answer:
-    done = operations.invalidate(
+def _invalidate(request: HttpRequest, record: CacheRecord, reason: str) -> ActionResult:
+    result = operations.invalidate(
         record.key,
         request.POST.get("key", ""),
         all_below=request.POST.get("all_below") == "1",
         actor=display_name(request.user),
         reason=reason,
     )
-    return Answer(text=done.words)
+    count = f"{result.values:,}"
+    if not result.is_complete:
+        text = _("Values removed so far: {count}. Invalidate the prefix again to remove the rest.")
+        return ActionResult(text=format_lazy(text, count=count), level=messages.WARNING)
+    if not result.values:
+        return ActionResult(text=_("Redis had no such value. Any local copies were removed."))
+    text = ngettext_lazy(
+        "{count} value removed from every tier.",
+        "{count} values removed from every tier.",
+        result.values,
+    )
+    return ActionResult(text=format_lazy(text, count=count))
 
 
-def _flush(request: HttpRequest, record: CacheRecord, reason: str) -> Answer:
+def _flush(request: HttpRequest, record: CacheRecord, reason: str) -> ActionResult:
     if operations.flush(record.key, actor=display_name(request.user), reason=reason):
-        return Answer(text="all that was written is in the database.")
-    text = "it takes longer than a page may wait; flushers go on with it."
-    return Answer(text=text, level=messages.WARNING)
+        return ActionResult(text=_("All earlier writes are in the database."))
+    text = _(
+        "The flush did not finish in time. Running `concord flush` processes will continue it."
+    )
+    return ActionResult(text=text, level=messages.WARNING)
 
 
-def _migrate(request: HttpRequest, record: CacheRecord, reason: str) -> Answer:
-    key, to = request.POST.get("key", ""), _node(request, record)
+def _migrate(request: HttpRequest, record: CacheRecord, reason: str) -> ActionResult:
+    key, to = request.POST.get("key", ""), _chosen_node(request, record)
     if operations.migrate(record.key, key, to=to, actor=display_name(request.user), reason=reason):
-        return Answer(text=f"{to} owns {key} now.")
-    text = f"there is no value of {key}: nothing was done."
-    return Answer(text=text, level=messages.WARNING)
+        return ActionResult(text=format_lazy(_("Node {node} now owns {key}."), node=to, key=key))
+    text = format_lazy(_("Key {key} has no cached value, so nothing was migrated."), key=key)
+    return ActionResult(text=text, level=messages.WARNING)
 
 
-def _drain(request: HttpRequest, record: CacheRecord, reason: str) -> Answer:
-    node = _node(request, record)
+def _drain(request: HttpRequest, record: CacheRecord, reason: str) -> ActionResult:
+    node = _chosen_node(request, record)
     operations.drain(record.key, node, actor=display_name(request.user), reason=reason)
-    return Answer(text=f"{node} owns nothing any more.")
+    return ActionResult(text=format_lazy(_("Node {node} no longer owns any keys."), node=node))
 
 
-def _node(request: HttpRequest, record: CacheRecord) -> str:
-    return request.POST.get(f"{NODE}{record.key}", "")
+def _chosen_node(request: HttpRequest, record: CacheRecord) -> str:
+    return request.POST.get(f"{NODE_FIELD_PREFIX}{record.key}", "")
 
 
 @admin.register(CacheRecord)
 class CacheRecordAdmin(InterventionAdmin):
-    thing = "cache"
-    confirmation = "admin/coordination/confirm_caches.html"
-    list_display = (
+    count_format = ngettext_lazy("{count} cache", "{count} caches", "count")
+    confirmation_template = "admin/coordination/confirm_caches.html"
+    list_display = CACHE.pick(
         *("key", "policy", "name", "address", "max_staleness_ms", "hits", "fetched", "above"),
         *("gaps", "heard_at", "disputed"),
     )
-    list_filter = ("policy",)
+    list_filter = (CACHE.filter("policy"),)
+    fieldsets = (
+        CACHE.fieldset(None, "key", "name", "policy", "address", "max_staleness_ms"),
+        CACHE.fieldset(_("Activity"), "hits", "fetched", "absent", "heard_at", "seen_at"),
+        CACHE.fieldset(_("Consistency"), "disputed", "found", "above", "gaps", "gap_at"),
+        CACHE.fieldset(_("Details"), "journal", "processes", collapsed=True),
+    )
     search_fields = ("key", "name")
     ordering = ("key",)
     actions = (
-        deed(
+        confirmed_action(
             "invalidate",
-            "Invalidate a key, or all that begin so",
+            _("Invalidate a key or a key prefix"),
             _invalidate,
-            right="act",
-            verb="Invalidate",
+            permission="act",
+            button_label=_("Invalidate"),
         ),
-        deed("flush", "Flush into the database", _flush, right="act", verb="Flush"),
-        deed("migrate", "Migrate a key to another node", _migrate, right="act", verb="Migrate"),
-        deed("drain", "Drain a node", _drain, right="act", verb="Drain"),
+        confirmed_action(
+            "flush",
+            _("Flush to the database"),
+            _flush,
+            permission="act",
+            button_label=_("Flush"),
+            applies=lambda row: row.policy == "write-back",
+        ),
+        confirmed_action(
+            "migrate",
+            _("Migrate a key to another node"),
+            _migrate,
+            permission="act",
+            button_label=_("Migrate"),
+            applies=lambda row: row.policy == "write-migrate",
+        ),
+        confirmed_action(
+            "drain",
+            _("Drain a node"),
+            _drain,
+            permission="act",
+            button_label=_("Drain"),
+            applies=lambda row: row.policy == "write-migrate",
+        ),
     )
 
-    # Nobody edits a record, so this right says what may be done to the caches themselves.
+    # Records cannot be edited, so the change permission controls actions on the caches instead.
     def has_act_permission(self, request: HttpRequest) -> bool:
         return bool(request.user.has_perm("coordination.change_cacherecord"))
 
-    def shown(self, rows: list[Any]) -> list[ToConfirm]:
-        return [ToConfirm(record=row, field=f"{NODE}{row.key}") for row in rows]
+    def confirmation_rows(self, rows: list[Any]) -> list[CacheConfirmationRow]:
+        return [
+            CacheConfirmationRow(record=row, field=f"{NODE_FIELD_PREFIX}{row.key}") for row in rows
+        ]

@@ -1,6 +1,8 @@
-"""Whether every acknowledged change of a write-back cache is somewhere: the sum of where they are.
+"""Counts where a write-back cache's writes are stored now, in order to detect lost writes.
 
-acknowledged = in the database + in the journal + refused by the source + missing
+A write is acknowledged once Redis has accepted it. The counts always add up:
+
+acknowledged = in the database + in the journal + dead letters + missing
 """
 
 from dataclasses import dataclass
@@ -8,81 +10,95 @@ from typing import TYPE_CHECKING, Any
 
 from django.db.models import QuerySet
 
-from coordination.caches.stores.journal import Census
-from coordination.caches.stores.redis import SHARDS
-from coordination.caches.write_back import WriteBackCache
+from coordination.caches.backends.write_back import WriteBackCache
+from coordination.caches.stores.redis.store import SHARDS
+from coordination.caches.stores.redis.write_back.journal import ShardCounts
 from coordination.exceptions import StoreUnavailable
 
 if TYPE_CHECKING:
-    from coordination.caches.tables import CacheDeadLetter
+    from coordination.caches.stores.tables import CacheDeadLetter
 
 ATTEMPTS = 20
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Balance:
-    """Where the changes are that were ever acknowledged; two of one key count as two."""
+    """Counts of a write-back cache's acknowledged writes, by where each is stored now.
+
+    Two writes of the same key count as two.
+    """
 
     acknowledged: int
     database: int
-    """There, or followed by a later change of the key that is."""
+    """Flushed, or superseded by a later change of the same key that was flushed."""
     journal: int
     dead: int
-    """Refused by the source, and not followed by one that it took; see `dead_letters`."""
+    """The number of writes that the cache's SOURCE rejected; see `dead_letters`.
+
+    A rejected write no longer counts once a later change of the same key has been flushed.
+    """
     missing: int
-    """Nobody knows where: 0, unless Redis lost what its durability does not cover."""
+    """The number of acknowledged writes that are not in the database, the journal or a dead letter.
+
+    This is 0 unless Redis lost data in a failure that the DURABILITY setting does not cover.
+    """
     oldest_s: float
-    """How long the oldest in the journal has waited, in seconds."""
+    """The age of the oldest journal entry, in seconds."""
 
 
 def balance(cache: WriteBackCache) -> Balance:
-    """Count the changes of a cache at one moment.
+    """Count how many of the cache's writes are flushed, still in the journal, rejected or lost.
 
-    Raises StoreUnavailable when Redis does not answer, or flushers are never quiet for as long as
-    it takes to ask both sides; and what the database raises.
+    The counts come from both Redis and the database, so they are read again if a flush commits in
+    between. Raises StoreUnavailable if that happens on every attempt, or if Redis does not respond.
+    Database errors propagate.
     """
     for _ in range(ATTEMPTS):
-        before = _marks(cache)
-        counted = cache.tiers.journal.census({shard: mark[0] for shard, mark in before.items()})
+        before = _watermarks(cache)
+        counts = cache.tiers.journal.count_entries(
+            {shard: watermark[0] for shard, watermark in before.items()}
+        )
         dead = dead_letters(cache).count()
-        if _marks(cache) == before:
-            return _sum(before, counted, dead)
+        if _watermarks(cache) == before:
+            return _add_up(before, counts, dead)
     raise StoreUnavailable(
-        f"Cache {cache.tiers.name!r} is flushed too quickly to be counted.", store=cache.tiers.name
+        f"Cannot count the pending and flushed changes of cache {cache.tiers.name!r}: a flush to "
+        "the database committed during every attempt to count. Try again later.",
+        store=cache.tiers.name,
     )
 
 
 def dead_letters(cache: WriteBackCache) -> "QuerySet[CacheDeadLetter]":
-    """The changes that the source refused, and why."""
-    from coordination.caches.tables import CacheDeadLetter
+    """Return the changes that the source rejected, each with its reason."""
+    from coordination.caches.stores.tables import CacheDeadLetter
 
-    rows = CacheDeadLetter.objects.using(cache.tiers.behind.using)
+    rows = CacheDeadLetter.objects.using(cache.tiers.source_adapter.using)
     return rows.filter(journal=cache.tiers.journal.name())
 
 
-def _marks(cache: WriteBackCache) -> dict[int, Any]:
-    from coordination.caches.tables import CacheWatermark
+def _watermarks(cache: WriteBackCache) -> dict[int, Any]:
+    from coordination.caches.stores.tables import CacheWatermark
 
-    rows = CacheWatermark.objects.using(cache.tiers.behind.using)
-    marks = rows.filter(journal=cache.tiers.journal.name())
+    rows = CacheWatermark.objects.using(cache.tiers.source_adapter.using)
+    watermarks = rows.filter(journal=cache.tiers.journal.name())
     return {
         shard: values
-        for shard, *values in marks.values_list("shard", "number", "at_us", "written", "lost")
+        for shard, *values in watermarks.values_list("shard", "number", "at_us", "written", "lost")
     }
 
 
-def _sum(marks: dict[int, Any], counted: list[Census], dead: int) -> Balance:
-    handled = lost = missing = 0
+def _add_up(watermarks: dict[int, Any], counts: list[ShardCounts], dead: int) -> Balance:
+    flushed = lost = missing = 0
     for shard in range(SHARDS):
-        _, _, written, gone = marks.get(shard, (0, 0, 0, 0))
-        handled += written - gone
-        lost += gone
-        missing += counted[shard].written - written - counted[shard].waiting
+        _, _, written, shard_lost = watermarks.get(shard, (0, 0, 0, 0))
+        flushed += written - shard_lost
+        lost += shard_lost
+        missing += counts[shard].written - written - counts[shard].unflushed
     return Balance(
-        acknowledged=sum(each.written for each in counted),
-        database=handled - dead,
-        journal=sum(each.waiting for each in counted),
+        acknowledged=sum(each.written for each in counts),
+        database=flushed - dead,
+        journal=sum(each.unflushed for each in counts),
         dead=dead,
         missing=missing + lost,
-        oldest_s=max(each.oldest_ms for each in counted) / 1000,
+        oldest_s=max(each.oldest_ms for each in counts) / 1000,
     )

@@ -1,139 +1,258 @@
-"""System checks of the caches that `CACHES` names; registered by `coordination.checks`."""
+"""System checks for the Concord caches in `CACHES`."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
 from django.conf import settings
+from django.core.cache import caches
 from django.core.cache.backends.base import get_key_func
-from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
+from django.core.checks import CheckMessage, Error, Tags, Warning, register  # noqa: A004
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
-from coordination.caches.backend import CoherentCache, name_of, tiers_of
-from coordination.caches.options import format_of
-from coordination.caches.tiers import Tiers
-from coordination.caches.write_notify import NotifyTiers
-from coordination.connections.redis_address import identity_of, listed
+from coordination.caches.backends.coherent import CoherentCache, cache_name, get_tiers
+from coordination.caches.backends.write_back import WriteBackCache, WriteBackTiers
+from coordination.caches.backends.write_notify import WriteNotifyTiers
+from coordination.caches.client.options import DJANGO_REDIS_KEYS, KEYS, format_of
+from coordination.caches.client.tiers import Tiers
+from coordination.caches.client.write_back.durability import durability_errors
+from coordination.connections.redis.address import identity_of, redis_urls_in
+from coordination.exceptions import CoordinationError
+from coordination.kernel.settings import ambiguities
+from coordination.kernel.settings.validators import match
+from coordination.kernel.suggestions import unknown_message
 
-Entry = Mapping[str, Any]
-SESSIONS = tuple(f"django.contrib.sessions.backends.{name}" for name in ("cache", "cached_db"))
-_READS_ITS_WRITES = "coordination.caches.read_your_writes"
+CacheSettings = Mapping[str, Any]
+SESSION_ENGINES = tuple(
+    f"django.contrib.sessions.backends.{name}" for name in ("cache", "cached_db")
+)
+_READ_BY_DJANGO = (
+    *("BACKEND", "LOCATION", "OPTIONS", "TIMEOUT", "KEY_PREFIX", "VERSION", "KEY_FUNCTION"),
+    "timeout",
+)
+_READ_YOUR_WRITES = "coordination.caches.read_your_writes"
 
 
-def check_caches(caches: Mapping[str, Entry]) -> Iterator[CheckMessage]:
-    """Each of ours can be made, reads what others of its name write, and is emptied by nobody."""
-    ours: dict[str, Entry] = {}
-    foreign: dict[str, Entry] = {}
+def check_caches(caches: Mapping[str, CacheSettings]) -> Iterator[CheckMessage]:
+    """Check the settings of each Concord cache in `CACHES`.
+
+    Each entry must be valid. Aliases with the same Redis database and KEY_PREFIX are one cache, so
+    they must serialize and write values in the same way. A Concord cache must not share a Redis
+    database with a non-Concord cache, whose `clear()` would delete all keys in that database.
+    """
+    concord_caches: dict[str, CacheSettings] = {}
+    other_caches: dict[str, CacheSettings] = {}
     for alias, entry in caches.items():
-        (ours if _is_ours(entry) else foreign)[alias] = entry
-    sound: dict[str, Entry] = {}
-    for alias, entry in ours.items():
+        (concord_caches if _is_concord_backend(entry) else other_caches)[alias] = entry
+    valid: dict[str, CacheSettings] = {}
+    for alias, entry in concord_caches.items():
         try:
             _tiers(entry)
-        except ImproperlyConfigured as fault:
-            yield Error(str(fault), id="concord.E050")
+        except ImproperlyConfigured as problem:
+            yield Error(str(problem), id="concord.E050")
         else:
-            sound[alias] = entry
-    yield from _unlike(sound)
-    yield from _emptied(sound, foreign)
-    yield from _late(sound)
+            valid[alias] = entry
+            yield from _check_ambiguities(alias, entry)
+    yield from _check_aliases_agree(valid)
+    yield from _check_shared_database(valid, other_caches)
+    yield from _check_sessions(valid)
 
 
-def _unlike(ours: Mapping[str, Entry]) -> Iterator[CheckMessage]:
-    homes: dict[tuple[object, str], str] = {}
-    for alias, entry in ours.items():
-        home = (identity_of(_tiers(entry).location), name_of(entry))
-        other = homes.setdefault(home, alias)
-        if format_of(_tiers(entry).options) != format_of(_tiers(ours[other]).options):
+def _check_ambiguities(alias: str, entry: CacheSettings) -> Iterator[CheckMessage]:
+    """Warn about an ambiguous URL, and about misspelled or misplaced keys in a `CACHES` entry.
+
+    Django and Concord would both ignore such keys.
+    """
+    where = f"CACHES[{alias!r}]"
+    primary = redis_urls_in(entry["LOCATION"])[0]
+    problems = [f"{where}['LOCATION']: {message}" for message in ambiguities.in_url(primary)]
+    options = (*KEYS, *DJANGO_REDIS_KEYS, *_backend(entry).tiers_class.OPTIONS)
+    for key in entry:
+        if key in _READ_BY_DJANGO:
+            continue
+        if name := match(key, [each for each in _READ_BY_DJANGO if each.isupper()]):
+            problems.append(f"{where}[{key!r}] is ignored, because Django reads only {name!r}.")
+        elif match(key, options):
+            problems.append(f"{where}[{key!r}] is ignored. Move it into 'OPTIONS'.")
+    for problem in problems:
+        yield Warning(problem, hint=ambiguities.HINT, id="concord.W021")
+
+
+def _check_aliases_agree(concord_caches: Mapping[str, CacheSettings]) -> Iterator[CheckMessage]:
+    first_aliases: dict[tuple[object, str], str] = {}
+    for alias, entry in concord_caches.items():
+        identity = (identity_of(_tiers(entry).location), cache_name(entry))
+        other = first_aliases.setdefault(identity, alias)
+        if format_of(_tiers(entry).options) != format_of(_tiers(concord_caches[other]).options):
             yield Error(
-                f"CACHES[{alias!r}] and CACHES[{other!r}] are one cache, since they have one "
-                "LOCATION and KEY_PREFIX, and write values in different ways.",
-                hint="Give each a KEY_PREFIX of its own, or both the same SERIALIZER and "
+                f"CACHES[{alias!r}] and CACHES[{other!r}] are one cache, because they have the "
+                "same LOCATION and KEY_PREFIX, but they serialize values differently.",
+                hint="Give each alias its own KEY_PREFIX, or give both the same SERIALIZER and "
                 "COMPRESSOR.",
                 id="concord.E051",
             )
-        yield from _shared_journal(alias, other, ours)
+        yield from _check_same_write_path(alias, other, concord_caches)
 
 
-def _shared_journal(alias: str, other: str, ours: Mapping[str, Entry]) -> Iterator[CheckMessage]:
-    """Two aliases of one cache must agree on what a write does."""
-    first, second = ours[alias], ours[other]
-    same = f"CACHES[{alias!r}] and CACHES[{other!r}] have one Redis database and KEY_PREFIX"
-    hint = "Give each alias a KEY_PREFIX of its own."
+def _check_same_write_path(
+    alias: str, other: str, concord_caches: Mapping[str, CacheSettings]
+) -> Iterator[CheckMessage]:
+    """Check that two aliases with the same Redis database and KEY_PREFIX write in the same way.
+
+    Report W054 if their backends differ, and E055 if they are write-back caches with a different
+    SOURCE or KEY_FUNCTION.
+    """
+    first, second = concord_caches[alias], concord_caches[other]
+    prefix = f"CACHES[{alias!r}] and CACHES[{other!r}] have the same Redis database and KEY_PREFIX"
+    hint = "Give each alias its own KEY_PREFIX."
     if type(_tiers(first)) is not type(_tiers(second)):
         yield Warning(
-            f"{same} but different backends, so the writes of one bypass the journal or the key "
+            f"{prefix} but different backends, so the writes of one bypass the journal or the key "
             "owners of the other.",
             hint=hint,
             id="concord.W054",
         )
     elif _journal_settings(first) != _journal_settings(second):
         yield Error(
-            f"{same}, so they share one journal, but their SOURCE or KEY_FUNCTION differs: the "
+            f"{prefix}, so they share one journal, but their SOURCE or KEY_FUNCTION differs: the "
             "writes of one would be flushed to the rows of the other.",
             hint=hint,
             id="concord.E055",
         )
 
 
-def _journal_settings(entry: Entry) -> tuple[object, ...] | None:
-    source = _tiers(entry).options.more.get("SOURCE")
-    if source is None:
+def _journal_settings(entry: CacheSettings) -> tuple[object, ...] | None:
+    tiers = _tiers(entry)
+    if not isinstance(tiers, WriteBackTiers):
         return None
+    source = tiers.journal_options.source
     with suppress(ImportError):  # E060 reports it
         source = import_string(source) if isinstance(source, str) else source
     kind = source if isinstance(source, type | str) else type(source)
     return kind, entry.get("KEY_PREFIX", ""), get_key_func(entry.get("KEY_FUNCTION"))
 
 
-def _emptied(ours: Mapping[str, Entry], foreign: Mapping[str, Entry]) -> Iterator[CheckMessage]:
-    for alias, entry in foreign.items():
-        theirs = {identity_of(one) for one in listed(entry.get("LOCATION") or ())}
-        for mine, of_ours in ours.items():
-            tiers = _tiers(of_ours)
-            if identity_of(tiers.location) not in theirs:
+def _check_shared_database(
+    concord_caches: Mapping[str, CacheSettings], other_caches: Mapping[str, CacheSettings]
+) -> Iterator[CheckMessage]:
+    for alias, entry in other_caches.items():
+        databases = {
+            identity_of(location) for location in redis_urls_in(entry.get("LOCATION") or ())
+        }
+        for concord_alias, concord_entry in concord_caches.items():
+            tiers = _tiers(concord_entry)
+            if identity_of(tiers.location) not in databases:
                 continue
-            # A project that switches one of its django-redis aliases had the same hazard before.
-            has_switched = isinstance(tiers, NotifyTiers) and tiers.options.is_django_redis
+            # Only a warning if this alias was migrated from django-redis: the project already had
+            # this risk.
+            has_switched = isinstance(tiers, WriteNotifyTiers) and tiers.options.is_django_redis
             yield (Warning if has_switched else Error)(
-                f"CACHES[{mine!r}] shares its Redis database with CACHES[{alias!r}], whose "
-                "clear() removes everything there.",
-                hint="Give it a database of its own, e.g. redis://host/3.",
+                f"CACHES[{concord_alias!r}] shares its Redis database with CACHES[{alias!r}], "
+                "whose clear() deletes every key in that database.",
+                hint="Give each cache its own Redis database, e.g. redis://host/3.",
                 id="concord.W052" if has_switched else "concord.E052",
             )
 
 
-def _late(ours: Mapping[str, Entry]) -> Iterator[CheckMessage]:
-    """Sessions that a browser's next request may read, and save, as they were before."""
+def _check_sessions(concord_caches: Mapping[str, CacheSettings]) -> Iterator[CheckMessage]:
+    """Warn (W053) if Django's sessions are in a cache with local copies, without read-your-writes.
+
+    Without the `read_your_writes` middleware, a browser's next request can read an outdated copy of
+    its session in another process, and overwrite what the previous request saved.
+    """
     alias = settings.SESSION_CACHE_ALIAS
     if (
-        alias not in ours
-        or settings.SESSION_ENGINE not in SESSIONS
-        or _READS_ITS_WRITES in settings.MIDDLEWARE
+        alias not in concord_caches
+        or settings.SESSION_ENGINE not in SESSION_ENGINES
+        or _READ_YOUR_WRITES in settings.MIDDLEWARE
     ):
         return
-    entry = ours[alias]
+    entry = concord_caches[alias]
     if _tiers(entry).options.near:
         yield Warning(
-            f"Sessions are in CACHES[{alias!r}], of which another process may read a copy that "
-            "lacks what the last request has saved, and save that.",
-            hint=f"Put {_READS_ITS_WRITES!r} before all others in MIDDLEWARE.",
+            f"Sessions are in CACHES[{alias!r}]. Another process can read a stale copy of a "
+            "session and overwrite what the previous request saved.",
+            hint=f"Put {_READ_YOUR_WRITES!r} first in MIDDLEWARE.",
             id="concord.W053",
         )
 
 
-def _tiers(entry: Entry) -> Tiers:
-    return tiers_of(entry.get("LOCATION", ""), entry, kind=_backend(entry).made_of)
+def _tiers(entry: CacheSettings) -> Tiers:
+    return get_tiers(entry.get("LOCATION", ""), entry, tiers_class=_backend(entry).tiers_class)
 
 
-def _is_ours(entry: Entry) -> bool:
+def _is_concord_backend(entry: CacheSettings) -> bool:
     try:
         backend = _backend(entry)
     except ImportError:
-        return False  # Django says so when the cache is used
+        return False  # Django reports this when the cache is used
     return isinstance(backend, type) and issubclass(backend, CoherentCache)
 
 
-def _backend(entry: Entry) -> Any:
+def _backend(entry: CacheSettings) -> Any:
     return import_string(entry.get("BACKEND", ""))
+
+
+TAG = "concord"
+
+
+@register(TAG)
+def check_sources(app_configs: object, **_: Any) -> list[CheckMessage]:
+    """Check that each write-back cache has a valid SOURCE (E060)."""
+    return [
+        Error(f"CACHES[{alias!r}]: {problem}", id="concord.E060")
+        for alias in _write_back_aliases()
+        for problem in _source_errors(alias)
+    ]
+
+
+@register(TAG, Tags.database)
+def check_journals(
+    app_configs: object, databases: Sequence[str] | None = None, **_: Any
+) -> list[CheckMessage]:
+    """Check that Redis can provide each write-back cache's DURABILITY (E160)."""
+    messages: list[CheckMessage] = []
+    for alias in _write_back_aliases() if databases else ():
+        cache = caches[alias]
+        assert isinstance(cache, WriteBackCache)
+        try:
+            durability = cache.tiers.journal_options.durability
+        except ImproperlyConfigured:
+            continue  # reported as E050
+        values = cache.tiers.values
+        try:
+            messages += [
+                Error(f"CACHES[{alias!r}]: {problem}", id="concord.E160")
+                for problem in durability_errors(values.store, durability, at=values.prefix)
+            ]
+        except CoordinationError as error:
+            messages.append(Warning(f"CACHES[{alias!r}]: {error}", id="concord.W160"))
+    return messages
+
+
+def _write_back_aliases() -> Iterator[str]:
+    for alias, cache in settings.CACHES.items():
+        try:
+            backend = import_string(str(cache.get("BACKEND")))
+        except ImportError:
+            continue  # reported by Django
+        if isinstance(backend, type) and issubclass(backend, WriteBackCache):
+            yield alias
+
+
+def _source_errors(alias: str) -> Iterator[str]:
+    try:
+        cache = caches[alias]
+        assert isinstance(cache, WriteBackCache)
+        using = cache.tiers.source_adapter.using
+    except ImproperlyConfigured:
+        return  # reported as E050
+    except CoordinationError as problem:
+        yield str(problem)
+        return
+    if using not in settings.DATABASES:
+        yield (
+            "SOURCE.using is not in DATABASES. "
+            f"{unknown_message('database', using, settings.DATABASES)}"
+        )

@@ -1,6 +1,6 @@
-"""What operators may do to caches and ask of them, by the alias in `CACHES`.
+"""Operator actions and queries on caches, by their alias in `CACHES`.
 
-A deed is recorded before it is done, so that nobody acts without a name and a reason.
+Each action is logged with its actor and reason before it runs.
 """
 
 import logging
@@ -11,194 +11,200 @@ from typing import Any, Final
 from django.conf import settings
 from django.core.cache import caches
 
-from coordination import clock
-from coordination.caches.backend import CoherentCache
-from coordination.caches.recording import append
-from coordination.caches.stores.reports import Reports
-from coordination.caches.types import Stored
-from coordination.caches.write_back import WriteBackCache
-from coordination.caches.write_migrate import WriteMigrateCache
+from coordination.admin_base.reasons import require_actor, require_reason
+from coordination.caches.backends.coherent import CoherentCache
+from coordination.caches.backends.write_back import WriteBackCache
+from coordination.caches.backends.write_migrate import WriteMigrateCache
+from coordination.caches.core.types import StoredValue
+from coordination.caches.observe.projection import log_action
+from coordination.caches.stores.redis.staleness_reports import ReportStore
 from coordination.exceptions import InvalidArgument
-from coordination.intervening.reasons import require_actor, require_reason
-from coordination.kernel.nearest import unknown_message
 from coordination.kernel.reprs import short_repr
-from coordination.kernel.texts import unstorable_reason
+from coordination.kernel.suggestions import unknown_message
+from coordination.kernel.text_sanitizer import unstorable_reason
+from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
 
-WITHIN_S: Final = 5.0
-"""How long a deed may take before it is answered."""
-ANSWERED_S: Final = 0.5
-"""How long processes have to say what they keep."""
+ACTION_TIMEOUT_S: Final = 5.0
+"""How long an action may run before it returns an incomplete result."""
+QUERY_TIMEOUT_S: Final = 0.5
+"""How long `find` waits for processes to report their copies."""
 KEY_MAX: Final = 500
 
-Remove = Callable[[Sequence[bytes]], list[bool]]
-"""Removes values; of each key, whether there was one."""
+DeleteValues = Callable[[Sequence[bytes]], list[bool]]
+"""Deletes values, and returns for each key whether it had one."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Removed:
-    """What an invalidation came to."""
+class InvalidationResult:
+    """The result of `invalidate`."""
 
     values: int
-    whole: bool
-    """Whether nothing of it is left; else somebody has to ask again."""
-
-    @property
-    def words(self) -> str:
-        """What a person is told of it."""
-        if not self.whole:
-            return f"{self.values:,} values removed so far. Invalidate it again for the rest."
-        if not self.values:
-            return "There was no such value. Copies of it are gone all the same."
-        return f"{self.values:,} value{'' if self.values == 1 else 's'} removed from every tier."
+    is_complete: bool
+    """False if time ran out, so that the caller has to invalidate the prefix again."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Found:
-    """A key in every tier."""
+class KeyLocations:
+    """The result of `find`: one cache key's value in Redis, and its local copy in each process."""
 
     name: str
-    """What the key is in Redis."""
-    stored: Stored | None
-    """As Redis has it."""
+    """The key's name in Redis."""
+    stored: StoredValue | None
+    """The value in Redis."""
     owner: str | None
-    """The node that owns it, where one does."""
-    asked: int
-    """Processes that listen."""
+    """The name of the process (node) that owns the key in a write-migrate cache, or None."""
+    listeners: int
+    """The number of subscribed processes that were queried."""
     copies: Sequence[Mapping[str, Any]]
-    """What each that answered has: `process`, `version` (None without a copy), `bound_us`."""
+    """One dict for each process that replied, describing its local copy of the key.
+
+    `process` is the process's name, and `version` is None if it has no copy. With a copy,
+    `bound_us` is how many microseconds out of date the copy can be.
+    """
 
 
-def named(alias: str) -> CoherentCache:
-    """The cache with this alias. Raises InvalidArgument when it is none of Concord's."""
+def get_cache(alias: str) -> CoherentCache:
+    """Return the cache with this alias. Raises InvalidArgument if it is not a Concord cache."""
     if alias not in settings.CACHES:
         raise InvalidArgument(unknown_message("cache", alias, list(settings.CACHES)))
     cache = caches[alias]
     if not isinstance(cache, CoherentCache):
-        raise InvalidArgument(f"cache {alias!r} keeps no copies: it is {type(cache).__name__}.")
+        raise InvalidArgument(
+            f"Cache {alias!r} uses {type(cache).__name__}, which is not a Concord cache backend."
+        )
     return cache
 
 
 def invalidate(
     alias: str, key: str, *, all_below: bool = False, actor: str, reason: str
-) -> Removed:
-    """Remove the value of a key from every tier, or with `all_below` of all that begin with it.
+) -> InvalidationResult:
+    """Remove a key from Redis and all local copies. With `all_below`, treat the key as a prefix.
 
-    What it is made from stays, also the row behind a write-back cache. Raises InvalidArgument for
-    an unknown cache, an empty key, no actor or no reason; NotSupportedByStore where a cache writes
-    back to what it cannot read; StoreUnavailable and OutcomeUnknown.
+    The underlying data is not deleted, not even the row of a write-back cache. Raises
+    InvalidArgument for an unknown cache, an empty key, or a missing actor or reason, and
+    NotSupportedByStore for a write-back cache whose source has no `load`. Can raise
+    StoreUnavailable and OutcomeUnknown.
     """
     require_actor(actor)
     require_reason(reason)
-    _require_key(key)
-    cache = named(alias)
-    remove: Remove = cache.tiers.delete_many
+    _validate_key(key)
+    cache = get_cache(alias)
+    remove: DeleteValues = cache.tiers.delete_many
     if isinstance(cache, WriteBackCache):
         cache.tiers.require_readable()
-        remove = cache.tiers.forget_many
+        remove = cache.tiers.evict_many
     data = {"key": key, "all_below": all_below, "reason": reason.strip()}
-    append("cache.invalidated", alias, actor=actor, data=data)
+    log_action("cache.invalidated", alias, actor=actor, data=data)
     if all_below:
-        removed = _remove_below(cache, key, remove)
+        removed = _remove_prefix(cache, key, remove)
     else:
         (existed,) = remove([cache.name_of(key)])
-        removed = Removed(values=int(existed), whole=True)
+        removed = InvalidationResult(values=int(existed), is_complete=True)
     logger.info("%d values of cache %s invalidated by %s", removed.values, alias, actor)
     return removed
 
 
 def flush(alias: str, *, actor: str, reason: str) -> bool:
-    """Bring what a write-back cache has written until now into its database; whether it is there.
+    """Flush a write-back cache. Return whether all earlier writes reached the database in time.
 
-    Raises InvalidArgument for another cache, without an actor or a reason; StoreUnavailable and
-    OutcomeUnknown.
+    Raises InvalidArgument for any other cache or a missing actor or reason. Can raise
+    StoreUnavailable and OutcomeUnknown.
     """
     require_actor(actor)
     require_reason(reason)
-    cache = named(alias)
+    cache = get_cache(alias)
     if not isinstance(cache, WriteBackCache):
-        raise InvalidArgument(f"cache {alias!r} has no journal: what it has is not to be flushed.")
-    append("cache.flushed", alias, actor=actor, data={"reason": reason.strip()})
-    return cache.flush(wait=WITHIN_S)
+        raise InvalidArgument(
+            f"Cache {alias!r} has no pending writes to flush, because it is not a WriteBackCache."
+        )
+    log_action("cache.flushed", alias, actor=actor, data={"reason": reason.strip()})
+    return cache.flush(wait=ACTION_TIMEOUT_S)
 
 
 def nodes(alias: str) -> list[str]:
-    """The nodes that keys of a write-migrate cache can migrate to; none of another cache.
+    """Return the names of the live processes (nodes) that can own keys of a write-migrate cache.
 
-    Raises InvalidArgument for an unknown cache, StoreUnavailable and OutcomeUnknown.
+    Return an empty list for any other kind of cache. Raises InvalidArgument for an unknown cache.
+    Can raise StoreUnavailable and OutcomeUnknown.
     """
-    cache = named(alias)
+    cache = get_cache(alias)
     return cache.nodes() if isinstance(cache, WriteMigrateCache) else []
 
 
 def migrate(alias: str, key: str, *, to: str, actor: str, reason: str) -> bool:
-    """Make a node the owner of a key, and bring the value to its memory; False without a value.
+    """Make the process (node) named `to` the owner of a key, and load the value into its memory.
 
-    Raises InvalidArgument for another cache, an empty key, a node that is not there, without an
-    actor or a reason; StoreUnavailable when its owner does not let go; OutcomeUnknown.
+    Return False if the key has no value. Raises InvalidArgument if the cache is not write-migrate,
+    the key is empty, the node is not live, or the actor or reason is missing. Raises
+    StoreUnavailable if the current owner does not release the key. Can raise OutcomeUnknown.
     """
     require_actor(actor)
     require_reason(reason)
-    _require_key(key)
-    cache = _with_owners(alias)
+    _validate_key(key)
+    cache = _get_write_migrate_cache(alias)
     data = {"key": key, "to": to, "reason": reason.strip()}
-    append("cache.migrated", alias, actor=actor, data=data)
+    log_action("cache.migrated", alias, actor=actor, data=data)
     return cache.migrate(key, to)
 
 
 def drain(alias: str, node: str, *, actor: str, reason: str) -> None:
-    """Let a node own no keys from now on until its process ends; it goes on to read and write.
+    """Make a process (node) give up its cache keys, and own no others for as long as it runs.
 
-    Raises InvalidArgument for another cache, a node that is not there, without an actor or a
-    reason; StoreUnavailable; OutcomeUnknown when the node does not answer in time.
+    The process can still read and write the cache. Raises InvalidArgument if the cache is not
+    write-migrate, the node is not live, or the actor or reason is missing. Raises OutcomeUnknown if
+    the node does not respond in time. Can raise StoreUnavailable.
     """
     require_actor(actor)
     require_reason(reason)
-    cache = _with_owners(alias)
-    append("cache.drained", alias, actor=actor, data={"node": node, "reason": reason.strip()})
+    cache = _get_write_migrate_cache(alias)
+    log_action("cache.drained", alias, actor=actor, data={"node": node, "reason": reason.strip()})
     cache.drain(node)
 
 
-def find(alias: str, key: str, *, within_s: float = ANSWERED_S) -> Found:
-    """Which version of a key Redis has, and which each process.
+def find(alias: str, key: str, *, within_s: float = QUERY_TIMEOUT_S) -> KeyLocations:
+    """Return the version of a key in Redis and in each process.
 
-    Raises InvalidArgument, StoreUnavailable, OutcomeUnknown.
+    Can raise InvalidArgument, StoreUnavailable and OutcomeUnknown.
     """
-    _require_key(key)
-    cache = named(alias)
+    _validate_key(key)
+    cache = get_cache(alias)
     name = cache.name_of(key)
     values = cache.tiers.values
-    asked, copies = Reports(values).ask(name, within_s=within_s)
+    listeners, copies = ReportStore(values).query_copies(name, within_s=within_s)
     (stored,) = values.read([name])
-    return Found(
+    return KeyLocations(
         name=name.decode(),
         stored=stored,
         owner=cache.owner(key) if isinstance(cache, WriteMigrateCache) else None,
-        asked=asked,
+        listeners=listeners,
         copies=sorted(copies, key=lambda each: str(each["process"])),
     )
 
 
-def _with_owners(alias: str) -> WriteMigrateCache:
-    cache = named(alias)
+def _get_write_migrate_cache(alias: str) -> WriteMigrateCache:
+    cache = get_cache(alias)
     if not isinstance(cache, WriteMigrateCache):
-        raise InvalidArgument(f"keys of cache {alias!r} have no owners.")
+        raise InvalidArgument(
+            "This operation needs a cache in which each key is owned by one process, but cache "
+            f"{alias!r} is not a WriteMigrateCache."
+        )
     return cache
 
 
-def _remove_below(cache: CoherentCache, beginning: str, remove: Remove) -> Removed:
-    """Page by page; each removal is told to every process."""
-    end, values = clock.monotonic() + WITHIN_S, 0
-    for names in cache.tiers.values.names(cache.name_of(beginning)):
-        if clock.monotonic() > end:
-            return Removed(values=values, whole=False)
+def _remove_prefix(cache: CoherentCache, prefix: str, remove: DeleteValues) -> InvalidationResult:
+    """Remove the keys with a prefix, page by page. Every process is notified of each removal."""
+    deadline, values = clock.monotonic() + ACTION_TIMEOUT_S, 0
+    for names in cache.tiers.values.names(cache.name_of(prefix)):
+        if clock.monotonic() > deadline:
+            return InvalidationResult(values=values, is_complete=False)
         values += sum(remove(names))
-    return Removed(values=values, whole=True)
+    return InvalidationResult(values=values, is_complete=True)
 
 
-def _require_key(key: str) -> None:
+def _validate_key(key: str) -> None:
     if not 0 < len(key) <= KEY_MAX:
-        raise InvalidArgument(f"a key has 1 to {KEY_MAX} characters, not {len(key)}.")
+        raise InvalidArgument(f"A key must have 1 to {KEY_MAX} characters, not {len(key)}.")
     if reason := unstorable_reason(key):
         raise InvalidArgument(f"The key {short_repr(key)} has {reason}. Remove that character.")

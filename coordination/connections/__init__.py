@@ -1,5 +1,5 @@
-"""Connections to servers: the only importers of client libraries.
+"""Connections to servers. Only this package imports client libraries.
 
-Each is safe after a fork, puts a deadline on every call, does not retry by itself, and translates
-its client's errors to ``coordination.exceptions`` in one place.
+Every connection is safe after a fork, puts a deadline on each call, never resends a request that
+may have been applied, and translates its library's errors to ``coordination.exceptions``.
 """

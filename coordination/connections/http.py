@@ -1,9 +1,9 @@
-"""HTTP/1.1 requests that end in time: POST, one answer, nothing followed, connections kept.
+"""A minimal HTTP/1.1 client with one deadline for the whole request.
 
-The deadline is for the whole exchange. Clients such as urllib3 and httpx bound each read of the
-socket instead, so a server that sends a byte now and then holds their caller for as long as it
-likes. Here every wait gets what is left, but for the look-up of a host's name, which the system
-bounds; `http.client` only parses.
+It sends only POST, follows no redirects and keeps connections alive. Clients such as urllib3 and
+httpx limit each socket read instead, so a server that trickles bytes can block their caller
+indefinitely. Here every wait gets the time that is left, except for the DNS lookup, which the
+system limits. `http.client` is used only to parse the response.
 """
 
 import io
@@ -20,166 +20,169 @@ from http.client import HTTPException, HTTPResponse
 from typing import cast
 from urllib.parse import SplitResult, urlsplit
 
-from coordination import clock, runtime
+from coordination import runtime
+from coordination.runtime import clock
 
-ANSWER_BYTES_MAX = 64 * 1024
+REPLY_BYTES_MAX = 64 * 1024
 IDLE_MAX = 8
-"""Connections kept to one server."""
+"""The most idle connections kept for one server."""
 IDLE_S = 30.0
-"""Servers close idle connections after a while, many after a minute."""
+"""How long an idle connection is reused. Many servers close theirs after a minute."""
 
 
-class Unanswered(Exception):
-    """There is no whole answer: the request may or may not have been taken."""
+class NoHttpReply(Exception):
+    """No complete response arrived, so the server may or may not have processed the request."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Answer:
-    """A whole answer, whatever its status."""
+class HttpReply:
+    """A complete HTTP response, with any status."""
 
     status: int
     headers: Mapping[str, str]
-    """By name in lower case."""
+    """Keyed by lowercase name."""
     body: bytes
 
 
-class _Stale(Exception):
-    """A kept connection ended before the first byte of an answer."""
+class _StaleConnection(Exception):
+    """A reused connection was closed before the first byte of the response."""
 
 
 _CLOSED = (ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError)
-"""What a server that closed a connection looks like, before its first byte."""
+"""The errors that mean that the server has closed the connection."""
 
 Origin = tuple[str, str, int, str | None]
-"""Scheme, host, port, file of certificates."""
+"""Scheme, host, port and CA file."""
 
 
-class _Wire:
-    """One connection and when it was last used."""
+class _HttpConnection:
+    """One connection and the time of its last use."""
 
     def __init__(self, origin: Origin, until: float) -> None:
         self.origin = origin
-        self.socket = _connected(origin, until)
+        self.socket = _connect(origin, until)
         self.used_at = clock.monotonic()
 
     def usable(self) -> bool:
-        """Whether the idle connection is open and clean: a silent one has no event."""
+        """Return whether the idle connection is recent and has nothing to read."""
         if clock.monotonic() - self.used_at > IDLE_S:
             return False
-        waiting = select.poll()
-        waiting.register(self.socket, select.POLLIN)
-        return not waiting.poll(0)
+        poll = select.poll()
+        poll.register(self.socket, select.POLLIN)
+        return not poll.poll(0)
 
     def close(self) -> None:
         with suppress(OSError):
             self.socket.close()
 
 
-class _Timed(io.RawIOBase):
-    """The bytes of a socket, each wait within what is left until the deadline."""
+class _DeadlineReader(io.RawIOBase):
+    """A socket reader whose every read ends by the deadline."""
 
     def __init__(self, sock: socket.socket, until: float) -> None:
         self._socket, self._until = sock, until
-        self.begun = False
+        self.has_data = False
 
     def readable(self) -> bool:
         return True
 
     def readinto(self, buffer: memoryview) -> int:  # type: ignore[override]
-        self._socket.settimeout(_left(self._until))
+        self._socket.settimeout(_seconds_left(self._until))
         size = self._socket.recv_into(buffer)
-        self.begun = self.begun or size > 0
+        self.has_data = self.has_data or size > 0
         return size
 
     def makefile(self, *_mode: str) -> io.BufferedReader:
-        """What `http.client` asks a socket for."""
+        """Return a buffered reader. `http.client` calls this on its socket."""
         return io.BufferedReader(self)
 
 
-class _Pool:
-    """Idle connections of this process by server."""
+class _HttpPool:
+    """This process's idle connections, by origin."""
 
     def __init__(self) -> None:
         self._mutex = threading.Lock()
-        self._idle: dict[Origin, deque[_Wire]] = {}
+        self._idle: dict[Origin, deque[_HttpConnection]] = {}
 
-    def take(self, origin: Origin) -> _Wire | None:
+    def take(self, origin: Origin) -> _HttpConnection | None:
         runtime.check_fork()
         while True:
             with self._mutex:
                 idle = self._idle.get(origin)
                 if not idle:
                     return None
-                wire = idle.pop()
-            if wire.usable():
-                return wire
-            wire.close()
+                connection = idle.pop()
+            if connection.usable():
+                return connection
+            connection.close()
 
-    def put(self, wire: _Wire) -> None:
-        wire.used_at = clock.monotonic()
+    def put(self, connection: _HttpConnection) -> None:
+        connection.used_at = clock.monotonic()
         with self._mutex:
-            idle = self._idle.setdefault(wire.origin, deque())
-            idle.append(wire)
+            idle = self._idle.setdefault(connection.origin, deque())
+            idle.append(connection)
             oldest = idle.popleft() if len(idle) > IDLE_MAX else None
         if oldest is not None:
             oldest.close()
 
-    def empty(self) -> None:
+    def close_all(self) -> None:
         with self._mutex:
-            wires = [wire for idle in self._idle.values() for wire in idle]
+            connections = [connection for idle in self._idle.values() for connection in idle]
             self._idle.clear()
-        for wire in wires:
-            wire.close()
+        for connection in connections:
+            connection.close()
 
-    def forget_parents(self) -> None:
-        """In a forked child: the parent goes on using its connections, so they are only let go."""
+    def reset_after_fork(self) -> None:
+        """Drop the inherited connections in a forked child. The parent continues to use them."""
         # Another thread of the parent may have held the mutex at the fork.
         self._mutex = threading.Lock()
-        self.empty()
+        self.close_all()
 
 
-_pool = _Pool()
-runtime.register(reset=_pool.forget_parents)
+_pool = _HttpPool()
+runtime.register(reset=_pool.reset_after_fork)
 
 
 def post(
     url: str, body: bytes, headers: Mapping[str, str], *, until: float, ca: str | None = None
-) -> Answer:
-    """Send `body` and return the answer.
+) -> HttpReply:
+    """Send a POST request and return the response.
 
-    A request on a kept connection that turns out to be closed is sent once more on a new one, so
-    what it asks for has to bear being asked twice.
+    If a reused connection turns out to be closed, the request is sent once more on a new one, so it
+    must be idempotent.
 
     Args:
-        until: by the monotonic clock; nothing of this lasts longer.
-        ca: file with the certificates that may sign the server's own; None: the system's.
+        until: the deadline for the whole call, in monotonic seconds.
+        ca: a file of trusted CA certificates, or None for the system's.
 
-    Raises Unanswered: no connection, none within the deadline, or no HTTP, or too large an answer.
+    Raises:
+        NoHttpReply: connecting failed, the deadline passed, or the response is invalid or too
+            large.
     """
     parts = urlsplit(url)
     request = _request(parts, body, headers)
     try:
-        kept = _pool.take(_origin(parts, ca))
-        if kept is not None:
-            with suppress(_Stale):
-                return _exchange(kept, request, until, kept=True)
-        return _exchange(_Wire(_origin(parts, ca), until), request, until, kept=False)
+        idle = _pool.take(_origin(parts, ca))
+        if idle is not None:
+            with suppress(_StaleConnection):
+                return _round_trip(idle, request, until, reused=True)
+        return _round_trip(_HttpConnection(_origin(parts, ca), until), request, until, reused=False)
     except TimeoutError as error:
-        raise Unanswered(f"{_shown(parts)} did not answer in time") from error
+        raise NoHttpReply(f"{_display_url(parts)} did not answer in time") from error
     except (OSError, HTTPException, ValueError) as error:
-        raise Unanswered(f"{_shown(parts)}: {type(error).__name__}: {error}") from error
+        raise NoHttpReply(f"{_display_url(parts)}: {type(error).__name__}: {error}") from error
 
 
 def target_of(url: str) -> str:
-    """Path and query as the request line holds them."""
+    """Return the path and query of a URL, as they appear in the request line."""
     parts = urlsplit(url)
     path = parts.path or "/"
     return f"{path}?{parts.query}" if parts.query else path
 
 
 def close_idle() -> None:
-    """Close the connections that are kept."""
-    _pool.empty()
+    """Close all idle connections."""
+    _pool.close_all()
 
 
 def _request(parts: SplitResult, body: bytes, headers: Mapping[str, str]) -> bytes:
@@ -192,78 +195,80 @@ def _request(parts: SplitResult, body: bytes, headers: Mapping[str, str]) -> byt
         *(f"{name}: {value}" for name, value in headers.items()),
     ]
     if any("\r" in line or "\n" in line for line in lines):
-        raise ValueError("a header must be one line.")
+        raise ValueError("a header must not contain a line break.")
     return "\r\n".join([*lines, "", ""]).encode("ascii") + body
 
 
-def _exchange(wire: _Wire, request: bytes, until: float, *, kept: bool) -> Answer:
-    stream = _Timed(wire.socket, until)
+def _round_trip(
+    connection: _HttpConnection, request: bytes, until: float, *, reused: bool
+) -> HttpReply:
+    stream = _DeadlineReader(connection.socket, until)
     try:
-        # Python bounds a whole `sendall` by the timeout, not each of its writes.
-        wire.socket.settimeout(_left(until))
-        wire.socket.sendall(request)
+        # Python applies the timeout to the whole `sendall`, not to each write.
+        connection.socket.settimeout(_seconds_left(until))
+        connection.socket.sendall(request)
         response = HTTPResponse(cast("socket.socket", stream), method="POST")
         response.begin()
-        answer = Answer(
+        reply = HttpReply(
             status=response.status,
             headers={name.lower(): value for name, value in response.getheaders()},
             body=_read(response),
         )
     except BaseException as error:
-        wire.close()
-        if kept and not stream.begun and isinstance(error, _CLOSED):
-            raise _Stale from error
+        connection.close()
+        if reused and not stream.has_data and isinstance(error, _CLOSED):
+            raise _StaleConnection from error
         raise
     if response.will_close:
-        wire.close()
+        connection.close()
     else:
-        _pool.put(wire)
-    return answer
+        _pool.put(connection)
+    return reply
 
 
 def _read(response: HTTPResponse) -> bytes:
-    """The body, and no more than it may have."""
-    body = response.read(ANSWER_BYTES_MAX + 1)
-    if len(body) > ANSWER_BYTES_MAX:
-        raise ValueError(f"its answer has more than {ANSWER_BYTES_MAX} bytes")
+    """Read the body. Raises ValueError if it is too large or incomplete."""
+    body = response.read(REPLY_BYTES_MAX + 1)
+    if len(body) > REPLY_BYTES_MAX:
+        raise ValueError(f"the response has more than {REPLY_BYTES_MAX} bytes")
     if response.length:
-        raise ValueError("its answer is cut off")
+        raise ValueError("the response is cut off")
     return body
 
 
-def _connected(origin: Origin, until: float) -> socket.socket:
+def _connect(origin: Origin, until: float) -> socket.socket:
     scheme, host, port, ca = origin
-    sock = _reached(host, port, until)
+    sock = _connect_tcp(host, port, until)
     if scheme == "http":
         return sock
     try:
-        sock.settimeout(_left(until))
+        sock.settimeout(_seconds_left(until))
         return _context(ca).wrap_socket(sock, server_hostname=host)
     except BaseException:
         sock.close()
         raise
 
 
-def _reached(host: str, port: int, until: float) -> socket.socket:
-    """A connection to the first of its addresses that takes one, all within the deadline."""
-    failed: OSError | None = None
+def _connect_tcp(host: str, port: int, until: float) -> socket.socket:
+    """Connect to the first of the host's addresses that accepts, within the deadline."""
+    last_error: OSError | None = None
     for family, kind, protocol, _name, address in socket.getaddrinfo(
         host, port, type=socket.SOCK_STREAM
     ):
         sock = socket.socket(family, kind, protocol)
         try:
-            sock.settimeout(_left(until))
+            sock.settimeout(_seconds_left(until))
             sock.connect(address)
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         except OSError as error:
             sock.close()
-            failed = error
+            last_error = error
         else:
             return sock
-    raise failed or OSError(f"{host} has no address")
+    raise last_error or OSError(f"{host} has no address")
 
 
-def _left(until: float) -> float:
+def _seconds_left(until: float) -> float:
     left = until - clock.monotonic()
     if left <= 0:
         raise TimeoutError("the deadline has passed")
@@ -280,8 +285,8 @@ def _origin(parts: SplitResult, ca: str | None) -> Origin:
     return parts.scheme, parts.hostname or "", port, ca
 
 
-def _shown(parts: SplitResult) -> str:
-    """Without the query, which may hold a secret."""
+def _display_url(parts: SplitResult) -> str:
+    """Format a URL for messages, without the query, which may contain a secret."""
     return f"{parts.scheme}://{parts.netloc}{parts.path}"
 
 

@@ -1,7 +1,7 @@
-"""OpenTelemetry, where a process has it: the one module that knows it.
+"""Optional OpenTelemetry tracing. No other module imports that library.
 
-Whoever sets a tracer provider has imported it, so it is never imported from here first. Where
-nobody has set one, each of these calls is one look.
+A project that sets a tracer provider has already imported OpenTelemetry, so this module never
+imports it first. Without a provider, each function here returns after one quick check.
 """
 
 import sys
@@ -14,14 +14,14 @@ if TYPE_CHECKING:
     from opentelemetry import trace
 
 HEADER = "traceparent"
-"""How a span is named to others, as the W3C's Trace Context has it."""
+"""The W3C Trace Context header that identifies a span to other processes."""
 
 Attributes = Mapping[str, str | int | bool]
 Kind = Literal["INTERNAL", "CLIENT", "CONSUMER"]
 
 
-class Span:
-    """A span that is recorded."""
+class RecordedSpan:
+    """A span that is being recorded."""
 
     __slots__ = ("_span",)
 
@@ -30,27 +30,27 @@ class Span:
 
     @property
     def traceparent(self) -> str:
-        """Its name for other processes."""
-        told = self._span.get_span_context()
-        return f"00-{told.trace_id:032x}-{told.span_id:016x}-{told.trace_flags:02x}"
+        """The `traceparent` header that identifies this span to other processes."""
+        ids = self._span.get_span_context()
+        return f"00-{ids.trace_id:032x}-{ids.span_id:016x}-{ids.trace_flags:02x}"
 
-    def tell(self, attributes: Attributes) -> None:
-        """Add what was not known when it began."""
+    def set_attributes(self, attributes: Attributes) -> None:
+        """Add attributes that were not known when the span started."""
         self._span.set_attributes(attributes)
 
     def fail(self, reason: str) -> None:
-        """Tell that what it stands for went wrong."""
+        """Set the span's status to error."""
         from opentelemetry.trace import StatusCode
 
         self._span.set_status(StatusCode.ERROR, reason)
 
     def end(self) -> None:
-        """Nothing is added to it after this."""
+        """End the span."""
         self._span.end()
 
 
-def is_on() -> bool:
-    """Whether a tracer provider is set in this process."""
+def is_enabled() -> bool:
+    """Return whether a tracer provider is set in this process."""
     if "opentelemetry.trace" not in sys.modules:
         return False
     from opentelemetry import trace
@@ -66,33 +66,33 @@ def start(
     link: object = "",
     kind: Kind = "INTERNAL",
     since_ns: int | None = None,
-) -> Span | None:
-    """Begin a span; None where it is not recorded.
+) -> RecordedSpan | None:
+    """Start a span. Return None if it is not recorded.
 
     Args:
-        name: what kind of thing it stands for.
-        attributes: what is known of it.
-        parent: the traceparent of the span that it is a part of, if that is not the current one. It
-            is a part of the current one all the same where that is of the same trace, else the two
-            are linked. Of one that is malformed nothing is a part, so nothing is begun.
-        link: a traceparent that it follows from; one that is malformed is left out.
-        kind: a name of `SpanKind`.
-        since_ns: when it began, by the system's clock, if that was before.
+        name: the span's name.
+        attributes: the span's initial attributes.
+        parent: the traceparent of its parent; by default the current span. If the current span is
+            in the same trace, it is the parent anyway; otherwise it is linked. If `parent` is
+            malformed, no span is started.
+        link: the traceparent of a span to link to. It is ignored if it is malformed.
+        kind: the name of a `SpanKind`.
+        since_ns: the start time in nanoseconds since the epoch, if it is in the past.
     """
-    if not is_on():
+    if not is_enabled():
         return None
     from opentelemetry import trace
 
-    links = [trace.Link(followed)] if (followed := _told(link)) is not None else []
+    links = [trace.Link(linked)] if (linked := _parse_traceparent(link)) is not None else []
     context = None
     if parent:
-        if (told := _told(parent)) is None:
+        if (span_context := _parse_traceparent(parent)) is None:
             return None
         current = trace.get_current_span().get_span_context()
-        if current.trace_id != told.trace_id:
-            context = trace.set_span_in_context(trace.NonRecordingSpan(told))
+        if current.trace_id != span_context.trace_id:
+            context = trace.set_span_in_context(trace.NonRecordingSpan(span_context))
             links += [trace.Link(current)] if current.is_valid else []
-    begun = _tracer().start_span(
+    span = _tracer().start_span(
         name,
         context,
         kind=trace.SpanKind[kind],
@@ -100,11 +100,11 @@ def start(
         links=links,
         start_time=since_ns,
     )
-    return Span(begun) if begun.is_recording() else None
+    return RecordedSpan(span) if span.is_recording() else None
 
 
-def within(span: Span | None) -> AbstractContextManager[object]:
-    """What is begun in the block is a part of the span, and what is raised from it is recorded."""
+def use_span(span: RecordedSpan | None) -> AbstractContextManager[object]:
+    """Make `span` the current span during the block, and record any exception on it."""
     if span is None:
         return nullcontext()
     from opentelemetry import trace
@@ -113,33 +113,41 @@ def within(span: Span | None) -> AbstractContextManager[object]:
 
 
 @contextmanager
-def ending(span: Span | None) -> Iterator[Span | None]:
-    """As `within`; the span ends with the block."""
+def use_and_end(span: RecordedSpan | None) -> Iterator[RecordedSpan | None]:
+    """Like `use_span`, and end the span after the block."""
     try:
-        with within(span):
+        with use_span(span):
             yield span
     finally:
         if span is not None:
             span.end()
 
 
-def after(traceparent: str) -> AbstractContextManager[object]:
-    """What is begun in the block is a part of the span of another process, or of one that ended."""
-    if not traceparent or not is_on() or (told := _told(traceparent)) is None:
+def use_remote_parent(traceparent: str) -> AbstractContextManager[object]:
+    """Make the span that `traceparent` identifies the parent of spans started in the block.
+
+    That span may belong to another process, or may have ended. Does nothing if tracing is off, or
+    if `traceparent` is empty or malformed.
+    """
+    if (
+        not traceparent
+        or not is_enabled()
+        or (span_context := _parse_traceparent(traceparent)) is None
+    ):
         return nullcontext()
     from opentelemetry import trace
 
-    return trace.use_span(trace.NonRecordingSpan(told))
+    return trace.use_span(trace.NonRecordingSpan(span_context))
 
 
 def traceparent() -> str:
-    """That of the current span; empty where none is recorded."""
-    if not is_on():
+    """Return the traceparent of the current span, or "" if none is being recorded."""
+    if not is_enabled():
         return ""
     from opentelemetry import trace
 
     current = trace.get_current_span()
-    return Span(current).traceparent if current.is_recording() else ""
+    return RecordedSpan(current).traceparent if current.is_recording() else ""
 
 
 @cache
@@ -149,13 +157,13 @@ def _tracer() -> "trace.Tracer":
     return trace.get_tracer("coordination")
 
 
-def _told(traceparent: object) -> "trace.SpanContext | None":
-    """The span that it names; None where it is malformed."""
+def _parse_traceparent(traceparent: object) -> "trace.SpanContext | None":
+    """Parse a traceparent. Return None if it is malformed."""
     if not traceparent or not isinstance(traceparent, str):
         return None
     from opentelemetry import trace
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
-    found = TraceContextTextMapPropagator().extract({HEADER: traceparent})
-    told = trace.get_current_span(found).get_span_context()
-    return told if told.is_valid else None
+    extracted = TraceContextTextMapPropagator().extract({HEADER: traceparent})
+    span_context = trace.get_current_span(extracted).get_span_context()
+    return span_context if span_context.is_valid else None

@@ -1,16 +1,20 @@
-"""`register`: a cell that is written once, whoever writes; `register_group`: many at a time."""
+"""The public API: `register` for one write-once value, and `register_group` for batches."""
 
-from coordination.consensus.answers import Answer, Chosen, Unchosen, Unknown
-from coordination.consensus.group import RegisterGroup, register_group
-from coordination.consensus.naming import default_kind, refuse_reserved
-from coordination.consensus.stores import registers_of
-from coordination.consensus.types import KEPT, Forgotten, Register
+from coordination.consensus.client.register import WriteOnce
+from coordination.consensus.client.register_group import RegisterGroup, register_group
+from coordination.consensus.core.reserved_names import check_not_reserved
+from coordination.consensus.core.results import Chosen, RegisterResult, Unchosen, Unknown
+from coordination.consensus.core.types import KEEP_FOREVER, Forgotten, Register
+from coordination.consensus.stores.backends import default_kind, registers_of, resolve_using
+from coordination.kernel.durations import Seconds
+from coordination.kernel.names import Name
 
 __all__ = [
     "Answer",
     "Chosen",
     "Forgotten",
     "RegisterGroup",
+    "RegisterResult",
     "Unchosen",
     "Unknown",
     "WriteOnce",
@@ -20,66 +24,49 @@ __all__ = [
     "register_group",
 ]
 
-
-class WriteOnce:
-    """A register on one kind of store. Threads may share it.
-
-    Every verb raises StoreUnavailable (not applied) or OutcomeUnknown within `deadline` seconds,
-    and RegisterForgotten.
-    """
-
-    def __init__(self, register: Register, *, using: str, deadline: float | None = None) -> None:
-        self.name = register.name
-        self.using = using
-        self._register = register
-        self._registers = registers_of(using)
-        self._deadline_ms = None if deadline is None else round(deadline * 1000)
-
-    def decide(self, value: str) -> str:
-        """The value that it holds for ever: `value`, unless another was first.
-
-        After OutcomeUnknown `value` may be written even later; `read`, or `decide` again with
-        whichever value, settles it.
-        """
-        return self._registers.decide(self._register, value, deadline_ms=self._deadline_ms)
-
-    def read(self) -> str | None:
-        """The value that it holds, or None; what is half written is finished first."""
-        return self._registers.read(self._register, deadline_ms=self._deadline_ms)
-
-    def __repr__(self) -> str:
-        return f"<WriteOnce {self.name} using {self.using}>"
+Answer = RegisterResult
+"""An earlier name of `RegisterResult`."""
 
 
 def register(
-    name: str,
+    name: Name,
     *,
-    period: int = KEPT,
+    period: int = KEEP_FOREVER,
     opening: str | None = None,
     using: str | None = None,
-    deadline: float | None = None,
+    deadline: Seconds | None = None,
 ) -> WriteOnce:
-    """A register by name; nothing is sent.
+    """Return a write-once register: a named value that the first writer decides for good.
+
+    This does no I/O.
 
     Args:
-        name: with `period` and `opening` its identity: whoever differs in one means another.
-        period: registers are forgotten by periods (`forget_before`); by default never.
-        opening: the one value that a quorum can be offered in one round trip.
-        using: "paxos" or the alias of a PostgreSQL or ZooKeeper store; by default "paxos" where
-            COORDINATION["CONSENSUS"] names acceptors, else the first such store.
-        deadline: seconds a call may take; by default the store's.
+        name: Identifies the register, together with `period` and `opening`. Callers
+            that differ in any of the three use different registers. It may be a str,
+            an int, a UUID or a path.
+        period: The retention period that the register belongs to; see `forget_before`.
+            By default, the register is never deleted.
+        opening: The fast-path value: the only value that a Paxos quorum can choose in
+            a single round trip. Any other value takes two.
+        using: "paxos", or the alias of a PostgreSQL or ZooKeeper store. The default is
+            "paxos" if COORDINATION["CONSENSUS"] lists acceptors, and otherwise the
+            first such store.
+        deadline: The time limit for each call, in seconds. The default is the store's.
 
-    Raises InvalidName, InvalidArgument, NotSupportedByStore.
+    Raises InvalidName, InvalidArgument or NotSupportedByStore.
     """
-    cell = Register(name=refuse_reserved(name), period=period, opening=opening)
-    return WriteOnce(cell, using=using or default_kind(), deadline=deadline)
+    identity = Register(name=check_not_reserved(name), period=period, opening=opening)
+    return WriteOnce(identity, using=resolve_using(using), deadline=deadline)
 
 
 def forget_before(period: int, *, using: str | None = None) -> None:
-    """Forget the registers of the periods below this one; whoever names one is refused after it.
+    """Delete the write-once registers whose retention period number is below `period`.
 
-    The caller knows that all that they decided has ended everywhere. What is asked for later gets
-    RegisterForgotten, never another value. Raises StoreUnavailable, OutcomeUnknown: say it again.
+    The caller must know that all work that depends on these registers' values has finished
+    everywhere. A later call on one of them raises RegisterForgotten, and never returns a different
+    value.
+
+    Raises StoreUnavailable or OutcomeUnknown. The call is safe to retry.
     """
     Register(name="floor", period=period)
-    registers_of(using or default_kind()).forget_before(period)
+    registers_of(resolve_using(using)).forget_before(period)

@@ -1,41 +1,43 @@
-"""System checks of the acceptors that the settings name; registered by `coordination.checks`."""
+"""System checks for the configured Paxos acceptors. `coordination.checks` registers them."""
 
 from collections.abc import Iterator
 
 from django.conf import settings as django_settings
 from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
 
-from coordination.consensus.acceptors import acceptor_of
+from coordination import conf
+from coordination.consensus.stores.backends import acceptor_of
 from coordination.exceptions import CoordinationError
-from coordination.kernel.settings import DATABASE, Settings
+from coordination.kernel.settings.values import DATABASE, Settings
 
 
 def check_acceptors(settings: Settings) -> Iterator[CheckMessage]:
-    """Each acceptor's store can be one, and no two are one server.
+    """Check that each store can be an acceptor, and that no two share a PostgreSQL server.
 
-    That there are three or more, an odd number, and no RabbitMQ among them, the settings see to.
+    The settings parser already requires an odd number of at least three, and rejects RabbitMQ.
     """
-    homes: dict[tuple[str, str], str] = {}
+    aliases_by_server: dict[tuple[str, str], str] = {}
     for alias in settings.consensus.acceptors:
         where = f"COORDINATION['CONSENSUS']['ACCEPTORS'] names {alias!r}"
         try:
             acceptor_of(alias)
         except CoordinationError as error:
-            yield Error(
-                f"{where}: {error}",
-                hint="Acceptors are Redis, ZooKeeper and PostgreSQL stores.",
-                id="concord.E040",
-            )
+            if not conf.is_silenced("concord.E040.acceptors"):
+                yield Error(
+                    f"{where}: {error}",
+                    hint="Use Redis, ZooKeeper or PostgreSQL stores as acceptors.",
+                    id="concord.E040",
+                )
             continue
         store = settings.stores[alias]
-        if store.backend != DATABASE:
+        if store.backend != DATABASE or conf.is_silenced("concord.W041.acceptors"):
             continue
-        home = _server_of(store.using)
-        if (other := homes.setdefault(home, alias)) != alias:
+        server = _server_of(store.using)
+        if (other := aliases_by_server.setdefault(server, alias)) != alias:
             yield Warning(
-                f"{where}, a database of the same PostgreSQL server as {other!r}.",
-                hint="Two acceptors that are lost together count as two: put each on a server of "
-                "its own.",
+                f"{where}, which is on the same PostgreSQL server as {other!r}.",
+                hint="If that server fails, the quorum loses two acceptors. Put each acceptor on "
+                "its own server.",
                 id="concord.W041",
             )
 

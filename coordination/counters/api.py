@@ -1,260 +1,299 @@
-"""`counter`: what users call to count, and to have what they counted."""
+"""The public API of counters: `counter()`, `counter.window()` and `counter.rate_limit()`."""
 
 import secrets
 from collections.abc import Iterable, Sequence
 from functools import partial
-from typing import Any
 
 from coordination import registry
-from coordination.counters.arguments import (
+from coordination.admin_base.reasons import require_actor, require_reason
+from coordination.counters.client.aio import in_thread
+from coordination.counters.client.rate_limits import RateLimit, Window, make_rate_limit, make_window
+from coordination.counters.client.validation import (
     BATCH_MAX,
     HISTORY_MAX,
-    integer,
-    op_id_of,
-    rules_of,
-    shown,
+    describe_value,
+    validate_integer,
+    validate_op_id,
+    validate_rules,
 )
-from coordination.counters.asynchronous import in_thread
-from coordination.counters.holding import exceeded
-from coordination.counters.stores import counter_store
-from coordination.counters.types import Answer, Change, Ending, Past, Reading, Rules, Verb
-from coordination.counters.windows import RateLimit, Window, limit_of, window_of
+from coordination.counters.core.capacity_holds import bound_exceeded_error
+from coordination.counters.core.types import (
+    ChangeResult,
+    ChangeStatus,
+    CounterChange,
+    CounterHistoryEntry,
+    CounterOperation,
+    CounterReading,
+    CounterRules,
+)
+from coordination.counters.stores.backends import counter_store
 from coordination.exceptions import (
     BoundExceeded,
     CoordinationError,
     InvalidArgument,
     NotSupportedByStore,
 )
-from coordination.intervening.reasons import require_actor, require_reason
 from coordination.kernel import names
-from coordination.kernel.arguments import list_of
+from coordination.kernel.durations import Seconds
+from coordination.kernel.json_values import list_of
+from coordination.kernel.names import Name
 from coordination.kernel.reprs import short_repr
-from coordination.kernel.texts import bounded_text
+from coordination.kernel.text_sanitizer import bounded_text
 
 
 class Counter:
-    """A whole number by name, within ±(2^53-1). Threads may share it.
+    """A named integer within ±(2^53-1). Thread-safe.
 
-    Every verb raises StoreUnavailable (not applied) or OutcomeUnknown within the store's deadline;
-    those that write BoundExceeded, when nothing was written, and InvalidArgument.
+    Every method may raise StoreUnavailable (not applied) or OutcomeUnknown, within the store's
+    deadline. Methods that write may also raise BoundExceeded or InvalidArgument; nothing is written
+    then.
     """
 
-    def __init__(self, rules: Rules, *, store: str) -> None:
+    def __init__(self, rules: CounterRules, *, store: str) -> None:
         self.name = rules.name
         self.store = store
         self._rules = rules
-        self._counters = counter_store(store)
-        self._cell = self._counters.cell(rules)
+        self._counter_store = counter_store(store)
+        self._counter = self._counter_store.cell(rules)
 
     @property
-    def rules(self) -> Rules:
-        """What it was declared with."""
+    def rules(self) -> CounterRules:
+        """The name, initial value, bounds and shards that the counter was declared with."""
         return self._rules
 
     def get(self) -> int:
-        """The value."""
-        return self._cell.read().value
+        """Return the current value."""
+        return self._counter.read().value
 
-    def read(self) -> Reading:
-        """The value and its version: how often it was written."""
-        self._refuse_shards("read()")
-        return self._cell.read()
+    def read(self) -> CounterReading:
+        """Return the value and the version, which is the number of writes so far."""
+        self._require_unsharded("read()")
+        return self._counter.read()
 
-    def add(self, amount: int = 1, *, op_id: str | None = None) -> int:
-        """Add `amount`, which may be negative; returns the new value.
+    def add(self, amount: int = 1, *, op_id: Name | None = None) -> int:
+        """Add `amount`, which may be negative, and return the new value.
 
-        With the `op_id` of an earlier call nothing is added; it gets that call's answer.
+        The call is idempotent per `op_id`: a repeat adds nothing and returns the first call's
+        result.
         """
-        number = integer(amount, what="amount", name=self.name)
-        # The call of most programs, so it is made here and not by `_change`.
+        number = validate_integer(amount, what="amount", name=self.name)
+        # This is the hot path, so it builds the change itself instead of calling `_change`.
         if op_id is None:
-            change = Change(Verb.ADD, secrets.token_hex(8), number)
+            change = CounterChange(CounterOperation.ADD, secrets.token_hex(8), number)
         else:
-            change = Change(Verb.ADD, op_id_of(op_id, name=self.name), number, op_id=True)
-        answer = self._cell.change(change)
-        if answer.ending is not Ending.DONE or op_id is not None:
-            self._refuse(change, answer)
-        return answer.value
+            change = CounterChange(
+                CounterOperation.ADD, validate_op_id(op_id, name=self.name), number, op_id=True
+            )
+        result = self._counter.change(change)
+        if result.status is not ChangeStatus.DONE or op_id is not None:
+            self._raise_if_rejected(change, result)
+        return result.value
 
     def add_many(
-        self, amounts: Iterable[int | tuple[int, str]]
+        self, amounts: Iterable[int | tuple[int, Name]]
     ) -> list[int | BoundExceeded | CoordinationError]:
-        """Add each of `amounts`, an int or a pair of one and its op id, in one round trip.
+        """Add up to 1,000 amounts in one round trip. Each is an int or an `(amount, op_id)` pair.
 
-        There may be 1,000 of them. Each is applied by itself: where one was refused, its error
-        stands in its place.
+        Each amount is applied independently. The result has the new value after each one, or the
+        exception in place of an amount that was rejected.
         """
-        changes = [self._added(each) for each in list_of(amounts, what="amounts")]
+        changes = [self._addition(each) for each in list_of(amounts, what="amounts")]
         if len(changes) > BATCH_MAX:
             raise InvalidArgument(
-                f"add_many takes {BATCH_MAX} amounts at most, not {len(changes)}.", name=self.name
+                f"add_many() accepts at most {BATCH_MAX} amounts, not {len(changes)}.",
+                name=self.name,
             )
-        answers = self._cell.change_many(changes) if changes else []
+        results = self._counter.change_many(changes) if changes else []
         return [
-            self._value_or_error(change, answer)
-            for change, answer in zip(changes, answers, strict=True)
+            self._value_or_error(change, result)
+            for change, result in zip(changes, results, strict=True)
         ]
 
-    def compare_and_set(self, expected: int, new: int, *, op_id: str | None = None) -> bool:
-        """Write `new` if the value is `expected`; else nothing is written, and it is False."""
-        self._refuse_shards("compare_and_set()")
-        integer(expected, what="expected", name=self.name)
-        return self._change(Verb.COMPARE_AND_SET, new, op_id, expected).ending is Ending.DONE
+    def compare_and_set(self, expected: int, new: int, *, op_id: Name | None = None) -> bool:
+        """Set the value to `new` if it equals `expected`. Return whether it was written."""
+        self._require_unsharded("compare_and_set()")
+        validate_integer(expected, what="expected", name=self.name)
+        return (
+            self._change(CounterOperation.COMPARE_AND_SET, new, op_id, expected).status
+            is ChangeStatus.DONE
+        )
 
-    def set(self, value: int, *, op_id: str | None = None) -> int:
-        """Write a value; returns it."""
-        return self._change(Verb.SET, value, op_id).value
+    def set(self, value: int, *, op_id: Name | None = None) -> int:
+        """Set the value and return it."""
+        return self._change(CounterOperation.SET, value, op_id).value
 
-    def reset(self, *, op_id: str | None = None) -> int:
-        """Write `initial`; returns it."""
-        return self._change(Verb.RESET, self._rules.initial, op_id).value
+    def reset(self, *, op_id: Name | None = None) -> int:
+        """Set the counter to its initial value and return that value."""
+        return self._change(CounterOperation.RESET, self._rules.initial, op_id).value
 
-    def adjust(self, amount: int, *, actor: str, reason: str, op_id: str | None = None) -> int:
-        """`add` by hand: the event keeps who did it and why. Raises InvalidArgument without."""
-        by_hand = _by_hand(actor, reason)
-        integer(amount, what="amount", name=self.name)
-        return self._change(Verb.ADD, amount, op_id, by_hand=by_hand).value
+    def adjust(self, amount: int, *, actor: str, reason: str, op_id: Name | None = None) -> int:
+        """Add `amount` as a manual correction. The event records `actor` and `reason`.
+
+        Raises InvalidArgument if either is missing.
+        """
+        manual = _actor_and_reason(actor, reason)
+        validate_integer(amount, what="amount", name=self.name)
+        return self._change(CounterOperation.ADD, amount, op_id, manual=manual).value
 
     def reset_from(
-        self, expected: int | None, *, actor: str, reason: str, op_id: str | None = None
+        self, expected: int | None, *, actor: str, reason: str, op_id: Name | None = None
     ) -> bool:
-        """`reset` by hand if the value is `expected`; else nothing is written, and it is False.
+        """Reset the counter to its initial value as a manual correction, if its value is
+        `expected`.
 
-        None is any value, and all that is allowed with shards. The event keeps who and why.
+        Return whether the counter was reset. `expected=None` matches any value, and is the only
+        choice for a sharded counter. The counter's history records `actor` and `reason`.
         """
-        by_hand = _by_hand(actor, reason)
+        manual = _actor_and_reason(actor, reason)
         if expected is not None:
-            self._refuse_shards("reset_from()")
-            integer(expected, what="expected", name=self.name)
-        answer = self._change(Verb.RESET, self._rules.initial, op_id, expected, by_hand=by_hand)
-        return answer.ending is Ending.DONE
+            self._require_unsharded("reset_from()")
+            validate_integer(expected, what="expected", name=self.name)
+        result = self._change(
+            CounterOperation.RESET, self._rules.initial, op_id, expected, manual=manual
+        )
+        return result.status is ChangeStatus.DONE
 
-    def history(self, limit: int = 100) -> Sequence[Past]:
-        """The last changes that the store still knows, the newest first."""
+    def history(self, limit: int = 100) -> Sequence[CounterHistoryEntry]:
+        """Return the counter's latest changes that the store still has, newest first."""
         if type(limit) is not int or not 1 <= limit <= HISTORY_MAX:
             raise InvalidArgument(
-                f"limit must be from 1 to {HISTORY_MAX}, not {shown(limit)}.", name=self.name
+                f"limit must be from 1 to {HISTORY_MAX}, not {describe_value(limit)}.",
+                name=self.name,
             )
-        return self._cell.history(limit)
+        return self._counter.history(limit)
 
-    # The same from asyncio. A call whose task is cancelled may still be applied.
+    # Async versions. A call may still be applied after its task is cancelled.
 
     async def aget(self) -> int:
-        """As `get`."""
-        return await in_thread(self.get, store=self._counters)
+        """Async version of `get`."""
+        return await in_thread(self.get, store=self._counter_store)
 
-    async def aread(self) -> Reading:
-        """As `read`."""
-        return await in_thread(self.read, store=self._counters)
+    async def aread(self) -> CounterReading:
+        """Async version of `read`."""
+        return await in_thread(self.read, store=self._counter_store)
 
-    async def aadd(self, amount: int = 1, *, op_id: str | None = None) -> int:
-        """As `add`."""
-        return await in_thread(partial(self.add, amount, op_id=op_id), store=self._counters)
+    async def aadd(self, amount: int = 1, *, op_id: Name | None = None) -> int:
+        """Async version of `add`."""
+        return await in_thread(partial(self.add, amount, op_id=op_id), store=self._counter_store)
 
     async def aadd_many(
-        self, amounts: Iterable[int | tuple[int, str]]
+        self, amounts: Iterable[int | tuple[int, Name]]
     ) -> list[int | BoundExceeded | CoordinationError]:
-        """As `add_many`."""
-        return await in_thread(partial(self.add_many, list(amounts)), store=self._counters)
+        """Async version of `add_many`."""
+        return await in_thread(partial(self.add_many, list(amounts)), store=self._counter_store)
 
-    async def acompare_and_set(self, expected: int, new: int, *, op_id: str | None = None) -> bool:
-        """As `compare_and_set`."""
+    async def acompare_and_set(self, expected: int, new: int, *, op_id: Name | None = None) -> bool:
+        """Async version of `compare_and_set`."""
         call = partial(self.compare_and_set, expected, new, op_id=op_id)
-        return await in_thread(call, store=self._counters)
+        return await in_thread(call, store=self._counter_store)
 
-    async def aset(self, value: int, *, op_id: str | None = None) -> int:
-        """As `set`."""
-        return await in_thread(partial(self.set, value, op_id=op_id), store=self._counters)
+    async def aset(self, value: int, *, op_id: Name | None = None) -> int:
+        """Async version of `set`."""
+        return await in_thread(partial(self.set, value, op_id=op_id), store=self._counter_store)
 
-    async def areset(self, *, op_id: str | None = None) -> int:
-        """As `reset`."""
-        return await in_thread(partial(self.reset, op_id=op_id), store=self._counters)
+    async def areset(self, *, op_id: Name | None = None) -> int:
+        """Async version of `reset`."""
+        return await in_thread(partial(self.reset, op_id=op_id), store=self._counter_store)
 
     def __repr__(self) -> str:
         return f"<Counter {self.name} at {self.store}>"
 
-    def _added(self, each: object) -> Change:
+    def _addition(self, each: object) -> CounterChange:
         amount, op_id = each if isinstance(each, tuple) and len(each) == 2 else (each, None)
-        number = integer(amount, what="amount", name=self.name)
+        number = validate_integer(amount, what="amount", name=self.name)
         if op_id is None:
-            return Change(Verb.ADD, secrets.token_hex(8), number)
-        return Change(Verb.ADD, op_id_of(op_id, name=self.name), number, op_id=True)
+            return CounterChange(CounterOperation.ADD, secrets.token_hex(8), number)
+        return CounterChange(
+            CounterOperation.ADD, validate_op_id(op_id, name=self.name), number, op_id=True
+        )
 
     def _change(
         self,
-        verb: Verb,
+        operation: CounterOperation,
         number: int,
-        op_id: str | None,
+        op_id: Name | None,
         expected: int | None = None,
         *,
-        by_hand: tuple[str, str] = ("", ""),
-    ) -> Answer:
-        integer(number, what="the new value", name=self.name)
-        given = op_id is not None
-        id_ = op_id_of(op_id, name=self.name) if given else secrets.token_hex(8)
-        actor, reason = by_hand
-        change = Change(
-            verb, id_, number, expected, op_id=given, actor=actor, reason=reason.strip()
+        manual: tuple[str, str] = ("", ""),
+    ) -> ChangeResult:
+        validate_integer(number, what="the new value", name=self.name)
+        has_op_id = op_id is not None
+        call_id = validate_op_id(op_id, name=self.name) if has_op_id else secrets.token_hex(8)
+        actor, reason = manual
+        change = CounterChange(
+            operation,
+            call_id,
+            number,
+            expected,
+            op_id=has_op_id,
+            actor=actor,
+            reason=reason.strip(),
         )
-        answer = self._cell.change(change)
-        if given or answer.ending is Ending.EXCEEDED:
-            self._refuse(change, answer)
-        return answer
+        result = self._counter.change(change)
+        if has_op_id or result.status is ChangeStatus.EXCEEDED:
+            self._raise_if_rejected(change, result)
+        return result
 
     def _value_or_error(
-        self, change: Change, answer: Answer | CoordinationError
+        self, change: CounterChange, result: ChangeResult | CoordinationError
     ) -> int | CoordinationError:
-        if isinstance(answer, CoordinationError):
-            return answer
+        if isinstance(result, CoordinationError):
+            return result
         try:
-            self._refuse(change, answer)
+            self._raise_if_rejected(change, result)
         except CoordinationError as error:
             return error
-        return answer.value
+        return result.value
 
-    def _refuse(self, change: Change, answer: Answer) -> None:
-        if answer.said != change.said:
+    def _raise_if_rejected(self, change: CounterChange, result: ChangeResult) -> None:
+        if result.signature != change.signature:
             raise InvalidArgument(
-                f"op_id {short_repr(change.id)} was used before for another change of counter "
-                f"{self.name!r}: {answer.said}, not {change.said}. Nothing was written.",
+                f"op_id {short_repr(change.id)} was already used for a different change to "
+                f"counter {self.name!r} ({result.signature}, not {change.signature}). "
+                "Nothing was written. "
+                "Use a new op_id for each change.",
                 name=self.name,
                 store=self.store,
             )
-        if answer.ending is Ending.EXCEEDED:
-            if change.verb is Verb.ADD:
-                stands = Reading(answer.value, answer.version)
-                raise exceeded(self._rules, change.number, stands, store=self.store)
+        if result.status is ChangeStatus.EXCEEDED:
+            if change.operation is CounterOperation.ADD:
+                current = CounterReading(result.value, result.version)
+                raise bound_exceeded_error(self._rules, change.number, current, store=self.store)
             low, high = self._rules.lowest, self._rules.highest
             raise BoundExceeded(
-                f"Counter {self.name!r} stands at {answer.value}: {change.verb} {change.number} "
-                f"would not leave it from {low} to {high}. Nothing was written.",
+                f"Counter {self.name!r} is at {result.value}: {change.operation} {change.number} "
+                f"would take it outside the range from {low} to {high}. Nothing was written.",
                 name=self.name,
                 store=self.store,
                 reason=f"from {low} to {high}",
             )
 
-    def _refuse_shards(self, what: str) -> None:
+    def _require_unsharded(self, what: str) -> None:
         if self._rules.shards > 1:
             raise NotSupportedByStore(
-                f"{what} of counter {self.name!r}: with {self._rules.shards} shards there is no "
-                "one value that many could compare; use get().",
+                f"{what} is not supported for counter {self.name!r}: it has {self._rules.shards} "
+                "shards, so there is no single value to compare atomically. Use get(), or "
+                "declare it without shards.",
                 name=self.name,
                 store=self.store,
             )
 
 
-def _by_hand(actor: str, reason: str) -> tuple[str, str]:
+def _actor_and_reason(actor: str, reason: str) -> tuple[str, str]:
     require_actor(actor)
     require_reason(reason)
     return bounded_text(actor, what="actor"), bounded_text(reason, what="reason")
 
 
 class CounterFunction:
-    """`counter(name, …)`; `counter.window` and `counter.rate_limit` count within a time."""
+    """The type of `counter`.
+
+    Call it for a counter, or use its `window` and `rate_limit` methods.
+    """
 
     def __call__(
         self,
-        name: str,
+        name: Name,
         *,
         initial: int = 0,
         minimum: int | None = None,
@@ -262,49 +301,58 @@ class CounterFunction:
         shards: int = 1,
         using: str | None = None,
     ) -> Counter:
-        r"""A counter by name; nothing is sent before its first verb.
+        r"""Return the counter `name`. Does no I/O.
 
         Args:
-            name: 1 to 200 bytes, without spaces and `{}*?[]\`.
-            initial: its value when nobody has written it.
-            minimum: what would leave it below raises BoundExceeded; None is -(2^53-1).
-            maximum: what would leave it above raises BoundExceeded; None is 2^53-1.
-            shards: over how many rows a store that locks rows may spread it, so that those who add
-                at once do not wait for each other; then without bounds, `compare_and_set`, `read`.
-            using: alias of its store; ROUTES by default.
+            name: a str, int, UUID or path. Its text is 1 to 200 bytes, without ``{}*\``.
+            initial: the value before the first write.
+            minimum: a change that would go below it raises BoundExceeded. The default is -(2^53-1).
+            maximum: a change that would go above it raises BoundExceeded. The default is 2^53-1.
+            shards: the number of rows to spread the counter over in PostgreSQL, so that concurrent
+                additions do not wait for each other. A sharded counter supports no bounds,
+                `compare_and_set` or `read`.
+            using: the store's alias. The default comes from the ROUTES setting.
 
-        Raises InvalidName, InvalidArgument, NotSupportedByStore.
+        Raises InvalidName, InvalidArgument or NotSupportedByStore.
         """
-        store = self._store(name, using)
-        rules = rules_of(
+        name, store = self._route(name, using)
+        rules = validate_rules(
             name, initial=initial, minimum=minimum, maximum=maximum, shards=shards, store=store
         )
         return Counter(rules, store=store)
 
     def window(
-        self, name: str, *, per: Any, sliding: bool = False, using: str | None = None
+        self, name: Name, *, per: Seconds, sliding: bool = False, using: str | None = None
     ) -> Window:
-        """How much was counted within `per` seconds, on Redis.
+        """Return a counter of the amounts added within `per` seconds. Redis only.
 
-        A fixed window begins anew at each multiple of `per` on the store's clock; a `sliding` one
-        moves on in steps of a sixtieth.
+        A fixed window restarts at each multiple of `per` on the store's clock. A `sliding` window
+        advances in steps of one sixtieth of `per`.
         """
-        return window_of(name, per=per, sliding=sliding, store=self._store(name, using))
+        name, store = self._route(name, using)
+        return make_window(name, per=per, sliding=sliding, store=store)
 
     def rate_limit(
-        self, name: str, *, limit: int, per: Any, sliding: bool = False, using: str | None = None
+        self,
+        name: Name,
+        *,
+        limit: int,
+        per: Seconds,
+        sliding: bool = False,
+        using: str | None = None,
     ) -> RateLimit:
-        """At most `limit` within `per` seconds, on Redis; windows as for `window`.
+        """Return a rate limiter that allows `limit` hits per `per` seconds. Redis only.
 
-        A sliding one lets no more than `limit` pass in any `per` seconds whatsoever.
+        The windows are as for `window`. A sliding limiter allows at most `limit` in any interval of
+        `per` seconds.
         """
-        store = self._store(name, using)
-        return limit_of(name, limit=limit, per=per, sliding=sliding, store=store)
+        name, store = self._route(name, using)
+        return make_rate_limit(name, limit=limit, per=per, sliding=sliding, store=store)
 
-    def _store(self, name: object, using: str | None) -> str:
-        return registry.route(
-            "counter", names.validate_name(name, what="counter name"), using=using
-        )
+    def _route(self, name: object, using: str | None) -> tuple[str, str]:
+        """Return the validated name and the alias of its store."""
+        text = names.validate_name_keeping_type(name, what="counter name")
+        return text, registry.route("counter", text, using=using)
 
 
 counter = CounterFunction()

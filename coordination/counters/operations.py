@@ -1,24 +1,30 @@
-"""What operators may do to counters, always through the public API and recorded by the store.
+"""Operator actions on counters. They use the public API, so the store records them.
 
-An operator decides by what a page showed, which is a read model and may be late. To adjust is to
-add, so it is right whatever was counted meanwhile. To reset is refused where the value is another
-one than was shown: what was counted in between would be lost without a word.
+An operator acts on a page, which shows a read model and may be out of date. An adjustment is an
+addition, so it is correct whatever happened since. A reset is rejected if the value differs from
+the displayed one, because it would silently discard the changes in between.
 """
 
 import logging
 from dataclasses import dataclass
 
+from django.utils.translation import gettext as _
+
+from coordination.admin_base.error_messages import NOTHING_DONE
+from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.counters.api import Counter, counter
 from coordination.exceptions import ConflictError, InvalidArgument
-from coordination.intervening.failures import NOTHING_DONE
-from coordination.intervening.reasons import require_actor, require_reason
 
 logger = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Shown:
-    """A counter as its operator saw it, with the rules that its last caller declared."""
+class DisplayedCounter:
+    """A counter's value and options as the operator saw them on a page.
+
+    The options (initial value, bounds, shards) are those of the caller that last changed the
+    counter.
+    """
 
     name: str
     store: str
@@ -30,7 +36,7 @@ class Shown:
 
     @property
     def counter(self) -> Counter:
-        """The counter itself."""
+        """A `Counter` with this name, store and options, on which the operator's action runs."""
         return counter(
             self.name,
             initial=self.initial,
@@ -41,36 +47,39 @@ class Shown:
         )
 
 
-def adjust(shown: Shown, amount: int, *, actor: str, reason: str, op_id: str) -> int:
-    """Add `amount`, once for `op_id`; returns the new value.
+def adjust(displayed: DisplayedCounter, amount: int, *, actor: str, reason: str, op_id: str) -> int:
+    """Add `amount` and return the new value. Idempotent per `op_id`.
 
-    Raises BoundExceeded, StoreUnavailable (nothing was added), OutcomeUnknown (the same `op_id`
-    again tells), InvalidArgument for a zero or without a reason of at least ten characters.
+    Raises BoundExceeded, StoreUnavailable (nothing was added), OutcomeUnknown (retry with the same
+    `op_id` to find out), and InvalidArgument for an amount of 0 or a reason shorter than ten
+    characters.
     """
     require_actor(actor)
     require_reason(reason)
     if amount == 0:
-        raise InvalidArgument(f"To adjust by 0 changes nothing. {NOTHING_DONE}", name=shown.name)
-    value = shown.counter.adjust(amount, actor=actor, reason=reason, op_id=op_id)
-    logger.info("counter %s adjusted by %s to %s by %s", shown.name, amount, value, actor)
+        message = _("The amount must not be 0.")
+        raise InvalidArgument(f"{message} {NOTHING_DONE}", name=displayed.name)
+    value = displayed.counter.adjust(amount, actor=actor, reason=reason, op_id=op_id)
+    logger.info("counter %s adjusted by %s to %s by %s", displayed.name, amount, value, actor)
     return value
 
 
-def reset(shown: Shown, *, actor: str, reason: str, op_id: str) -> int:
-    """Write its initial value, once for `op_id`; returns it.
+def reset(displayed: DisplayedCounter, *, actor: str, reason: str, op_id: str) -> int:
+    """Reset the counter to its initial value and return that value. Idempotent per `op_id`.
 
-    Raises ConflictError when the value is no longer the one that was shown (of a counter with
-    shards, which many change at once, no value is compared), and what `adjust` does.
+    Raises ConflictError if the value is no longer the displayed one, and the errors of `adjust`.
+    The value of a sharded counter is not compared.
     """
     require_actor(actor)
     require_reason(reason)
-    expected = shown.value if shown.shards == 1 else None
-    found = shown.counter
-    if not found.reset_from(expected, actor=actor, reason=reason, op_id=op_id):
+    expected = displayed.value if displayed.shards == 1 else None
+    target = displayed.counter
+    if not target.reset_from(expected, actor=actor, reason=reason, op_id=op_id):
+        message = _("The counter has changed since the page was loaded: it is no longer {value}.")
         raise ConflictError(
-            f"It has changed meanwhile: it is no longer {shown.value:,}. {NOTHING_DONE}",
-            name=shown.name,
-            store=shown.store,
+            f"{message.format(value=f'{displayed.value:,}')} {NOTHING_DONE}",
+            name=displayed.name,
+            store=displayed.store,
         )
-    logger.info("counter %s reset from %s by %s", shown.name, shown.value, actor)
-    return shown.initial
+    logger.info("counter %s reset from %s by %s", displayed.name, displayed.value, actor)
+    return displayed.initial

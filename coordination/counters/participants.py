@@ -1,64 +1,79 @@
-"""`concord.counter.add`: an addition as a branch of a transaction.
+"""The participant `concord.counter.add`, which adds to a counter in a distributed transaction.
 
-In PostgreSQL it is part of the prepared branch. Elsewhere prepare holds room for it, so that no
-bound can be in the way of the commit; the commit adds it, and an abort lets go of it.
+In PostgreSQL the addition is part of the prepared transaction. In other stores, prepare reserves
+the amount (a hold) so that no bound can block the commit. The commit adds the reserved amount, and
+an abort releases it.
 """
 
 from collections.abc import Mapping
 from typing import Any
 
 from coordination import conf, registry
-from coordination.connections.database import ConnectionLost
+from coordination.connections.django_db.database import ConnectionLost
 from coordination.counters.api import counter
-from coordination.counters.arguments import integer
-from coordination.counters.holding import CounterHolds, exceeded
-from coordination.counters.stores import counter_store
-from coordination.counters.stores.holds import counter_holds
-from coordination.counters.types import Change, Ending, Reading, Rules, Verb
+from coordination.counters.client.validation import validate_integer
+from coordination.counters.core.capacity_holds import bound_exceeded_error
+from coordination.counters.core.types import (
+    ChangeStatus,
+    CounterChange,
+    CounterOperation,
+    CounterReading,
+    CounterRules,
+)
+from coordination.counters.stores.backends import counter_holds, counter_store
+from coordination.counters.stores.protocol import CounterHolds
 from coordination.exceptions import BoundExceeded, InvalidArgument, StoreUnavailable
 from coordination.failpoints import hit
-from coordination.kernel.nearest import unknown_message
-from coordination.kernel.settings import DATABASE
-from coordination.transactions.branches.holds import (
+from coordination.kernel.settings.values import DATABASE
+from coordination.kernel.suggestions import unknown_message
+from coordination.transactions.core.types import Mode
+from coordination.transactions.participants.capacity_holds import (
     remaining_ms,
     require_applied,
     require_cancelled,
     require_held,
 )
-from coordination.transactions.context import Context
-from coordination.transactions.participants import Participant, Place, register
-from coordination.transactions.types import Mode
+from coordination.transactions.participants.context import Context
+from coordination.transactions.participants.registry import Participant, ParticipantRoute, register
 
 NAME = "concord.counter.add"
 OPTIONS = ("counter", "amount", "using", "initial", "minimum", "maximum", "shards")
 
 
-def place(args: Mapping[str, Any]) -> Place:
-    """Where the addition is made, with its rules as they are now; nothing is sent.
+def place(args: Mapping[str, Any]) -> ParticipantRoute:
+    """Decide where and how a transaction's addition to a counter will run. Does no I/O.
 
-    Raises InvalidName, InvalidArgument, NotSupportedByStore.
+    The result has the branch's database, its mode (XA on PostgreSQL, otherwise TCC), and its
+    arguments: the store, the counter's current options and the amount. Raises InvalidName,
+    InvalidArgument or NotSupportedByStore.
     """
     for option in args:
         if option not in OPTIONS:
             raise InvalidArgument(unknown_message("option", option, OPTIONS), name=NAME)
     if "counter" not in args:
-        raise InvalidArgument(f"participant {NAME!r} needs the name of a counter.", name=NAME)
-    options = {word: args[word] for word in args if word not in ("counter", "amount")}
-    found = counter(args["counter"], **options)
-    amount = integer(args.get("amount", 1), what="amount", name=found.name)
-    store = registry.settings_of(found.store)
-    return Place(
-        # Where its barrier is, or its witness.
+        raise InvalidArgument(
+            f"participant {NAME!r} needs the argument 'counter', the name of a counter.", name=NAME
+        )
+    options = {key: args[key] for key in args if key not in ("counter", "amount")}
+    target = counter(args["counter"], **options)
+    amount = validate_integer(args.get("amount", 1), what="amount", name=target.name)
+    store = registry.settings_of(target.store)
+    return ParticipantRoute(
+        # The database in which the branch records whether it has run (its barrier or witness row).
         using=store.using if store.backend == DATABASE else conf.current().transactions.using,
-        mode=Mode.XA if counter_holds(found.store) is None else Mode.TCC,
-        subject=f"{found.name}@{found.store}",
-        args={"store": found.store, "rules": [*found.rules], "amount": amount},
+        mode=Mode.XA if counter_holds(target.store) is None else Mode.TCC,
+        subject=f"{target.name}@{target.store}",
+        args={"store": target.store, "rules": [*target.rules], "amount": amount},
     )
 
 
 def reserve(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
-    """Add within the branch, or hold room. Votes no where a bound is in the way."""
-    declared, holds = Rules(*rules), counter_holds(store)
+    """Prepare a distributed transaction's addition to a counter, or vote no if a bound prevents it.
+
+    On PostgreSQL, add the amount inside the branch's database transaction. On other stores, reserve
+    the amount, so that adding it on commit cannot fail.
+    """
+    declared, holds = CounterRules(*rules), counter_holds(store)
     if holds is None:
         _add(ctx, store, declared, amount)
         return
@@ -73,44 +88,54 @@ def reserve(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
 
 
 def confirm(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
-    """Add what was held."""
-    declared = Rules(*rules)
+    """Add the amount that `reserve` reserved, after the transaction has committed."""
+    declared = CounterRules(*rules)
     state = _holds(store).apply(declared, amount, branch=ctx.branch)
     hit("effect.applied")
     require_applied(state, what=f"counter {declared.name!r} on {store!r}")
 
 
 def cancel(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
-    """Let go of what was held."""
-    declared = Rules(*rules)
+    """Release the amount that `reserve` reserved, after the transaction has aborted."""
+    declared = CounterRules(*rules)
     state = _holds(store).cancel(declared, branch=ctx.branch)
     hit("effect.cancelled")
     require_cancelled(state, what=f"counter {declared.name!r} on {store!r}")
 
 
 def ended(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
-    """The barrier remembers it now."""
-    _holds(store).forget(Rules(*rules), branch=ctx.branch)
+    """Let the store clean up what it still keeps about this branch's reservation on the counter.
+
+    This is called once the branch's outcome is saved.
+    """
+    _holds(store).forget(CounterRules(*rules), branch=ctx.branch)
 
 
-def _add(ctx: Context, store: str, rules: Rules, amount: int) -> None:
-    """In the branch's own transaction, which keeps the row locked: its witness makes it once."""
-    change = Change(Verb.ADD, ctx.branch, amount)
+def _add(ctx: Context, store: str, rules: CounterRules, amount: int) -> None:
+    """Add inside the branch's PostgreSQL transaction, which keeps the counter's row locked.
+
+    No op id is needed. The same transaction inserts a row that records the branch's commit (its
+    witness row), and that row prevents a second commit.
+    """
+    change = CounterChange(CounterOperation.ADD, ctx.branch, amount)
     try:
-        answer = counter_store(store).cell(rules).change(change)
+        result = counter_store(store).cell(rules).change(change)
     except StoreUnavailable as error:
         if isinstance(error.__cause__, ConnectionLost):
             raise
         ctx.vote_no(str(error))
-    if answer.ending is Ending.EXCEEDED:
-        stands = Reading(answer.value, answer.version)
-        ctx.vote_no(str(exceeded(rules, amount, stands, store=store)))
+    if result.status is ChangeStatus.EXCEEDED:
+        current = CounterReading(result.value, result.version)
+        ctx.vote_no(str(bound_exceeded_error(rules, amount, current, store=store)))
 
 
 def _holds(store: str) -> CounterHolds:
     holds = counter_holds(store)
     if holds is None:
-        raise InvalidArgument(f"Store {store!r} had holds when this transaction began.")
+        raise InvalidArgument(
+            f"Store {store!r} no longer supports holds (amounts reserved for a transaction). Its "
+            "settings changed after this transaction began."
+        )
     return holds
 
 
@@ -122,8 +147,8 @@ register(
         body=reserve,
         confirm=confirm,
         cancel=cancel,
-        place=place,
-        elsewhere=True,
-        ended=ended,
+        route=place,
+        external_store=True,
+        on_finished=ended,
     )
 )

@@ -1,8 +1,96 @@
-"""Celery tasks of counters, by stable names. JSON in, JSON out; each is safe to run twice."""
+"""The Celery tasks of counters. Their names are stable, they use JSON, and each is idempotent."""
 
-from coordination.answers import asked
-from coordination.counters import requests
+from collections.abc import Iterable
+from typing import Any
 
-counter_add = asked("coordination.counter.add", requests.add)
-counter_get = asked("coordination.counter.get", requests.get)
-counter_compare_and_set = asked("coordination.counter.compare_and_set", requests.compare_and_set)
+from coordination.celery_support.json_tasks import json_task
+from coordination.counters.api import counter
+from coordination.exceptions import InvalidArgument
+from coordination.kernel.suggestions import unknown_message
+
+OPTIONS = ("initial", "minimum", "maximum", "shards", "using")
+
+
+def add(
+    name: str,
+    amount: int = 1,
+    *,
+    op_id: str,
+    initial: int = 0,
+    minimum: int | None = None,
+    maximum: int | None = None,
+    shards: int = 1,
+    using: str | None = None,
+    **unknown: object,
+) -> dict[str, Any]:
+    """Add `amount` and return the new `value`. The call is idempotent per `op_id`."""
+    _reject_unknown_options(unknown, "amount", "op_id")
+    target = counter(
+        name, initial=initial, minimum=minimum, maximum=maximum, shards=shards, using=using
+    )
+    return {"value": target.add(amount, op_id=_require_op_id(op_id))}
+
+
+def get(
+    name: str,
+    *,
+    initial: int = 0,
+    minimum: int | None = None,
+    maximum: int | None = None,
+    shards: int = 1,
+    using: str | None = None,
+    **unknown: object,
+) -> dict[str, Any]:
+    """Return the `value` and, unless the counter is sharded, its `version`."""
+    _reject_unknown_options(unknown)
+    target = counter(
+        name, initial=initial, minimum=minimum, maximum=maximum, shards=shards, using=using
+    )
+    if shards != 1:
+        return {"value": target.get()}
+    value, version = target.read()
+    return {"value": value, "version": version}
+
+
+def compare_and_set(  # noqa: PLR0913
+    name: str,
+    expected: int,
+    new: int,
+    *,
+    op_id: str,
+    initial: int = 0,
+    minimum: int | None = None,
+    maximum: int | None = None,
+    shards: int = 1,
+    using: str | None = None,
+    **unknown: object,
+) -> dict[str, Any]:
+    """Set the value to `new` if it equals `expected`, and return whether it was `written`.
+
+    The call is idempotent per `op_id`.
+    """
+    _reject_unknown_options(unknown, "op_id")
+    target = counter(
+        name, initial=initial, minimum=minimum, maximum=maximum, shards=shards, using=using
+    )
+    return {"written": target.compare_and_set(expected, new, op_id=_require_op_id(op_id))}
+
+
+def _reject_unknown_options(unknown: Iterable[str], *task_options: str) -> None:
+    for option in unknown:
+        raise InvalidArgument(unknown_message("option", option, (*OPTIONS, *task_options)))
+
+
+def _require_op_id(op_id: str | None) -> str:
+    # Without an op id, a message that is delivered twice would count twice.
+    if op_id is None:
+        raise InvalidArgument(
+            "op_id cannot be None, because the change must count only once. Pass an id, or omit "
+            "op_id to use the task's id."
+        )
+    return op_id
+
+
+counter_add = json_task("coordination.counter.add", add)
+counter_get = json_task("coordination.counter.get", get)
+counter_compare_and_set = json_task("coordination.counter.compare_and_set", compare_and_set)

@@ -1,18 +1,18 @@
-"""A backend of Django's tasks framework whose tasks are messages of a queue.
+"""A backend for Django's tasks framework that sends each task as a message of a Concord queue.
 
-It is loaded on first use: Django 5.2 has no such framework, and then nothing here may need one.
+The backend is loaded on first use, because Django 5.2 may have no tasks framework installed.
 """
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
+
+from coordination.kernel.exports import lazy_exports
 
 if TYPE_CHECKING:
     from coordination.django_tasks.backend import QueueBackend
 
 __all__ = ["QueueBackend"]
 
-
-def __getattr__(name: str) -> Any:
-    if name not in __all__:
-        raise AttributeError(f"module 'coordination.django_tasks' has no attribute {name!r}")
-    return getattr(import_module("coordination.django_tasks.backend"), name)
+_MODULES = {
+    "QueueBackend": "backend",
+}
+__getattr__ = lazy_exports(__name__, _MODULES)

@@ -1,4 +1,6 @@
-"""The backend that `TASKS` names: tasks become messages, with the commit around them."""
+"""The `TASKS` backend: publishes each task as a message when the surrounding transaction
+commits.
+"""
 
 from __future__ import annotations
 
@@ -14,10 +16,9 @@ from django.db import transaction
 from django.utils import timezone
 
 from coordination import conf, registry
-from coordination.connections import blocks, tenants
-from coordination.connections.deadlines import bounded
+from coordination.connections.django_db import atomic_blocks, tenants
+from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.django_tasks import results
-from coordination.django_tasks.calls import TENANTS_HEADER, found, written
 from coordination.django_tasks.framework import (
     DEFAULT_TASK_QUEUE_NAME,
     TASK_MAX_PRIORITY,
@@ -28,12 +29,13 @@ from coordination.django_tasks.framework import (
     TaskResult,
     task_enqueued,
 )
+from coordination.django_tasks.message_body import TENANTS_HEADER, import_task, serialize_call
 from coordination.django_tasks.tables import TaskRow
 from coordination.exceptions import CoordinationError
-from coordination.kernel.nearest import unknown_message
+from coordination.kernel.suggestions import unknown_message
 from coordination.queues.api import Queue, queue
-from coordination.queues.stores import queue_store
-from coordination.queues.types import EVERYTHING, PRIORITY_MAX, Capability
+from coordination.queues.core.types import ALL_CAPABILITIES, PRIORITY_MAX, Capability
+from coordination.queues.stores.backends import queue_store
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -41,99 +43,114 @@ T = TypeVar("T")
 logger = logging.getLogger(__name__)
 
 PREFIX: Final = "tasks."
-"""Before the name of a task's queue: other messages are none of its workers' business."""
+"""The prefix of task queue names, which keeps other messages away from the task workers."""
 OPTIONS: Final = ("USING",)
-DEFAULT_LEVEL: Final = 4
-"""Priority of the message of a task that has none."""
+DEFAULT_MESSAGE_PRIORITY: Final = 4
+"""The message priority of a task with the default priority."""
 
 
 class QueueBackend(BaseTaskBackend):
-    """Tasks in the queues of one store: that of OPTIONS["USING"], else of queue `tasks.default`."""
+    """Enqueues tasks in one store: OPTIONS["USING"], or else the store of the queue
+    `tasks.default`.
+    """
 
     supports_async_task = True
     supports_get_result = True
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
-        """As Django makes it, of an entry of `TASKS`; nothing is sent."""
+        """Create the backend from an entry of `TASKS`, without any I/O."""
         super().__init__(alias, params)
         try:
-            able = queue_store(self.store).capabilities
+            capabilities = queue_store(self.store).capabilities
         except (CoordinationError, ImproperlyConfigured):
-            able = EVERYTHING  # tasks are declared by import: `check` tells of it, and `enqueue`
-        self.supports_defer = Capability.DELAY in able
-        self.supports_priority = Capability.PRIORITY in able
+            # tasks are declared at import time, so `check` and `enqueue` report the error
+            capabilities = ALL_CAPABILITIES
+        self.supports_defer = Capability.DELAY in capabilities
+        self.supports_priority = Capability.PRIORITY in capabilities
 
     @cached_property
     def store(self) -> str:
-        """Alias of the store of all its queues. Raises InvalidArgument."""
-        first = PREFIX + DEFAULT_TASK_QUEUE_NAME
-        return registry.route("queue", first, using=self.options.get("USING"))
+        """The alias of the store of all task queues. Raises InvalidArgument if it is unknown."""
+        default_queue = PREFIX + DEFAULT_TASK_QUEUE_NAME
+        return registry.route("queue", default_queue, using=self.options.get("USING"))
 
     @cached_property
     def database(self) -> str:
-        """Where results are: with the messages, or in the coordinator's database."""
+        """The alias of the database that holds task results.
+
+        This is the queue store's database, or `TRANSACTIONS["USING"]` if the store is not a
+        database.
+        """
         return queue_store(self.store).database or conf.current().transactions.using
 
     def queue(self, name: str) -> Queue:
-        """The queue in which tasks with this `queue_name` are messages."""
+        """Return the Concord queue for tasks with this `queue_name`."""
         return queue(PREFIX + name, using=self.store)
 
     def enqueue(
         self, task: Task[P, T], args: Sequence[Any], kwargs: Mapping[str, Any]
     ) -> TaskResult[P, T]:
-        """Have it performed after the commit of the `atomic()` around, or at once where is none.
+        """Enqueue the task when the surrounding `atomic()` commits, or at once outside a
+        transaction.
 
-        Raises InvalidTask, and TypeError or ValueError for arguments that are no JSON: nothing was
-        done then. Otherwise as `Queue.publish`.
+        Raises InvalidTask, or TypeError or ValueError for arguments that are not JSON-serializable;
+        nothing is enqueued then. Also raises the errors of `Queue.publish`.
         """
         self.validate_task(task)
-        if found(task.module_path).func is not task.func:
+        if import_task(task.module_path).func is not task.func:
             raise InvalidTask(
-                f"{task.module_path!r} is another task: no worker would find this one."
+                f"{task.module_path!r} resolves to another task, so no worker would find this "
+                "one. Give each task a unique module-level name."
             )
-        call = written(task, args, kwargs)
-        opened, using = blocks.entered(), self.database
-        within = using if using in opened else None
-        # Whatever can fail comes first: after an error the caller would enqueue the task again.
-        row = results.ready("", call)
-        row.pk = self.queue(task.queue_name).publish(call, within=within, **self._options(task))
-        if opened and within is None:
-            transaction.on_commit(partial(_enter, row, using=using), using=opened[0], robust=True)
-        elif opened:
-            results.enter(row, using=using)
+        call = serialize_call(task, args, kwargs)
+        open_aliases, using = atomic_blocks.open_aliases(), self.database
+        within = using if using in open_aliases else None
+        # Do everything that can fail before publishing, or the caller would enqueue the task twice.
+        row = results.new_row("", call)
+        row.pk = self.queue(task.queue_name).publish(
+            call, within=within, **self._publish_options(task)
+        )
+        if open_aliases and within is None:
+            transaction.on_commit(
+                partial(_insert_or_log, row, using=using), using=open_aliases[0], robust=True
+            )
+        elif open_aliases:
+            results.insert(row, using=using)
         else:
-            _enter(row, using=using)
-        result = results.told(row, task)
+            _insert_or_log(row, using=using)
+        result = results.to_task_result(row, task)
         task_enqueued.send_robust(sender=type(self), task_result=result)
         return result
 
     def get_result(self, result_id: str) -> TaskResult[..., Any]:
-        """How a task stands. Raises TaskResultDoesNotExist, also when it was forgotten."""
+        """Return a task's result. Raises TaskResultDoesNotExist if it is unknown or has been
+        pruned.
+        """
         return results.find(result_id, using=self.database)
 
     def check(self, **kwargs: Any) -> list[CheckMessage]:
-        """E070: no task could be enqueued with these settings."""
-        return [*super().check(**kwargs), *self._faults()]
+        """Report settings with which no task could be enqueued (E070)."""
+        return [*super().check(**kwargs), *self._settings_errors()]
 
-    def _faults(self) -> Iterator[CheckMessage]:
+    def _settings_errors(self) -> Iterator[CheckMessage]:
         where = f"TASKS[{self.alias!r}]"
         for option in self.options:
             if option not in OPTIONS:
-                said = unknown_message("option", option, OPTIONS)
-                yield Error(f"{where}['OPTIONS']: {said}", id="concord.E070")
+                message = unknown_message("option", option, OPTIONS)
+                yield Error(f"{where}['OPTIONS']: {message}", id="concord.E070")
         try:
             for name in sorted(self.queues) or [DEFAULT_TASK_QUEUE_NAME]:
                 self.queue(name)
         except (CoordinationError, ImproperlyConfigured) as error:
             yield Error(f"{where}: {error}", id="concord.E070")
 
-    def _options(self, task: Task[..., Any]) -> dict[str, Any]:
-        """Of its message."""
+    def _publish_options(self, task: Task[..., Any]) -> dict[str, Any]:
+        """Return the `publish` options for a task's message."""
         options: dict[str, Any] = {}
         if schemas := tenants.schemas():
             options["headers"] = {TENANTS_HEADER: schemas}
         if self.supports_priority:
-            options["priority"] = level(task.priority)
+            options["priority"] = message_priority(task.priority)
         if task.run_after is not None:
             # A naive time is in TIME_ZONE, whichever zone the request has activated.
             zone = task.run_after.tzinfo or timezone.get_default_timezone()
@@ -141,23 +158,33 @@ class QueueBackend(BaseTaskBackend):
         return options
 
 
-def level(priority: int) -> int:
-    """A priority from -100 to 100 as one of a message, 0 to 9.
+def message_priority(priority: int) -> int:
+    """Map a task priority (-100 to 100) to a message priority (0 to 9).
 
-    There are fewer of these, so that near ones may be the same. All above 0 come before 0, and all
-    below it later.
+    Close priorities can map to the same one, but positive priorities always run before 0 and
+    negative ones after it.
     """
     if priority > 0:
-        return DEFAULT_LEVEL + math.ceil(
-            priority * (PRIORITY_MAX - DEFAULT_LEVEL) / TASK_MAX_PRIORITY
+        return DEFAULT_MESSAGE_PRIORITY + math.ceil(
+            priority * (PRIORITY_MAX - DEFAULT_MESSAGE_PRIORITY) / TASK_MAX_PRIORITY
         )
-    return DEFAULT_LEVEL - math.ceil(priority * DEFAULT_LEVEL / TASK_MIN_PRIORITY)
+    return DEFAULT_MESSAGE_PRIORITY - math.ceil(
+        priority * DEFAULT_MESSAGE_PRIORITY / TASK_MIN_PRIORITY
+    )
 
 
-def _enter(row: TaskRow, *, using: str) -> None:
-    """Enter what is enqueued already: an error would say that it is not. Its worker enters it."""
+def _insert_or_log(row: TaskRow, *, using: str) -> None:
+    """Insert the result row of an enqueued task. Log any error instead of raising it.
+
+    An exception would wrongly suggest that the task was not enqueued. If the row is missing, the
+    worker inserts it when the task starts.
+    """
     try:
-        with bounded(using):
-            results.enter(row, using=using)
+        with statement_deadline(using):
+            results.insert(row, using=using)
     except Exception as error:  # noqa: BLE001
-        logger.warning("task %s has no result before it is begun: %s", row.pk, error)
+        logger.warning(
+            "Could not save the result row of task %s; it will be created when the task starts: %s",
+            row.pk,
+            error,
+        )

@@ -1,6 +1,6 @@
-"""Django's tasks framework: `django.tasks`, or for Django 5.2 its backport `django_tasks`.
+"""Imports Django's tasks framework: `django.tasks`, or its backport `django_tasks` on Django 5.2.
 
-The only place that knows which of the two there is. Where both are, it is Django's own.
+No other module needs to know which one is installed. If both are, Django's own is used.
 """
 
 from importlib import import_module
@@ -20,10 +20,10 @@ if TYPE_CHECKING:
     from django.tasks.signals import task_enqueued, task_finished, task_started
     from django.utils.json import normalize_json
 else:
-    _own = find_spec("django.tasks") is not None
-    if not _own and find_spec("django_tasks") is None:
+    _is_builtin = find_spec("django.tasks") is not None
+    if not _is_builtin and find_spec("django_tasks") is None:
         raise ImportError("Django's tasks need Django 6.0 or later, or the package django-tasks.")
-    _package = "django.tasks" if _own else "django_tasks"
+    _package = "django.tasks" if _is_builtin else "django_tasks"
     _tasks = import_module(_package)
     _base = import_module(f"{_package}.base")
     _exceptions = import_module(f"{_package}.exceptions")
@@ -36,12 +36,12 @@ else:
     TaskError, TaskResult = _base.TaskError, _base.TaskResult
     TaskResultStatus = _base.TaskResultStatus
     TaskResultDoesNotExist = _exceptions.TaskResultDoesNotExist
-    # The backport had another name for it up to version 0.12.
+    # The backport called it InvalidTaskError up to version 0.12.
     InvalidTask = getattr(_exceptions, "InvalidTask", None) or _exceptions.InvalidTaskError
     task, task_backends = _tasks.task, _tasks.task_backends
     task_enqueued, task_finished = _signals.task_enqueued, _signals.task_finished
     task_started = _signals.task_started
-    _json = import_module("django.utils.json" if _own else "django_tasks.utils")
+    _json = import_module("django.utils.json" if _is_builtin else "django_tasks.utils")
     normalize_json = _json.normalize_json
 
 __all__ = [

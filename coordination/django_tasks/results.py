@@ -1,8 +1,8 @@
-"""What became of tasks: rows, written by who enqueues and who performs, read as `TaskResult`.
+"""Reads and writes task results. The enqueuing process and the worker write the rows.
 
-enqueue ─▶ READY ─ begin ─▶ RUNNING ─ succeed ─▶ SUCCESSFUL, which nothing changes any more
-             ▲                 │ fail, or its worker vanished
-             └─ attempts left ─┴─ none left ─▶ FAILED ─ redriven ─▶ RUNNING …
+enqueue ─▶ READY ─ start ─▶ RUNNING ─ succeed ─▶ SUCCESSFUL (final)
+             ▲                 │ fail, or the worker's heartbeats stop
+             └─ attempts left ─┴─ none left ─▶ FAILED ─ redrive ─▶ RUNNING …
 """
 
 from __future__ import annotations
@@ -18,10 +18,9 @@ from django.db.models import QuerySet
 from django.utils import timezone
 
 from coordination import conf
-from coordination.connections.orm_isolation import read_committed, retry_read_committed
-from coordination.datetimes import for_database, for_orm, seconds_until
-from coordination.django_tasks import values
-from coordination.django_tasks.calls import Call, task_of
+from coordination.connections.django_db.orm_isolation import read_committed, retry_read_committed
+from coordination.django_tasks import value_encoding
+from coordination.django_tasks.database_retry import retry_during_outage
 from coordination.django_tasks.framework import (
     Task,
     TaskError,
@@ -29,27 +28,31 @@ from coordination.django_tasks.framework import (
     TaskResultDoesNotExist,
     TaskResultStatus,
 )
-from coordination.django_tasks.persisting import persistently
+from coordination.django_tasks.message_body import TaskCall, task_of
 from coordination.django_tasks.tables import TaskRow
-from coordination.identity import identity
-from coordination.kernel.texts import storable
+from coordination.kernel.text_sanitizer import storable
+from coordination.runtime.datetimes import for_database, for_orm, seconds_until
+from coordination.runtime.process_identity import identity
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
-HEARD_FOR: Final = timedelta(seconds=60)
-"""For so long a worker is believed to be at a task after it told so."""
-ERRORS_KEPT, TRACEBACK_MAX = 10, 16_000
+HEARTBEAT_TIMEOUT: Final = timedelta(seconds=60)
+"""A running task without a heartbeat for this long is considered to have lost its worker."""
+ERRORS_MAX, TRACEBACK_MAX = 10, 16_000
 RUNNING, READY = TaskResultStatus.RUNNING, TaskResultStatus.READY
 FAILED, SUCCESSFUL = TaskResultStatus.FAILED, TaskResultStatus.SUCCESSFUL
 
 
 class WorkerVanished(Exception):
-    """Is named in the errors of a task whose worker was killed, or lost its database."""
+    """The error recorded for a task whose worker was killed or lost its database connection.
+
+    Result rows store this class's dotted path, so it must not be moved or renamed.
+    """
 
 
-def ready(id_: str, call: Call) -> TaskRow:
-    """The row of a task that nobody has begun; nothing is written."""
+def new_row(id_: str, call: TaskCall) -> TaskRow:
+    """Return an unsaved row for a task that has not started."""
     due = call["run_after"] and for_orm(datetime.fromisoformat(call["run_after"]))
     return TaskRow(
         id=id_,
@@ -60,59 +63,70 @@ def ready(id_: str, call: Call) -> TaskRow:
         errors=[],
         receipt="",
         is_last=False,
-        forget_at=_forget_at(due),
+        forget_at=_prune_at(due),
     )
 
 
-def enter(row: TaskRow, *, using: str) -> TaskRow:
-    """Write a row that is ready, unless somebody else was faster: he wrote the same."""
-    # Inside a transaction nobody can have been, so that no error spoils it.
+def insert(row: TaskRow, *, using: str) -> TaskRow:
+    """Insert a READY row, unless a concurrent process has already inserted the same one."""
+    # Inside the enqueuing transaction no worker has the task yet, so this cannot break the
+    # transaction.
     with suppress(IntegrityError):
         row.save(using=using, force_insert=True)
     return row
 
 
-def begin(id_: str, call: Call, *, receipt: str, is_last: bool, using: str) -> TaskRow | None:
-    """The row of a task that is begun now; None when it was done: then only its ack was lost."""
+def start_attempt(
+    id_: str, call: TaskCall, *, receipt: str, is_last: bool, using: str
+) -> TaskRow | None:
+    """Mark a task as running and return its row. Return None if it has already succeeded."""
     rows = TaskRow.objects.using(using).filter(pk=id_)
-    while True:  # it may be forgotten at the same moment
-        row = persistently(
-            lambda: rows.first() or enter(ready(id_, call), using=using), using=using
+    while True:  # the row may be pruned between the read and the update
+        row = retry_during_outage(
+            lambda: rows.first() or insert(new_row(id_, call), using=using), using=using
         )
         if row.status == SUCCESSFUL:
             return None
-        if _begun(row, rows, receipt=receipt, is_last=is_last):
+        if _mark_running(row, rows, receipt=receipt, is_last=is_last):
             return row
 
 
 def succeed(row: TaskRow, value: Any, *, using: str) -> bool:
-    """It is done, also by a worker that others had given up; False when it was done before."""
+    """Record a task's success, even if its worker was presumed dead.
+
+    Return False if another attempt has already succeeded.
+    """
     row.status, row.value, row.finished_at = SUCCESSFUL, value, timezone.now()
-    row.forget_at = _forget_at()
+    row.forget_at = _prune_at()
     rows = TaskRow.objects.using(using).filter(pk=row.pk)
-    return _change(row, rows, "status", "value", "finished_at", "forget_at")
+    return _save_fields(row, rows, "status", "value", "finished_at", "forget_at")
 
 
-def fail(row: TaskRow, error: BaseException, *, for_good: bool, using: str) -> bool:
-    """An attempt has failed; False when another one has begun since, which alone counts."""
+def fail(row: TaskRow, error: BaseException, *, is_final: bool, using: str) -> bool:
+    """Record a failed attempt. Return False if a later attempt has started, which takes
+    precedence.
+    """
     _add_error(row, type(error), "".join(format_exception(error)))
-    _end_attempt(row, timezone.now(), for_good=for_good)
-    row.forget_at = _forget_at()
+    _end_attempt(row, timezone.now(), is_final=is_final)
+    row.forget_at = _prune_at()
     rows = TaskRow.objects.using(using).filter(pk=row.pk, receipt=row.receipt)
-    return _change(row, rows, "status", "errors", "finished_at", "forget_at")
+    return _save_fields(row, rows, "status", "errors", "finished_at", "forget_at")
 
 
 def find(id_: str, *, using: str) -> TaskResult[..., Any]:
-    """How a task stands. Raises TaskResultDoesNotExist; InvalidTask when there is none like it."""
+    """Return a task's result.
+
+    Raises TaskResultDoesNotExist for an unknown id, and InvalidTask if the task cannot be imported.
+    """
     row = TaskRow.objects.using(using).filter(pk=storable(str(id_))).first()
     if row is None:
         raise TaskResultDoesNotExist(id_)
-    _settle_if_vanished(row)
-    return told(row, task_of(row.call))
+    fail_if_worker_lost(row)
+    return to_task_result(row, task_of(row.call))
 
 
-def told(row: TaskRow, task: Task[P, T]) -> TaskResult[P, T]:
-    """The row in Django's words."""
+def to_task_result(row: TaskRow, task: Task[P, T]) -> TaskResult[P, T]:
+    """Convert a row to Django's `TaskResult`."""
     result: TaskResult[P, T] = TaskResult(
         task=task,
         id=row.id,
@@ -121,44 +135,46 @@ def told(row: TaskRow, task: Task[P, T]) -> TaskResult[P, T]:
         started_at=row.started_at,
         finished_at=row.finished_at,
         last_attempted_at=row.last_attempted_at,
-        args=values.decode(row.call["args"]),
-        kwargs=values.decode(row.call["kwargs"]),
+        args=value_encoding.decode(row.call["args"]),
+        kwargs=value_encoding.decode(row.call["kwargs"]),
         backend=row.call["backend"],
         errors=[TaskError(**error) for error in row.errors],
         worker_ids=list(row.workers),
     )
-    # As Django's own backends set it.
-    object.__setattr__(result, "_return_value", values.decode(row.value))
+    # Django's own backends set it in the same way.
+    object.__setattr__(result, "_return_value", value_encoding.decode(row.value))
     return result
 
 
-def hear(receipts: Mapping[str, str], *, using: str) -> None:
-    """The worker is still at these tasks: receipt → id."""
+def renew_heartbeats(receipts: Mapping[str, str], *, using: str) -> None:
+    """Renew the heartbeats of running tasks. `receipts` maps each delivery's receipt to its task
+    id.
+    """
     rows = TaskRow.objects.using(using).filter(pk__in=receipts.values(), receipt__in=receipts)
     running, until = rows.filter(status=RUNNING), _heartbeat_deadline(using)
     retry_read_committed(lambda: running.update(heard_until=until), using=using)
 
 
-def forget(*, using: str, at_most: int) -> int:
-    """Delete results whose time is over; returns how many."""
+def prune(*, using: str, at_most: int) -> int:
+    """Delete expired results and return how many were deleted."""
     now = timezone.now()
     old = TaskRow.objects.using(using).filter(forget_at__lt=now)
     old = old.exclude(status=RUNNING, heard_until__gt=now)
     with read_committed(using):
-        # Any number of workers do so at the same time.
+        # Skip locked rows, because all workers prune concurrently.
         locked = old.select_for_update(skip_locked=True).order_by("forget_at")
         ids = list(locked.values_list("pk", flat=True)[:at_most])
         return old.filter(pk__in=ids).delete()[0] if ids else 0
 
 
-def _begun(row: TaskRow, rows: QuerySet[TaskRow], *, receipt: str, is_last: bool) -> bool:
-    _settle_if_vanished(row, at_once=True)
+def _mark_running(row: TaskRow, rows: QuerySet[TaskRow], *, receipt: str, is_last: bool) -> bool:
+    fail_if_worker_lost(row, redelivered=True)
     now = timezone.now()
     row.status, row.receipt, row.is_last = RUNNING, receipt, is_last
     row.started_at, row.last_attempted_at, row.finished_at = row.started_at or now, now, None
     row.heard_until = _heartbeat_deadline(rows.db)
     row.workers.append(identity())
-    return _change(
+    return _save_fields(
         row,
         rows,
         *("status", "receipt", "is_last", "started_at", "last_attempted_at", "finished_at"),
@@ -167,39 +183,43 @@ def _begun(row: TaskRow, rows: QuerySet[TaskRow], *, receipt: str, is_last: bool
 
 
 def _heartbeat_deadline(using: str) -> datetime:
-    return for_database(datetime.now(UTC) + HEARD_FOR, using=using)
+    return for_database(datetime.now(UTC) + HEARTBEAT_TIMEOUT, using=using)
 
 
-def _settle_if_vanished(row: TaskRow, *, at_once: bool = False) -> None:
-    """Its worker would have told, had it lived; `at_once`: the queue has given it to another."""
+def fail_if_worker_lost(row: TaskRow, *, redelivered: bool = False) -> None:
+    """Mark a running task's attempt as failed if its worker appears to have died.
+
+    That is the case if the worker's heartbeat has expired, or if the caller reports that the task's
+    message was `redelivered`. The row is changed in memory only.
+    """
     if row.status != RUNNING or row.heard_until is None:
         return
-    if at_once or seconds_until(row.heard_until) < 0:
-        _add_error(row, WorkerVanished, f"{row.workers[-1]} was not heard of any more.")
-        _end_attempt(row, row.heard_until, for_good=row.is_last)
+    if redelivered or seconds_until(row.heard_until) < 0:
+        _add_error(row, WorkerVanished, f"Worker {row.workers[-1]} stopped sending heartbeats.")
+        _end_attempt(row, row.heard_until, is_final=row.is_last)
 
 
-def _end_attempt(row: TaskRow, at: datetime, *, for_good: bool) -> None:
-    row.status, row.finished_at = (FAILED, at) if for_good else (READY, None)
+def _end_attempt(row: TaskRow, at: datetime, *, is_final: bool) -> None:
+    row.status, row.finished_at = (FAILED, at) if is_final else (READY, None)
 
 
 def _add_error(row: TaskRow, kind: type[BaseException], text: str) -> None:
-    # Half a surrogate pair and a NUL are no text for every database.
+    # Some databases cannot store NUL or lone surrogates.
     traceback = text[-TRACEBACK_MAX:].replace("\x00", "").encode(errors="replace").decode()
     error = {
         "exception_class_path": f"{kind.__module__}.{kind.__qualname__}",
         "traceback": traceback,
     }
-    row.errors = [*row.errors, error][-ERRORS_KEPT:]
+    row.errors = [*row.errors, error][-ERRORS_MAX:]
 
 
-def _change(row: TaskRow, rows: QuerySet[TaskRow], *fields: str) -> bool:
-    """Write these fields, unless it was done meanwhile; waits while the database is away."""
+def _save_fields(row: TaskRow, rows: QuerySet[TaskRow], *fields: str) -> bool:
+    """Save these fields unless the task has succeeded meanwhile. Retries during an outage."""
     changes = {field: getattr(row, field) for field in fields}
-    undone = rows.exclude(status=SUCCESSFUL)
-    return persistently(lambda: undone.update(**changes), using=rows.db) == 1
+    unfinished = rows.exclude(status=SUCCESSFUL)
+    return retry_during_outage(lambda: unfinished.update(**changes), using=rows.db) == 1
 
 
-def _forget_at(due: datetime | None = None) -> datetime:
-    kept = timedelta(milliseconds=conf.current().history_ms)
-    return max(timezone.now(), due or timezone.now()) + kept
+def _prune_at(due: datetime | None = None) -> datetime:
+    retention = timedelta(milliseconds=conf.current().history_ms)
+    return max(timezone.now(), due or timezone.now()) + retention

@@ -1,4 +1,4 @@
-"""Truth of what became of Django's tasks, in the database with whose commits they are enqueued."""
+"""The table of task results, in the database whose commits enqueue the tasks."""
 
 from __future__ import annotations
 
@@ -8,32 +8,33 @@ from coordination.columns import ExactTextField
 
 
 class TaskRow(models.Model):
-    """A task that was enqueued, from then on until some time after its end.
+    """The result of one task, from when it is enqueued until some time after it finishes.
 
-    It is what `TaskResult` tells. A task whose row was forgotten is performed all the same.
+    `TaskResult` is built from this row. A task whose row has been pruned still runs.
     """
 
-    # Of its message.
+    # The id of the task's message.
     id = ExactTextField(primary_key=True, max_length=255)
-    # The body of its message.
+    # The body of the task's message.
     call = models.JSONField()
-    # As `TaskResultStatus`. One that is RUNNING and was not heard of in time is not.
+    # A `TaskResultStatus`. RUNNING is valid only until `heard_until`.
     status = models.TextField()
     enqueued_at = models.DateTimeField()
     started_at = models.DateTimeField(null=True)
     last_attempted_at = models.DateTimeField(null=True)
     finished_at = models.DateTimeField(null=True)
-    # Host and process of each attempt.
+    # The host and process of each attempt.
     workers = models.JSONField()
-    # Of attempts that failed, the last ones: `exception_class_path`, `traceback`.
+    # The most recent failures, each with `exception_class_path` and `traceback`.
     errors = models.JSONField()
     value = models.JSONField(null=True)
-    # Of the last attempt: one before it, which was too late, has no more to say.
+    # The receipt of the latest attempt. An earlier attempt can no longer record a failure.
     receipt = models.TextField()
-    # Whether that was the last one it had.
+    # Whether the latest attempt is the last one that the queue allows.
     is_last = models.BooleanField()
-    # Until then its worker is believed to be at it.
+    # When the worker's heartbeat expires.
     heard_until = models.DateTimeField(null=True)
+    # When the row may be pruned.
     forget_at = models.DateTimeField()
 
     class Meta:

@@ -1,4 +1,4 @@
-"""Fenced rows in Django's admin: a person holds no lock, so what they save is UNFENCED."""
+"""Fenced rows in the Django admin. An admin user holds no lock, so saves are UNFENCED."""
 
 from typing import Any
 
@@ -9,18 +9,26 @@ from django.http import HttpRequest
 from django.utils.crypto import salted_hmac
 
 from coordination.exceptions import ConflictError
-from coordination.fencing import overwrites
-from coordination.fencing.deleting import cascading
+from coordination.fencing.client import lost_update_check
+from coordination.fencing.client.cascade_deletes import cascading
 from coordination.fencing.model import FencedModel
 from coordination.fencing.tokens import TOKEN_MAX, UNFENCED
-from coordination.guards.forms import CONFLICT, conflict_message, extend_fieldsets, extend_form
+from coordination.guards.displayed_state_field import (
+    CONFLICT,
+    conflict_message,
+    extend_fieldsets,
+    extend_form,
+)
 
-SHOWN = "concord_shown"
-"""The hidden field: a digest of the values that the page showed."""
+DIGEST_FIELD = "concord_shown"
+"""The name of the hidden form field that holds a digest of the row's values as displayed.
+
+The digest shows whether the row changed while the admin page was open.
+"""
 
 
 class _FencedFormMixin:
-    """Refuses a page that would undo what a lock holder wrote after the page was opened."""
+    """Rejects a form submission that would overwrite a change made after the page was opened."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -32,7 +40,9 @@ class _FencedFormMixin:
                 for field in form.instance._meta.concrete_fields
                 if field.name in form.fields
             ]
-            form.initial[SHOWN] = salted_hmac(__name__, repr(shown), algorithm="sha256").hexdigest()
+            form.initial[DIGEST_FIELD] = salted_hmac(
+                __name__, repr(shown), algorithm="sha256"
+            ).hexdigest()
 
     def full_clean(self) -> None:
         """Validate the form, and check that the row still has the values that were shown."""
@@ -42,35 +52,42 @@ class _FencedFormMixin:
         if not form.is_bound or form.instance._state.adding:
             return
         # A page that an older release rendered has no digest.
-        shown = form.cleaned_data.get(SHOWN) or form.initial[SHOWN]
-        if shown != form.initial[SHOWN] or not _lock_if_unchanged(form.instance):
+        shown = form.cleaned_data.get(DIGEST_FIELD) or form.initial[DIGEST_FIELD]
+        if shown != form.initial[DIGEST_FIELD] or not _lock_if_unchanged(form.instance):
             message = conflict_message(form.instance)
             form.add_error(None, forms.ValidationError(message, code=CONFLICT))
 
 
 class FencedAdmin:
-    """Put it in front of `ModelAdmin`, for a fenced model or one that has fenced rows inline.
+    """A `ModelAdmin` mixin that lets admin users edit a `FencedModel`, directly or as an inline.
 
-    The row keeps its token, so a holder can read the admin's change and write again. A row's own
-    page is refused if a value that it showed has changed.
+    List it before `ModelAdmin` in the base classes. An admin save leaves the row's fencing token
+    unchanged, so a lock holder can read the admin's change and write again. Submitting a row's
+    change form fails if a displayed value has changed since the page was opened.
     """
 
     def get_form(
         self, request: HttpRequest, obj: Model | None = None, change: bool = False, **kwargs: Any
     ) -> Any:
-        """Return the admin's form, with the hidden field if it can change a fenced row."""
+        """Return the admin's form.
+
+        For an editable fenced row, add the hidden field that detects conflicts.
+        """
         own: Any = super()
         if self._edits_fenced_row(request, obj):
             form = kwargs.get("form") or self.form  # type: ignore[attr-defined]
-            kwargs["form"] = extend_form(form, _FencedFormMixin, SHOWN)
+            kwargs["form"] = extend_form(form, _FencedFormMixin, DIGEST_FIELD)
         return own.get_form(request, obj, change=change, **kwargs)
 
     def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:
-        """Return the admin's fieldsets, with the hidden field if they can change a fenced row."""
+        """Return the admin's fieldsets.
+
+        For an editable fenced row, add the hidden conflict field.
+        """
         own: Any = super()
         fieldsets = own.get_fieldsets(request, obj)
         if self._edits_fenced_row(request, obj):
-            return extend_fieldsets(fieldsets, SHOWN)
+            return extend_fieldsets(fieldsets, DIGEST_FIELD)
         return fieldsets
 
     def _edits_fenced_row(self, request: HttpRequest, obj: Model | None) -> bool:
@@ -79,11 +96,11 @@ class FencedAdmin:
         return isinstance(obj, FencedModel) and model_admin.has_change_permission(request, obj)
 
     def save_model(self, request: HttpRequest, obj: Model, form: Any, change: bool) -> None:
-        """Save the row of the page."""
+        """Save the object without checking its fencing token."""
         _save(obj)
 
     def save_formset(self, request: HttpRequest, form: Any, formset: Any, change: bool) -> None:
-        """Save the inline rows of the page."""
+        """Save and delete the inline objects without checking their fencing tokens."""
         for obj in formset.save(commit=False):
             _save(obj)
         with cascading(UNFENCED):
@@ -92,12 +109,12 @@ class FencedAdmin:
         formset.save_m2m()
 
     def delete_model(self, request: HttpRequest, obj: Model) -> None:
-        """Delete one row and what hangs on it."""
+        """Delete the object and everything that cascades from it."""
         with cascading(UNFENCED):
             _delete(obj)
 
     def delete_queryset(self, request: HttpRequest, queryset: QuerySet[Model]) -> None:
-        """Delete the rows of the action."""
+        """Delete the selected objects and everything that cascades from them."""
         with cascading(UNFENCED):
             if issubclass(queryset.model, FencedModel):
                 queryset = queryset.fenced(UNFENCED)  # type: ignore[attr-defined]
@@ -105,11 +122,14 @@ class FencedAdmin:
 
 
 def _lock_if_unchanged(obj: Model) -> bool:
-    """Lock the row until the admin's transaction ends. Return False if it is not as it was read."""
+    """Lock the row until the admin's transaction ends.
+
+    Return False if it changed since it was read.
+    """
     using = router.db_for_write(type(obj), instance=obj)
     try:
         with transaction.atomic(using=using):
-            overwrites.check([obj], using, overwrites.written_fields(obj), TOKEN_MAX)
+            lost_update_check.check([obj], using, lost_update_check.written_fields(obj), TOKEN_MAX)
     except ConflictError:
         return False
     return True

@@ -1,4 +1,4 @@
-"""`fenced_value`: a value in Redis that refuses a writer whose lock has passed on."""
+"""`fenced_value`: a value in Redis that rejects writes from a former holder of a lock."""
 
 import json
 import secrets
@@ -6,81 +6,93 @@ from typing import Any
 
 from coordination import conf, registry
 from coordination.exceptions import ConflictError, InvalidArgument, StaleToken
-from coordination.fencing.reads import Reads
-from coordination.fencing.stores import value_store
-from coordination.fencing.telling import telling
-from coordination.fencing.tokens import UNFENCED, Token, fence_of
-from coordination.fencing.types import Call, Stored, Written
+from coordination.fencing.client.read_tracker import ReadTracker
+from coordination.fencing.client.stale_write_reports import report_stale_writes
+from coordination.fencing.core.types import FencedReading, FencedWriteId, FencedWriteResult
+from coordination.fencing.stores.backends import value_store
+from coordination.fencing.tokens import UNFENCED, Token, validate_token
 from coordination.kernel import names
-from coordination.kernel.arguments import json_value
+from coordination.kernel.json_values import json_value
 
 VALUE_BYTES_MAX = 256 * 1024
-KEPT_MS = 20_000
-"""How long a call that nobody gave an id is remembered: far longer than it may be repeated."""
+RETRY_TTL_MS = 20_000
+"""How long the store keeps the result of a write without an op id, to recognize its retries.
+
+This is far longer than the time in which the write can be retried.
+"""
 
 
 class FencedValue:
-    """A JSON value by name, and the newest token that wrote it."""
+    """A named JSON value, stored with the newest fencing token that wrote it."""
 
     def __init__(self, name: str, *, store: str) -> None:
         self.name = name
         self.store = store
         self._values = value_store(store)
-        self._reads = Reads(store, name)
+        self._reads = ReadTracker(store, name)
 
     def get(self) -> Any:
-        """The value, None when there is none. Raises StoreUnavailable, OutcomeUnknown."""
+        """Return the value, or None if there is none. Raises StoreUnavailable or OutcomeUnknown."""
         return self.read().value
 
-    def read(self) -> Stored:
-        """The value and its token. Raises StoreUnavailable, OutcomeUnknown."""
+    def read(self) -> FencedReading:
+        """Return the value and its token. Raises StoreUnavailable or OutcomeUnknown."""
         text, token = self._values.read(self.name)
         self._reads.record_read(text)
-        return Stored(value=None if text is None else json.loads(text), token=token)
+        return FencedReading(value=None if text is None else json.loads(text), token=token)
 
     def claim(self, token: Token) -> Any:
-        """Store the token, so that every earlier holder is refused from now on; return the value.
+        """Block writes by earlier lock holders, then return the current value.
 
-        Raises as `set`, except for ConflictError.
+        This stores the fencing token `token` without changing the value. Raises the same errors as
+        `set`, except for ConflictError.
         """
-        fence = fence_of(token, what=f"claim() of fenced value {self.name!r}")
+        fence = validate_token(token, what=f"claim() of fenced value {self.name!r}")
         if fence is not UNFENCED:
             claimed = self._values.claim(self.name, fence=fence, call=_call(None))
             self._raise_if_refused(claimed, token, fence)
         return self.get()
 
-    def set(self, value: Any, *, token: Token | None = None, op_id: str | None = None) -> None:
-        """Write a JSON value with `token`: a grant, its number, or UNFENCED.
+    def set(
+        self, value: Any, *, token: Token | None = None, op_id: names.Name | None = None
+    ) -> None:
+        """Write a JSON value. `token` is a grant, its token number, or UNFENCED.
 
-        With the `op_id` of an earlier call nothing is written again; it gets that call's answer.
+        The call is idempotent per `op_id`: a repeat writes nothing and has the first call's result.
 
-        Raises StaleToken when a newer token has written, ConflictError when the value has changed
-        since the caller read it, LockLost when the grant is lost already, InvalidArgument; nothing
-        was written then. StoreUnavailable or OutcomeUnknown from the store.
+        Raises StaleToken if a newer token has written, ConflictError if the value has changed since
+        the caller read it, LockLost if the grant is already lost, and InvalidArgument. Nothing is
+        written in these cases. The store may raise StoreUnavailable or OutcomeUnknown.
         """
         if value is None:
             raise InvalidArgument(f"{self!r} cannot hold None: call delete().", name=self.name)
         text = json_value(value, what=f"fenced value {self.name!r}", bytes_max=VALUE_BYTES_MAX)
         self._write(text, token, op_id, "set()")
 
-    def delete(self, *, token: Token | None = None, op_id: str | None = None) -> None:
-        """Delete the value; its token is remembered for a week. Raises as `set`."""
+    def delete(self, *, token: Token | None = None, op_id: names.Name | None = None) -> None:
+        """Delete the value.
+
+        Its fencing token is kept for a week. Raises the same errors as `set`.
+        """
         self._write(None, token, op_id, "delete()")
 
-    def _write(self, text: str | None, token: Token | None, op_id: str | None, verb: str) -> None:
-        if op_id is not None:
-            names.validate_name(op_id, what="op_id")
-        fence = fence_of(token, what=f"{verb} of fenced value {self.name!r}")
+    def _write(
+        self, text: str | None, token: Token | None, op_id: names.Name | None, method: str
+    ) -> None:
+        op = None if op_id is None else names.validate_name_keeping_type(op_id, what="op_id")
+        fence = validate_token(token, what=f"{method} of fenced value {self.name!r}")
         number = None if fence is UNFENCED else fence
         expected = None if number is None else self._reads.expected(number)
-        written = self._values.write(
-            self.name, text, fence=number, call=_call(op_id), expected=expected
+        result = self._values.write(
+            self.name, text, fence=number, call=_call(op), expected=expected
         )
-        self._raise_if_refused(written, token, number)
+        self._raise_if_refused(result, token, number)
         self._reads.record_write(text, number)
 
-    def _raise_if_refused(self, written: Written, token: Token | None, number: int | None) -> None:
-        if written.changed:
+    def _raise_if_refused(
+        self, result: FencedWriteResult, token: Token | None, number: int | None
+    ) -> None:
+        if result.changed:
             raise ConflictError(
                 f"Fenced value {self.name!r} changed after it was read; nothing was written. Read "
                 "it again with claim(grant) and repeat the change.",
@@ -88,36 +100,36 @@ class FencedValue:
                 store=self.store,
                 reason="changed after it was read",
             )
-        if written.refused:
-            with telling(token, what=f"fenced value {self.name}"):
+        if result.refused:
+            with report_stale_writes(token, what=f"fenced value {self.name}"):
                 raise StaleToken(
-                    f"Fenced value {self.name!r} was written with token {written.standing}; "
-                    f"{number} is older and may not write any more.",
+                    f"Fenced value {self.name!r} was written with token {result.current_token}, so "
+                    f"the older token {number} is stale. Acquire the lock again before writing.",
                     name=self.name,
                     store=self.store,
-                    reason=f"token {number} is older than {written.standing}",
+                    reason=f"token {number} is older than {result.current_token}",
                     token=number,
-                    newer=written.standing,
+                    newer=result.current_token,
                 )
 
     def __repr__(self) -> str:
         return f"<FencedValue {self.name} on {self.store}>"
 
 
-def _call(op_id: str | None) -> Call:
+def _call(op_id: str | None) -> FencedWriteId:
     if op_id is None:
-        return Call(id=secrets.token_hex(12), kept_ms=KEPT_MS)
-    return Call(id=op_id, kept_ms=conf.current().op_id_ttl_ms)
+        return FencedWriteId(id=secrets.token_hex(12), result_ttl_ms=RETRY_TTL_MS)
+    return FencedWriteId(id=op_id, result_ttl_ms=conf.current().op_id_ttl_ms)
 
 
-def fenced_value(name: str, *, using: str | None = None) -> FencedValue:
-    r"""A fenced value by name; nothing is sent before `get` or `set`.
+def fenced_value(name: names.Name, *, using: str | None = None) -> FencedValue:
+    r"""Return the fenced value `name`. Does no I/O.
 
     Args:
-        name: 1 to 200 bytes, without spaces and `{}*?[]\`.
-        using: alias of its store, a Redis; DEFAULT by default.
+        name: a str, int, UUID or path. Its text is 1 to 200 bytes, without ``{}*\``.
+        using: the alias of a Redis store. The default is the DEFAULT store.
 
-    Raises InvalidName, InvalidArgument, NotSupportedByStore.
+    Raises InvalidName, InvalidArgument or NotSupportedByStore.
     """
     name = names.validate_name(name, what="fenced value's name")
     return FencedValue(name, store=registry.route("fenced", name, using=using))

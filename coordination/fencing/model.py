@@ -1,4 +1,4 @@
-"""`FencedModel`: rows that refuse a writer whose lock has passed on."""
+"""`FencedModel`: rows that reject writes from a former holder of a lock."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -9,25 +9,30 @@ from django.core import checks
 from django.db import models, router
 from django.db.models.signals import class_prepared
 
-from coordination.connections.blocks import saving
-from coordination.connections.deadlines import writing
+from coordination.connections.django_db.atomic_blocks import guarded_save
+from coordination.connections.django_db.deadlines import atomic_with_deadline
 from coordination.exceptions import ConflictError, InvalidArgument, StaleToken
-from coordination.fencing import comparing, overwrites
-from coordination.fencing.deleting import cascading, guard
+from coordination.fencing.client import lost_update_check, token_check
+from coordination.fencing.client.cascade_deletes import cascading, guard_deletes
+from coordination.fencing.client.stale_write_reports import report_stale_writes
 from coordination.fencing.queryset import FencedManager, FencedQuerySet
-from coordination.fencing.telling import telling
-from coordination.fencing.tokens import REMEDY, Fence, Token, Way, fence_of
+from coordination.fencing.tokens import REMEDY, Fence, Token, Way, validate_token
 from coordination.fencing.versioned import combine_managers
-from coordination.guarded_models import Assignment, keeps, unfiltered, unguarded_managers
-from coordination.guards import baselines, snapshots
+from coordination.guards import column_snapshots, last_read_state
 from coordination.guards.model import GuardedModel
+from coordination.guards.model_introspection import (
+    Assignment,
+    has_column,
+    unfiltered,
+    unguarded_managers,
+)
 
 
 class FencedModel(GuardedModel):
-    """A model whose rows remember the newest token they were written with.
+    """A model whose rows store the newest fencing token that wrote them.
 
-    A lock is a lease: whoever was paused past it still believes that he holds. Comparing its token
-    where the data is keeps him from overwriting what a later holder wrote.
+    A lock is a lease, and a process that pauses past its lease still believes that it holds the
+    lock. Comparing its token in the row stops it from overwriting a later holder's write.
     """
 
     fence_token = models.PositiveBigIntegerField(default=0, db_default=0, editable=False)
@@ -35,7 +40,7 @@ class FencedModel(GuardedModel):
     objects: ClassVar[FencedManager[Any]] = FencedManager()
 
     _fence: Fence | None = None
-    """With what it is being written right now."""
+    """The token of the save in progress."""
 
     class Meta:
         abstract = True
@@ -43,23 +48,23 @@ class FencedModel(GuardedModel):
         base_manager_name = "objects"
 
     def save(self, *args: Any, token: Token | None = None, **kwargs: Any) -> None:
-        """Write the row with `token`: a grant, its number, or UNFENCED.
+        """Save the row. `token` is a grant, its token number, or UNFENCED.
 
-        An UNFENCED write compares nothing and leaves the token that stands.
+        An UNFENCED save compares nothing and leaves the row's token unchanged.
 
-        Raises StaleToken when a newer token has written, ConflictError when the row was deleted
-        or a column to be written has changed since it was read, LockLost when the grant is lost
-        already, InvalidArgument without a token. In each case nothing was written.
+        Raises StaleToken if a newer token has written, ConflictError if the row was deleted or a
+        written column has changed since it was read, LockLost if the grant is already lost, and
+        InvalidArgument without a token. Nothing is written in these cases.
         """
-        fence = fence_of(token, what=f"{self._meta.label}.save()")
+        fence = validate_token(token, what=f"{self._meta.label}.save()")
         using = kwargs.get("using") or router.db_for_write(type(self), instance=self)
         checks_first = isinstance(fence, int) and self._needs_lock()
         with (
-            telling(token),
+            report_stale_writes(token),
             self._saving_to(using),
-            writing(using)
+            atomic_with_deadline(using)
             if checks_first
-            else saving(type(self), using, StaleToken, ConflictError),
+            else guarded_save(type(self), using, StaleToken, ConflictError),
             self._written_with(fence),
         ):
             if checks_first:
@@ -69,7 +74,7 @@ class FencedModel(GuardedModel):
     save.alters_data = True  # type: ignore[attr-defined]
 
     async def asave(self, *args: Any, token: Token | None = None, **kwargs: Any) -> None:
-        """`save` from asynchronous code."""
+        """Async version of `save`."""
         await sync_to_async(self.save)(*args, token=token, **kwargs)
 
     asave.alters_data = True  # type: ignore[attr-defined]
@@ -77,17 +82,20 @@ class FencedModel(GuardedModel):
     def delete(
         self, using: Any = None, keep_parents: bool = False, *, token: Token | None = None
     ) -> tuple[int, dict[str, int]]:
-        """Delete the row, and what hangs on it, with `token`. A row that is gone counts 0.
+        """Delete the row, and the rows that cascade from it, after checking `token` against each.
 
-        Raises as `save`; ConflictError when a column has changed since it was read.
+        A row that is already deleted counts as 0. Raises the same errors as `save`, with
+        ConflictError if any loaded column has changed.
         """
-        fence = fence_of(token, what=f"{self._meta.label}.delete()")
+        fence = validate_token(token, what=f"{self._meta.label}.delete()")
         assert token is not None
         using = using or router.db_for_write(type(self), instance=self)
-        with writing(using), cascading(token):
+        with atomic_with_deadline(using), cascading(token):
             if fence is not Way.UNFENCED:
-                with telling(token):
-                    overwrites.check([self], using, overwrites.written_fields(self), fence)
+                with report_stale_writes(token):
+                    lost_update_check.check(
+                        [self], using, lost_update_check.written_fields(self), fence
+                    )
             return super().delete(using=using, keep_parents=keep_parents)
 
     delete.alters_data = True  # type: ignore[attr-defined]
@@ -95,61 +103,73 @@ class FencedModel(GuardedModel):
     async def adelete(
         self, using: Any = None, keep_parents: bool = False, *, token: Token | None = None
     ) -> tuple[int, dict[str, int]]:
-        """`delete` from asynchronous code."""
+        """Async version of `delete`."""
         return await sync_to_async(self.delete)(using, keep_parents, token=token)
 
     adelete.alters_data = True  # type: ignore[attr-defined]
 
     @classmethod
     def from_db(cls, db: Any, field_names: Any, values: Any, *args: Any, **kwargs: Any) -> Self:
-        """As Django's, with a snapshot of the values for the next save to compare."""
+        """Create an instance from a database row, and remember the column values that were loaded.
+
+        The next save compares these with the row, to detect a change by another writer.
+        """
         instance = super().from_db(db, field_names, values, *args, **kwargs)
-        baselines.of(instance).snapshot = snapshots.take(zip(field_names, values, strict=False))
+        last_read_state.of(instance).snapshot = column_snapshots.take(
+            zip(field_names, values, strict=False)
+        )
         return instance
 
     @classmethod
     def check(cls, **kwargs: Any) -> list[checks.CheckMessage]:
-        """Also: no manager of it writes without a token."""
+        """Run Django's checks, and check that no manager can write without a token."""
         return [
             *super().check(**kwargs),
             *unguarded_managers(
-                cls, FencedQuerySet, fault="writes without a token", id="concord.E030"
+                cls, FencedQuerySet, problem="writes without a token", id="concord.E030"
             ),
         ]
 
     def _needs_lock(self) -> bool:
-        """Return whether one UPDATE cannot check the save: it has several tables, or two guards."""
+        """Return whether the save must lock and check the row first, instead of in a single UPDATE.
+
+        That is the case with multi-table inheritance, and for a model that is also versioned.
+        """
         concrete: Any = self._meta.concrete_model
-        return bool(concrete._meta.parents) or baselines.is_versioned(self)
+        return bool(concrete._meta.parents) or last_read_state.is_versioned(self)
 
     def _check_save(self, using: str, options: dict[str, Any]) -> None:
         assert isinstance(self._fence, int)
         if (names := options.get("update_fields")) is not None:
             names = options["update_fields"] = list(names)  # it may be a generator
         if names != [] and not options.get("force_insert"):
-            overwrites.check([self], using, overwrites.written_fields(self, names), self._fence)
+            lost_update_check.check(
+                [self], using, lost_update_check.written_fields(self, names), self._fence
+            )
 
     @contextmanager
     def _written_with(self, fence: Fence) -> Iterator[None]:
         before = {name: self.__dict__[name] for name in ("_fence",) if name in self.__dict__}
-        token = {name: self.__dict__[name] for name in (comparing.FIELD,) if name in self.__dict__}
-        baseline = baselines.of(self)
+        token = {
+            name: self.__dict__[name] for name in (token_check.FIELD,) if name in self.__dict__
+        }
+        baseline = last_read_state.of(self)
         if not baseline.snapshot and not self._state.adding:
-            # Pickled by an older release, or loaded past `from_db`: the token is all it knows.
+            # Pickled by an older release, or loaded without `from_db`: only the token is known.
             baseline.snapshot = token
         self._fence = fence
         try:
             yield
         except BaseException:
-            self.__dict__.pop(comparing.FIELD, None)
+            self.__dict__.pop(token_check.FIELD, None)
             self.__dict__.update(token)
             raise
         finally:
             del self._fence
             self.__dict__.update(before)
 
-    # Where Django writes one table. `loaddata` calls `save_base(raw=True)` past `save`, so this is
-    # the place that nothing gets around.
+    # Django calls this for each table that it writes. `loaddata` skips `save` and calls
+    # `save_base(raw=True)`, so this is the only hook that every save passes through.
 
     def _save_table(
         self,
@@ -171,13 +191,15 @@ class FencedModel(GuardedModel):
             if isinstance(self._fence, int):
                 self.fence_token = self._fence
             updated = table._save_table(*arguments)
-        names = {*update_fields, comparing.FIELD} if update_fields else None
-        fields = [each for each in overwrites.written_fields(self, names) if each.model is cls]
-        inserted = not updated and keeps(cls, comparing.FIELD)
-        overwrites.remember(self, using, fields, inserted=inserted)
+        names = {*update_fields, token_check.FIELD} if update_fields else None
+        fields = [
+            each for each in lost_update_check.written_fields(self, names) if each.model is cls
+        ]
+        inserted = not updated and has_column(cls, token_check.FIELD)
+        lost_update_check.remember(self, using, fields, inserted=inserted)
         return bool(updated)
 
-    # `returning`: Django 6 names the fields it wants back, and `_update` answers with rows.
+    # `returning`: Django 6 passes the fields to return, and `_update` then returns rows.
     def _do_update(  # type: ignore[override]
         self,
         base_qs: Any,
@@ -195,44 +217,46 @@ class FencedModel(GuardedModel):
                 rows, using, pk_val, assignments, update_fields, forced_update, *returning
             )
 
-        if not keeps(base_qs.model, comparing.FIELD):
+        if not has_column(base_qs.model, token_check.FIELD):
             written = update(base_qs, values)
-            if not written and self._lost_parent(base_qs.model, using, comparing.FIELD):
-                raise comparing.gone(type(self), using, pk_val)
+            if not written and self._lost_parent(base_qs.model, using, token_check.FIELD):
+                raise token_check.deleted_row_error(type(self), using, pk_val)
             return written
         assert self._fence is not None
         rows = unfiltered(base_qs, using)
         if isinstance(self._fence, int) and not self._needs_lock():
             written = self._write_if_unchanged(rows, values, self._fence, update)
         else:
-            written = comparing.write(rows, pk_val, values, self._fence, update)
-        if written or (baselines.is_versioned(self) and keeps(rows.model, baselines.VERSION)):
-            return written  # the version's guard reports why no row matched
+            written = token_check.write(rows, pk_val, values, self._fence, update)
+        if written or (
+            last_read_state.is_versioned(self) and has_column(rows.model, last_read_state.VERSION)
+        ):
+            return written  # VersionedModel reports why no row matched
         if self._was_read(using) and self._fence is not Way.RAW:
-            # Inserting it again would bring back what somebody deleted, perhaps with a newer token.
-            raise comparing.gone(base_qs.model, using, pk_val)
+            # Inserting it again would undo a delete, which may have used a newer token.
+            raise token_check.deleted_row_error(base_qs.model, using, pk_val)
         return None
 
     def _write_if_unchanged(
-        self, rows: Any, values: Sequence[Assignment], fence: int, update: comparing.Update
+        self, rows: Any, values: Sequence[Assignment], fence: int, update: token_check.Update
     ) -> Any:
         using, fields = rows.db, [each[0] for each in values]
-        unchanged = overwrites.conditions(self, using, fields)
+        unchanged = lost_update_check.conditions(self, using, fields)
         if unchanged == {}:
-            return comparing.write(rows, self.pk, values, fence, update)
+            return token_check.write(rows, self.pk, values, fence, update)
         if unchanged is not None:
-            written = comparing.try_write(rows.filter(**unchanged), values, fence, update)
+            written = token_check.try_write(rows.filter(**unchanged), values, fence, update)
             if written:
                 return written
-        with writing(using):
-            overwrites.check([self], using, fields, fence)
-            return comparing.write(rows, self.pk, values, fence, update)
+        with atomic_with_deadline(using):
+            lost_update_check.check([self], using, fields, fence)
+            return token_check.write(rows, self.pk, values, fence, update)
 
 
 def _guard(sender: type[models.Model], **_: object) -> None:
     if issubclass(sender, FencedModel):
-        guard(sender)
-        if baselines.is_versioned(sender):
+        guard_deletes(sender)
+        if last_read_state.is_versioned(sender):
             combine_managers(sender)
 
 

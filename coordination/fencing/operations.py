@@ -1,4 +1,4 @@
-"""`FenceTrigger`: a migration operation after which PostgreSQL itself refuses older tokens."""
+"""`FenceTrigger`: a migration operation that makes PostgreSQL itself reject older tokens."""
 
 from typing import Any
 
@@ -6,9 +6,9 @@ from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.migrations.operations.base import Operation, OperationCategory
 from django.db.migrations.state import ProjectState
 
-from coordination.fencing.comparing import FIELD
-from coordination.fencing.refusals import SQLSTATE
-from coordination.guarded_models import table_of
+from coordination.fencing.client.token_check import FIELD
+from coordination.fencing.client.trigger_errors import SQLSTATE
+from coordination.guards.model_introspection import table_of
 
 FUNCTION = f"""
 CREATE OR REPLACE FUNCTION concord_refuse_stale_token() RETURNS trigger LANGUAGE plpgsql AS $$
@@ -36,10 +36,10 @@ END $$
 
 
 class FenceTrigger(Operation):
-    """Let no UPDATE of this model's table lower its token, whoever sends it, psql included.
+    """Add a trigger that rejects any UPDATE that lowers the model's token, even from psql.
 
-    For raw SQL that sets `fence_token`; `FencedModel` compares without it. On other databases than
-    PostgreSQL it does nothing.
+    Use it for raw SQL that sets `fence_token`; `FencedModel` does not need it. It does nothing on
+    databases other than PostgreSQL.
     """
 
     reduces_to_sql = True
@@ -50,7 +50,7 @@ class FenceTrigger(Operation):
         self.model_name = model_name
 
     def state_forwards(self, app_label: str, state: ProjectState) -> None:
-        """Nothing: the models stay as they are."""
+        """Do nothing: the trigger does not change the model state."""
 
     def database_forwards(
         self,
@@ -62,7 +62,7 @@ class FenceTrigger(Operation):
         """Create the trigger."""
         names = self._names(app_label, schema_editor, to_state)
         if names is not None:
-            # Not through parameters: these are statements that take none.
+            # params=None, so that the % signs in the SQL are not read as placeholders.
             schema_editor.execute(FUNCTION, params=None)
             schema_editor.execute(CREATE.format(**names), params=None)
 
@@ -73,23 +73,23 @@ class FenceTrigger(Operation):
         from_state: ProjectState,
         to_state: ProjectState,
     ) -> None:
-        """Drop the trigger, and the function with the last one."""
+        """Drop the trigger, and also its function if no other trigger uses it."""
         names = self._names(app_label, schema_editor, to_state)
         if names is not None:
             schema_editor.execute(DROP.format(**names), params=None)
             schema_editor.execute(DROP_FUNCTION, params=None)
 
     def references_model(self, name: str, app_label: str) -> bool:
-        """Whether it is about this model."""
+        """Return whether this operation refers to the model `name`."""
         return name.lower() == self.model_name.lower()
 
     def describe(self) -> str:
-        """For `migrate`."""
+        """Return the description that `migrate` prints."""
         return f"Let the database refuse older tokens in {self.model_name}"
 
     @property
     def migration_name_fragment(self) -> str:
-        """For a migration that nobody named."""
+        """The suggested name for a migration that has only this operation."""
         return f"{self.model_name.lower()}_fence"
 
     def _names(

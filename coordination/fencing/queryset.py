@@ -1,4 +1,7 @@
-"""Querysets of fenced models: what they write, they write with a token."""
+"""The queryset of fenced models, whose writes need a token.
+
+Pickled querysets refer to this module and to `_token`, so neither may be renamed.
+"""
 
 from collections.abc import Iterable, Mapping
 from typing import Any, Literal, Self, TypeVar
@@ -7,60 +10,61 @@ from asgiref.sync import sync_to_async
 from django.db import models
 from django.db.models.utils import resolve_callables
 
-from coordination.connections.deadlines import answering, writing
+from coordination.connections.django_db.deadlines import atomic_with_deadline, translate_timeouts
 from coordination.exceptions import InvalidArgument
-from coordination.fencing import overwrites
-from coordination.fencing.comparing import FIELD, claim
-from coordination.fencing.deleting import cascading, token_of_the_cascade
-from coordination.fencing.telling import telling
-from coordination.fencing.tokens import UNFENCED, Token, Way, fence_of
-from coordination.guarded_models import table_of
+from coordination.fencing.client import lost_update_check
+from coordination.fencing.client.cascade_deletes import cascade_token, cascading
+from coordination.fencing.client.stale_write_reports import report_stale_writes
+from coordination.fencing.client.token_check import FIELD, claim
+from coordination.fencing.tokens import UNFENCED, Token, Way, validate_token
+from coordination.guards.model_introspection import table_of
 
 M = TypeVar("M", bound=models.Model)
 
 
 class FencedQuerySet(models.QuerySet[M]):
-    """`fenced(grant)` first, then what writes; without it all of that is refused.
+    """A queryset whose write methods raise InvalidArgument unless `fenced(grant)` comes first.
 
-    `update`, `bulk_update` and `delete` write all rows or none: a row with a newer token raises
-    StaleToken, and what was written before it in the same call is undone.
+    `update`, `bulk_update` and `delete` are atomic: a row with a newer token raises StaleToken, and
+    the call's earlier writes are rolled back.
     """
 
     _token: Token | None = None
 
     def fenced(self, token: Token) -> Self:
-        """The same rows, to be written with `token`: a grant, its number, or UNFENCED."""
-        fence_of(token, what=f"{self.model._meta.label}.objects.fenced()")
+        """Return a copy that writes with `token`: a grant, its token number, or UNFENCED."""
+        validate_token(token, what=f"{self.model._meta.label}.objects.fenced()")
         clone: Self = self.all()
         clone._token = token
         return clone
 
     def claim(self, *args: Any, **kwargs: Any) -> M:
-        """As `get`, but first write the token to the row, and read it from the primary database.
+        """Write the fencing token to one row, then `get` that row from the primary database.
 
-        From then on the row refuses every earlier holder, so none can change it before the save.
-        Raises StaleToken when it has a newer token, and DoesNotExist or MultipleObjectsReturned.
+        From then on the row rejects writes by earlier lock holders, so none can change it before
+        the caller saves. Raises StaleToken if the row has a newer token, and DoesNotExist or
+        MultipleObjectsReturned.
         """
         fence = self._fence("claim()")
         rows = self.filter(*args, **kwargs)
         rows._for_write = True
-        with answering(rows.db):
+        with translate_timeouts(rows.db):
             if fence is UNFENCED:
                 return rows.get()
             name = table_of(self.model, FIELD)._meta.pk.name
             key = rows.values_list(name, flat=True).get()
-            with telling(self._token):
+            with report_stale_writes(self._token):
                 claim(self.model, rows.db, [key], fence)
             return rows.get(**{name: key})
 
     async def aclaim(self, *args: Any, **kwargs: Any) -> M:
-        """`claim` from asynchronous code."""
+        """Async version of `claim`."""
         return await sync_to_async(self.claim)(*args, **kwargs)
 
     claim.alters_data = aclaim.alters_data = True  # type: ignore[attr-defined]
 
     def create(self, **kwargs: Any) -> M:
-        """Insert a row that has the token."""
+        """Insert a row with the queryset's token."""
         self._fence("create()")
         row = self.model(**kwargs)
         self._for_write = True
@@ -70,10 +74,10 @@ class FencedQuerySet(models.QuerySet[M]):
     def get_or_create(
         self, defaults: Mapping[str, Any] | None = None, **kwargs: Any
     ) -> tuple[M, bool]:
-        """As Django's; refused without a token even if there is nothing to create."""
+        """Get or create a row. Needs a token even if the row exists."""
         self._fence("get_or_create()")
         self._for_write = True
-        with answering(self.db):
+        with translate_timeouts(self.db):
             return super().get_or_create(defaults, **kwargs)
 
     def update_or_create(
@@ -82,13 +86,13 @@ class FencedQuerySet(models.QuerySet[M]):
         create_defaults: Mapping[str, Any] | None = None,
         **kwargs: Any,
     ) -> tuple[M, bool]:
-        """As Django's, the whole row being written."""
+        """Update or create a row. An update saves all of the row's fields."""
         self._fence("update_or_create()")
         defaults = defaults or {}
         self._for_write = True
-        with writing(self.db):
-            found = self.select_for_update()
-            row, created = found.get_or_create(
+        with atomic_with_deadline(self.db):
+            locked = self.select_for_update()
+            row, created = locked.get_or_create(
                 defaults if create_defaults is None else create_defaults, **kwargs
             )
             if not created:
@@ -106,78 +110,83 @@ class FencedQuerySet(models.QuerySet[M]):
         update_fields: Any = None,
         unique_fields: Any = None,
     ) -> list[M]:
-        """Insert rows that have the token; `update_conflicts` is refused."""
+        """Insert rows with the queryset's token. `update_conflicts` is not supported."""
         fence = self._fence("bulk_create()")
         if update_conflicts:
             raise InvalidArgument(
-                f"{self._what('bulk_create()')} cannot compare tokens with update_conflicts=True: "
-                "use fenced(grant).update_or_create()."
+                f"{self._method_name('bulk_create()')} cannot check fencing tokens when "
+                "update_conflicts=True. Use fenced(grant).update_or_create() instead."
             )
         rows = list(objs)
         if fence is not UNFENCED:
             for row in rows:
                 setattr(row, FIELD, fence)
         self._for_write = True
-        with answering(self.db):
+        with translate_timeouts(self.db):
             created = super().bulk_create(rows, batch_size, ignore_conflicts=ignore_conflicts)
             for row in created:
-                overwrites.remember(row, self.db, overwrites.written_fields(row), inserted=True)
+                lost_update_check.remember(
+                    row, self.db, lost_update_check.written_fields(row), inserted=True
+                )
         return created
 
     def bulk_update(
         self, objs: Iterable[M], fields: Iterable[str], batch_size: int | None = None
     ) -> int:
-        """Write the fields of all these rows, or of none.
+        """Update the fields of all these rows atomically.
 
-        Raises ConflictError when one of the columns has changed since it was read.
+        Raises ConflictError if one of the columns has changed since it was read.
         """
         fence = self._fence("bulk_update()")
         rows, names = list(objs), list(fields)
-        self._refuse_the_token(names)
+        self._reject_token_field(names)
         self._for_write = True
-        columns = overwrites.written_fields(rows[0], names) if rows else []
-        with writing(self.db):
+        columns = lost_update_check.written_fields(rows[0], names) if rows else []
+        with atomic_with_deadline(self.db):
             if fence is not UNFENCED:
-                with telling(self._token):
-                    overwrites.check(rows, self.db, columns, fence)
+                with report_stale_writes(self._token):
+                    lost_update_check.check(rows, self.db, columns, fence)
             written = super().bulk_update(rows, names, batch_size)
         for row in rows:
             if fence is not UNFENCED:
                 setattr(row, FIELD, fence)
-            overwrites.remember(row, self.db, overwrites.written_fields(row, [*names, FIELD]))
+            lost_update_check.remember(
+                row, self.db, lost_update_check.written_fields(row, [*names, FIELD])
+            )
         return written
 
     def update(self, **kwargs: Any) -> int:
-        """Write all these rows, or none; returns how many they were.
+        """Update all matching rows atomically, and return their number.
 
-        Django calls this itself where a row is deleted that others point to (SET_NULL): then it is
-        the token of `cascading`, and without any it is refused only if there are such rows.
+        Django also calls this for `on_delete=SET_NULL`, and the fencing token then comes from the
+        enclosing `cascading(token)` block. Without a token, return 0 if no row matches, and
+        raise otherwise.
         """
         self._for_write = True
         if self._token is None:
-            cascade = token_of_the_cascade()
+            cascade = cascade_token()
             if cascade is not None:
                 return self.fenced(cascade).update(**kwargs)
             if not self.exists():
                 return 0
         fence = self._fence("update()")
-        self._refuse_the_token(kwargs)
+        self._reject_token_field(kwargs)
         if fence is UNFENCED:
-            with answering(self.db):
+            with translate_timeouts(self.db):
                 return super().update(**kwargs)
-        with writing(self.db):
-            # First the tokens, by key: Django may put the conditions of an UPDATE into a subquery,
-            # which PostgreSQL does not look at again after waiting for another writer.
+        with atomic_with_deadline(self.db):
+            # Claim the rows by key first. Django may put an UPDATE's conditions in a subquery,
+            # which PostgreSQL does not evaluate again after waiting for another writer.
             keys = self._claim(fence)
             name = f"{table_of(self.model, FIELD)._meta.pk.name}__in"
             return super(FencedQuerySet, self.filter(**{name: keys})).update(**kwargs)
 
     def delete(self) -> tuple[int, dict[str, int]]:
-        """Delete all these rows, or none."""
+        """Delete all matching rows atomically."""
         fence = self._fence("delete()")
         assert self._token is not None
         self._for_write = True
-        with writing(self.db), cascading(self._token) as deletion:
+        with atomic_with_deadline(self.db), cascading(self._token) as deletion:
             if fence is not UNFENCED:
                 deletion.claim(self.model, self.db, self._keys())
             return super().delete()
@@ -188,17 +197,18 @@ class FencedQuerySet(models.QuerySet[M]):
         clone._token = self._token
         return clone
 
-    def _fence(self, verb: str) -> int | Literal[Way.UNFENCED]:
+    def _fence(self, method: str) -> int | Literal[Way.UNFENCED]:
         if self._token is None:
             raise InvalidArgument(
-                f"{self._what(verb)} needs a token: call .fenced(grant).{verb[:-1]}…) with the "
+                f"{self._method_name(method)} needs a token: call "
+                f".fenced(grant).{method[:-1]}…) with the "
                 "grant of the lock that guards it, or .fenced(UNFENCED)."
             )
-        return fence_of(self._token, what=self._what(verb))
+        return validate_token(self._token, what=self._method_name(method))
 
     def _claim(self, fence: int) -> list[Any]:
         keys = self._keys()
-        with telling(self._token):
+        with report_stale_writes(self._token):
             claim(self.model, self.db, keys, fence)
         return keys
 
@@ -206,12 +216,15 @@ class FencedQuerySet(models.QuerySet[M]):
         key = table_of(self.model, FIELD)._meta.pk.name
         return list(self.order_by().values_list(key, flat=True))
 
-    def _refuse_the_token(self, names: Iterable[str]) -> None:
+    def _reject_token_field(self, names: Iterable[str]) -> None:
         if FIELD in names:
-            raise InvalidArgument(f"{FIELD} of {self.model._meta.label} is what fenced() sets.")
+            raise InvalidArgument(
+                f"{FIELD} of {self.model._meta.label} is set by fenced(). Leave it out of the "
+                "fields to update."
+            )
 
-    def _what(self, verb: str) -> str:
-        return f"{self.model._meta.label}.objects.{verb}"
+    def _method_name(self, method: str) -> str:
+        return f"{self.model._meta.label}.objects.{method}"
 
 
 FencedManager = models.Manager.from_queryset(FencedQuerySet)

@@ -1,4 +1,4 @@
-"""With which token something is written: checked before anything is sent."""
+"""Validation of the token that a write passes. It runs before any I/O."""
 
 from enum import Enum
 from typing import Final, Literal, Protocol
@@ -7,45 +7,51 @@ from coordination.exceptions import InvalidArgument
 from coordination.kernel.reprs import short_repr
 
 TOKEN_MAX = 2**53 - 1
-REMEDY = "pass the grant of the lock that guards it, or UNFENCED to write without a comparison"
+REMEDY = (
+    "pass the grant of the lock that guards the data, or UNFENCED to write without checking the "
+    "fencing token"
+)
 
 
 class Way(Enum):
-    """How something is written that no token speaks for."""
+    """The ways to write without a fencing token.
+
+    Pickles refer to this class, so do not rename it.
+    """
 
     UNFENCED = "UNFENCED"
-    """By the caller's explicit word."""
+    """The caller explicitly opted out of fencing."""
     RAW = "RAW"
-    """By `loaddata`: the row comes with the token it had when it was dumped."""
+    """`loaddata` writes the row with the token that it had when it was dumped."""
 
     def __repr__(self) -> str:
         return self.value
 
 
 UNFENCED: Final = Way.UNFENCED
-"""Write without comparing tokens; the token that stands stays."""
+"""Write without comparing tokens, and leave the stored token unchanged."""
 
 
-class Holding(Protocol):
-    """What `lock(…).acquire()` returns, as far as it matters here."""
+class FencingGrant(Protocol):
+    """The part of a lock's grant that fencing needs."""
 
     @property
     def token(self) -> int: ...
 
     def ensure_held(self) -> None:
-        """Raise LockLost unless this process may still rely on it."""
+        """Raise LockLost unless this process still holds the lock."""
 
 
-Token = Holding | int | Literal[Way.UNFENCED]
-"""What users pass."""
+Token = FencingGrant | int | Literal[Way.UNFENCED]
+"""The token argument of the public API."""
 Fence = int | Way
-"""What is compared."""
+"""A validated token."""
 
 
-def fence_of(token: Token | None, *, what: str) -> int | Literal[Way.UNFENCED]:
-    """The number to compare, or UNFENCED.
+def validate_token(token: Token | None, *, what: str) -> int | Literal[Way.UNFENCED]:
+    """Return the token's number, or UNFENCED.
 
-    Raises InvalidArgument for what is no token, LockLost for a grant that is lost already.
+    Raises InvalidArgument for an invalid token, and LockLost for a grant that is already lost.
     """
     if token is None:
         raise InvalidArgument(f"{what} needs a token: {REMEDY}.")

@@ -11,14 +11,17 @@ M = TypeVar("M", bound=models.Model)
 
 
 class FencedVersionedQuerySet(FencedQuerySet[M], VersionedQuerySet[M]):  # type: ignore[override]
-    """Writes need a token and advance the version."""
+    """A queryset whose writes need a fencing token and also increment the row's version."""
 
 
 FencedVersionedManager = models.Manager.from_queryset(FencedVersionedQuerySet)
 
 
 def combine_managers(model: type[models.Model]) -> None:
-    """Replace an inherited `objects` that has only one of the two guards."""
+    """Give a fenced and versioned model an `objects` manager that checks both token and version.
+
+    A custom `objects` manager is left in place.
+    """
     inherited = model._meta.managers_map.get("objects")
     is_own = any(manager.name == "objects" for manager in model._meta.local_managers)
     if not is_own and type(inherited) in (FencedManager, VersionedManager):

@@ -1,1 +1,3 @@
-"""What fenced and versioned models share: the state an instance read, and rollbacks of it."""
+"""What fenced and versioned models share: the state that an instance read, and rollback
+tracking.
+"""

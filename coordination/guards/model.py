@@ -7,38 +7,41 @@ from typing import Any, Self
 
 from django.db import connections, models, router
 
-from coordination.guarded_models import row_key, table_of
-from coordination.guards import baselines
+from coordination.guards import last_read_state
+from coordination.guards.model_introspection import row_key, table_of
 
 _loaded: ContextVar[list[Any] | None] = ContextVar("concord_refreshed", default=None)
 """Collects the instances that are loaded during `refresh_from_db`."""
 
 
 class GuardedModel(models.Model):
-    """A model whose instances keep a baseline: the state of the row that they last saw."""
+    """A model whose instances remember the row state that they last read, to detect conflicts."""
 
     class Meta:
         abstract = True
 
     def __getstate__(self) -> dict[str, Any]:
-        dumped = baselines.dump(self)
+        dumped = last_read_state.dump(self)
         state: dict[str, Any] = super().__getstate__()
-        setattr(state["_state"], baselines.ATTRIBUTE, dumped)
+        setattr(state["_state"], last_read_state.ATTRIBUTE, dumped)
         return state
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         own: Any = super()
         own.__setstate__(state)
-        dumped = getattr(self._state, baselines.ATTRIBUTE, None)
+        dumped = getattr(self._state, last_read_state.ATTRIBUTE, None)
         if isinstance(dumped, dict):
-            baselines.load(self, dumped)
+            last_read_state.load(self, dumped)
 
     def refresh_from_db(
         self, using: Any = None, fields: Any = None, *args: Any, **kwargs: Any
     ) -> None:
-        """As Django's. The reloaded values become the ones that the next save is based on."""
+        """Reload the instance.
+
+        The reloaded values become the ones that the next save is based on.
+        """
         loaded: list[Any] = []
-        baselines.apply_outcomes(self)
+        last_read_state.apply_outcomes(self)
         reset = _loaded.set(loaded)
         try:
             super().refresh_from_db(using, fields, *args, **kwargs)
@@ -53,15 +56,24 @@ class GuardedModel(models.Model):
 
     @classmethod
     def from_db(cls, *args: Any, **kwargs: Any) -> Self:
-        """As Django's."""
+        """Create an instance from a database row.
+
+        If `refresh_from_db` is running, also record the new instance, so that its remembered column
+        values can be copied to the instance being refreshed.
+        """
         instance = super().from_db(*args, **kwargs)
         if (loaded := _loaded.get()) is not None:
             loaded.append(instance)
         return instance
 
     def _refreshed(self, fresh: "GuardedModel") -> None:
-        """Update the baseline after `refresh_from_db` has copied the values of `fresh`."""
-        baseline, theirs = baselines.of(self), baselines.of(fresh)
+        """Update this instance's last read row state after `refresh_from_db`.
+
+        `fresh` is the temporary instance that Django loaded. After a full reload, its column
+        snapshot and pending rollback state replace this instance's. After a partial reload, only
+        the reloaded columns are merged in.
+        """
+        baseline, theirs = last_read_state.of(self), last_read_state.of(fresh)
         if self.get_deferred_fields() >= fresh.get_deferred_fields():
             baseline.snapshot = theirs.snapshot
             baseline.undo, baseline.unconfirmed = theirs.undo, None
@@ -86,15 +98,18 @@ class GuardedModel(models.Model):
         return not self._state.adding and self._comes_from(using)
 
     def _lost_parent(self, parent: type[models.Model], using: str, guard: str) -> bool:
-        """After an UPDATE of `parent` matched no row: return whether the guarded row was deleted.
+        """Return whether an UPDATE of the table of `parent` that matched no row means a deleted
+        row.
 
-        Django would insert the parent again, and then its children without any comparison.
+        This matters with multi-table inheritance: Django would otherwise insert the parent row
+        again, and then the child rows without checking the token or version. `guard` is the name of
+        that token or version field.
         """
         return self._was_read(using) and issubclass(table_of(type(self), guard), parent)
 
     @contextmanager
     def _saving_to(self, using: str) -> Iterator[None]:
-        baselines.resolve(self)
+        last_read_state.resolve(self)
         source = self._state.db
         if source == using or not self._was_read(using):
             yield

@@ -1,1 +1,1 @@
-"""Lets services that share neither database nor broker call this project's participants by HTTP."""
+"""An HTTP endpoint through which other services call this project's transaction participants."""

@@ -1,4 +1,4 @@
-"""One address for every participant; include it where callers are to find it."""
+"""The single URL that serves all participants. Include it in the project's URLconf."""
 
 from django.urls import path
 

@@ -1,4 +1,4 @@
-"""The address that other services call: opens what is signed, has it done, signs the answer."""
+"""The view that other services call. It verifies the request, handles it and signs the response."""
 
 import json
 import logging
@@ -9,22 +9,23 @@ from django.http import HttpRequest, HttpResponse
 from django.views.decorators.csrf import csrf_exempt
 from django.views.decorators.http import require_POST
 
-from coordination import clock, conf
+from coordination import conf
 from coordination.connections import tracing
 from coordination.exceptions import BadSignature
-from coordination.http import calls
-from coordination.http.calls import Reply
+from coordination.http import branch_handler
+from coordination.http.branch_handler import BranchResponse
 from coordination.kernel import http_signatures
-from coordination.kernel.http_signatures import Request
+from coordination.kernel.http_signatures import SignedRequest
 from coordination.kernel.reprs import short_repr
-from coordination.kernel.settings import HttpCaller
+from coordination.kernel.settings.values import HttpCaller
+from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
 
 BODY_BYTES_MAX = 1024 * 1024
 
 
-# What is signed cannot be forged by a page, and a branch is prepared outside any transaction.
+# The signature rules out CSRF, and a branch must be prepared outside any database transaction.
 @csrf_exempt
 @login_not_required
 @require_POST
@@ -32,29 +33,36 @@ BODY_BYTES_MAX = 1024 * 1024
 def participants(request: HttpRequest) -> HttpResponse:
     """Prepare, commit or cancel one branch of a caller's transaction.
 
-    Answers 401 without a signature to what no caller may have signed, 413 to what is too large
-    or does not tell its length.
+    Respond with an unsigned 401 if the signature is not valid, and with 413 if the body is too
+    large or has no Content-Length.
     """
     size = request.headers.get("Content-Length", "")
     if not size.isdecimal() or int(size) > BODY_BYTES_MAX:
         return HttpResponse(status=413)
     try:
-        opened, caller = _opened(request)
+        verified, caller = _verify(request)
     except BadSignature as error:
-        logger.error("refused a call: %s", error)  # noqa: TRY400 - no fault of ours
+        logger.error("Rejected an HTTP participant request: %s", error)  # noqa: TRY400
         return HttpResponse(status=401)
-    secret = caller.keys[opened.key]
-    reply = calls.perform(opened, caller, traceparent=request.headers.get(tracing.HEADER))
-    return _signed(reply, opened.signature(secret), secret)
+    secret = caller.keys[verified.key]
+    reply = branch_handler.handle_request(
+        verified, caller, traceparent=request.headers.get(tracing.HEADER)
+    )
+    return _signed_response(reply, verified.signature(secret), secret)
 
 
-def _opened(request: HttpRequest) -> tuple[Request, HttpCaller]:
-    """What was signed, and by whom. Raises BadSignature."""
+def _verify(request: HttpRequest) -> tuple[SignedRequest, HttpCaller]:
+    """Verify the request's signature, and return the request and its caller.
+
+    Raises BadSignature.
+    """
     sender = http_signatures.sender_of(request.headers)
     caller = conf.current().http_callers.get(sender)
     if caller is None:
-        raise BadSignature(f"{short_repr(sender, 40)} is no key of COORDINATION['HTTP_CALLERS'].")
-    opened = http_signatures.verified(
+        raise BadSignature(
+            f"The sender {short_repr(sender, 40)} is not listed in COORDINATION['HTTP_CALLERS']."
+        )
+    verified = http_signatures.verify_request(
         request.headers,
         caller.keys,
         method=request.method or "",
@@ -62,12 +70,12 @@ def _opened(request: HttpRequest) -> tuple[Request, HttpCaller]:
         body=request.body,
         now_ms=clock.time_ns() // 1_000_000,
     )
-    return opened, caller
+    return verified, caller
 
 
-def _signed(reply: Reply, request: str, secret: str) -> HttpResponse:
-    body = json.dumps(dict(reply.told)).encode()
-    signature = http_signatures.answer_signature(
+def _signed_response(reply: BranchResponse, request: str, secret: str) -> HttpResponse:
+    body = json.dumps(dict(reply.body)).encode()
+    signature = http_signatures.response_signature(
         secret, request=request, status=reply.status, body=body
     )
     headers = {http_signatures.SIGNATURE: signature}

@@ -1,1 +1,1 @@
-"""Pure values and calculations: no Django, no client library, no clock, no randomness."""
+"""Pure values and functions that all primitives share: no Django, I/O, clock or randomness."""

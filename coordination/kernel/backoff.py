@@ -1,18 +1,18 @@
-"""How long to wait before trying again."""
+"""Exponential backoff with jitter."""
 
 
 def backoff_ms(attempt: int, *, base_ms: int, cap_ms: int, uniform: float) -> int:
-    """Return the pause after the given failed attempt, in milliseconds.
+    """Return the delay after a failed attempt, in milliseconds.
 
-    The pause doubles with each attempt up to ``cap_ms``; jitter then takes between half and all
-    of it, so that many retriers spread out yet none retries at once.
+    The delay doubles with each attempt, up to ``cap_ms``. Jitter then picks between half and all of
+    it, so that callers spread out but none retries immediately.
 
     Args:
-        attempt: how many attempts have failed, from 1.
-        base_ms: the pause after the first.
-        cap_ms: the longest pause.
-        uniform: a number in [0, 1) from the caller's source of randomness.
+        attempt: the number of failed attempts, from 1.
+        base_ms: the delay after the first failure.
+        cap_ms: the longest delay.
+        uniform: a random number in [0, 1), which the caller supplies.
     """
-    # Beyond 2**32 the cap rules; an unbounded shift would build enormous integers.
+    # Beyond 2**32 the cap applies anyway, and an unbounded shift would build huge integers.
     full_ms = min(cap_ms, base_ms << min(max(attempt, 1) - 1, 32))
     return round(full_ms / 2 + full_ms / 2 * uniform)

@@ -1,4 +1,4 @@
-"""Functions of others that are called here: what they take, and that a call does their work."""
+"""Inspects user-supplied functions: their signatures, and whether calling them runs their code."""
 
 import functools
 import inspect
@@ -11,35 +11,35 @@ from coordination.exceptions import InvalidArgument
 T = TypeVar("T")
 
 
-def require_plain(function: Callable[..., Any], *, what: str) -> None:
-    """Raise InvalidArgument for a function whose call runs nothing: `async def`, or a generator.
+def require_sync_function(function: Callable[..., Any], *, what: str) -> None:
+    """Raise InvalidArgument for an `async def` or a generator function.
 
-    It would be taken for done, and none of its work were.
+    Calling one runs none of its code, but Concord would treat the work as done.
     """
-    named = f"{what} {getattr(function, '__qualname__', repr(function))!s:.80}"
+    label = f"{what} {getattr(function, '__qualname__', repr(function))!s:.80}"
     if inspect.iscoroutinefunction(function):
         raise InvalidArgument(
-            f"{named} is an async function, and nobody awaits it here: pass a plain one, or "
-            "asgiref's async_to_sync of it."
+            f"{label} is an async function, which is not awaited here. Pass a sync function, or "
+            "wrap it in asgiref's async_to_sync."
         )
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise InvalidArgument(
-            f"{named} is a generator, and nobody goes through it here: pass a function without "
-            "yield."
+            f"{label} is a generator, which is not iterated here. Pass a function without yield."
         )
 
 
-def require_done(result: T, *, what: str) -> T:
-    """The result of a call; raises InvalidArgument for one of which nothing has run.
+def require_eager_result(result: T, *, what: str) -> T:
+    """Return `result`, or raise InvalidArgument if it is a lazy object whose code has not run.
 
-    A decorator or a lambda around an `async def` looks plain to `require_plain`.
+    Lazy objects are awaitables, generators and `@contextmanager` objects. This catches a decorator
+    or lambda around an `async def`, which passes `require_sync_function`.
     """
     if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
         if inspect.iscoroutine(result):
-            result.close()  # or Python warns of it, too
+            result.close()  # avoids Python's "never awaited" warning
         raise InvalidArgument(
-            f"{what} returned a {type(result).__name__}, of which nothing has run: wrap async code "
-            "in asgiref's async_to_sync."
+            f"{what} returned a {type(result).__name__}, so its code has not run. Wrap async "
+            "code in asgiref's async_to_sync."
         )
     if generator_of(result) is not None:
         raise InvalidArgument(
@@ -55,10 +55,10 @@ def generator_of(result: object) -> object | None:
 
 
 def layers(function: Any, *, decorators: bool) -> Iterator[Any]:
-    """Yield `function` and the callables behind it: of partials, methods and callable objects.
+    """Yield `function` and each callable that it wraps as a partial, method or callable object.
 
-    With `decorators`, also follow `__wrapped__`. A decorator may return something else than the
-    function that it wraps, so those layers are only a hint.
+    With `decorators`, also follow `__wrapped__`. A decorator may return a different kind of result
+    than the function that it wraps, so those layers are only a hint.
     """
     for _ in range(sys.getrecursionlimit()):  # `__wrapped__` may be circular
         yield function
@@ -75,7 +75,7 @@ def layers(function: Any, *, decorators: bool) -> Iterator[Any]:
 
 
 def signature(function: Callable[..., Any]) -> inspect.Signature:
-    """Its signature, also where an annotation names what only type checkers import."""
+    """Return a function's signature, even if an annotation names a TYPE_CHECKING-only import."""
     if sys.version_info >= (3, 14):
         from annotationlib import Format
 

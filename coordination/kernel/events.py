@@ -1,4 +1,4 @@
-"""One fact a store recorded."""
+"""The event that a store records for each state change."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -8,26 +8,26 @@ from typing import Any
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Event:
-    """One fact a store recorded about one object."""
+class StoreEvent:
+    """One state change of one object, as its store recorded it."""
 
     kind: str
-    """What happened: ``<noun>.<past participle>``, e.g. ``branch.voted``."""
+    """What happened, as ``<noun>.<past participle>``, such as ``branch.voted``."""
     object: str
-    """What kind of thing it happened to, e.g. ``transaction``."""
+    """The type of the object, such as ``transaction``."""
     name: str
-    """Which one, e.g. the gid."""
+    """The object's name or id, such as the gid."""
     version: int
-    """Version of that object after the fact; gapless, from 1."""
+    """The object's version after the event. Versions start at 1 and have no gaps."""
     at: datetime
-    """When, by the store's clock; aware."""
+    """The time of the event on the store's clock, as an aware datetime."""
     node: str
     actor: str = ""
-    """The person who caused it; empty when no person did."""
+    """The user who caused the event, or "" if it was not a manual action."""
     data: Mapping[str, Any] = field(default_factory=lambda: MappingProxyType({}))
 
     @property
     def era(self) -> int:
-        """Of the history it is from; every loss of events begins another."""
+        """The event stream's generation, stored as "era". It rises when events are lost."""
         era = self.data.get("era", 0)
         return era if isinstance(era, int) else 0

@@ -1,8 +1,8 @@
-"""Signed HTTP requests and answers, version 1: what is signed, and whether it is right.
+"""Signs and verifies HTTP requests and responses between services (version 1).
 
-HMAC-SHA256 (RFC 2104) over lines of text, none of which can hold a line feed. The signature of an
-answer holds the request's, so it can be the answer to nothing else. `docs/http-participants.md` is
-this in words, with examples that a test keeps true.
+A signature is an HMAC-SHA256 (RFC 2104) over lines of text, none of which can contain a line feed.
+A response's signature covers the request's, so it is valid for no other request.
+`docs/guides/http-participants.md` is the specification, and a test checks its examples.
 """
 
 import hashlib
@@ -12,38 +12,38 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from coordination.exceptions import BadSignature
-from coordination.kernel.envelopes import SKEW_MS_MAX, Keys
 from coordination.kernel.reprs import short_repr
+from coordination.kernel.signed_envelopes import SKEW_MS_MAX, Keys
 
 FROM, KEY, NONCE = "Concord-From", "Concord-Key", "Concord-Nonce"
 ISSUED, EXPIRES, SIGNATURE = "Concord-Issued", "Concord-Expires", "Concord-Signature"
 TTL_MS = 300_000
-"""How long a request may be under way: nothing queues it, so only clocks need the room."""
+"""How long a request is valid. Requests are not queued, so this only allows for clock skew."""
 
-_REQUEST, _ANSWER, _SCHEME = "concord-http-1", "concord-http-answer-1", "v1="
+_REQUEST, _RESPONSE, _SCHEME = "concord-http-1", "concord-http-answer-1", "v1="
 _NUMBER = re.compile(r"[0-9]{1,16}")
 _NONCE = re.compile(r"[!-~]{16,100}")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Request:
-    """What is signed of a request."""
+class SignedRequest:
+    """The signed parts of a request."""
 
     method: str
     target: str
-    """Path and query, as they stand in the request line."""
+    """The path and query, as they appear in the request line."""
     sender: str
-    """Node."""
+    """The sender's node name."""
     key: str
-    """Id of the key that signs."""
+    """The id of the signing key."""
     nonce: str
     issued_ms: int
     expires_ms: int
-    """Since the epoch, by the sender's clock."""
+    """Milliseconds since the epoch, on the sender's clock."""
     body: bytes
 
     def headers(self, secret: str) -> dict[str, str]:
-        """The headers that sign it."""
+        """Return the HTTP headers that sign this request."""
         return {
             FROM: self.sender,
             KEY: self.key,
@@ -54,7 +54,7 @@ class Request:
         }
 
     def signature(self, secret: str) -> str:
-        """Its signature by a secret, with the version in front."""
+        """Return the request's signature, prefixed with the version."""
         return _signature(
             secret,
             *(_REQUEST, self.method, self.target, self.sender, self.key, self.nonce),
@@ -63,9 +63,9 @@ class Request:
 
 
 def sender_of(headers: Mapping[str, str]) -> str:
-    """Who a request says that it is from: whose keys are to prove it.
+    """Return the unverified sender of a request, so that the caller can look up its keys.
 
-    Raises BadSignature where it says nothing.
+    Raises BadSignature if the header is missing.
     """
     sender = headers.get(FROM)
     if not sender:
@@ -73,7 +73,7 @@ def sender_of(headers: Mapping[str, str]) -> str:
     return sender
 
 
-def verified(
+def verify_request(
     headers: Mapping[str, str],
     keys: Keys,
     *,
@@ -81,28 +81,28 @@ def verified(
     target: str,
     body: bytes,
     now_ms: int,
-) -> Request:
-    """The request, if one of `keys` signed it and it has not expired.
+) -> SignedRequest:
+    """Return the request if one of `keys` signed it and it has not expired.
 
-    Raises BadSignature.
+    Raises BadSignature otherwise.
     """
-    request = Request(
+    request = SignedRequest(
         method=method,
         target=target,
         sender=sender_of(headers),
         key=headers.get(KEY, ""),
-        nonce=_matching(headers, NONCE, _NONCE),
-        issued_ms=int(_matching(headers, ISSUED, _NUMBER)),
-        expires_ms=int(_matching(headers, EXPIRES, _NUMBER)),
+        nonce=_read_header(headers, NONCE, _NONCE),
+        issued_ms=int(_read_header(headers, ISSUED, _NUMBER)),
+        expires_ms=int(_read_header(headers, EXPIRES, _NUMBER)),
         body=body,
     )
-    # An unknown key costs the same time as a wrong signature.
+    # An unknown key takes as long as a wrong signature.
     expected = request.signature(keys.get(request.key, ""))
-    given = headers.get(SIGNATURE, "")
-    right = hmac.compare_digest(expected.encode(), given.encode(errors="replace"))
-    if not right or request.key not in keys:
+    signature = headers.get(SIGNATURE, "")
+    matches = hmac.compare_digest(expected.encode(), signature.encode(errors="replace"))
+    if not matches or request.key not in keys:
         raise BadSignature(
-            f"a request from {short_repr(request.sender, 40)} is not signed by a key of it."
+            f"a request from {short_repr(request.sender, 40)} is not signed by a key of that node."
         )
     if now_ms > request.expires_ms:
         late_s = (now_ms - request.expires_ms) / 1000
@@ -110,26 +110,32 @@ def verified(
     if request.issued_ms > now_ms + SKEW_MS_MAX:
         early_s = (request.issued_ms - now_ms) / 1000
         raise BadSignature(
-            f"a request from {request.sender!r} is of {early_s:.0f} s from now; look at the clocks."
+            f"a request from {request.sender!r} is dated {early_s:.0f} s in the future; "
+            "synchronize the clocks of both services."
         )
     return request
 
 
-def answer_signature(secret: str, *, request: str, status: int, body: bytes) -> str:
-    """The signature of an answer to the request that has the signature `request`."""
-    return _signature(secret, _ANSWER, request, str(status), _digest(body))
+def response_signature(secret: str, *, request: str, status: int, body: bytes) -> str:
+    """Return the signature of a response to the request whose signature is `request`."""
+    return _signature(secret, _RESPONSE, request, str(status), _digest(body))
 
 
-def is_answer(secret: str, given: str, *, request: str, status: int, body: bytes) -> bool:
-    """Whether `given` signs this answer to that request."""
-    expected = answer_signature(secret, request=request, status=status, body=body)
-    return hmac.compare_digest(expected.encode(), given.encode(errors="replace"))
+def is_valid_response(
+    secret: str, signature: str, *, request: str, status: int, body: bytes
+) -> bool:
+    """Return whether `signature` is the correct signature of a response's `status` and `body`.
+
+    `request` is the signature of the request that the response answers.
+    """
+    expected = response_signature(secret, request=request, status=status, body=body)
+    return hmac.compare_digest(expected.encode(), signature.encode(errors="replace"))
 
 
-def _matching(headers: Mapping[str, str], name: str, pattern: re.Pattern[str]) -> str:
+def _read_header(headers: Mapping[str, str], name: str, pattern: re.Pattern[str]) -> str:
     value = headers.get(name, "")
     if pattern.fullmatch(value) is None:
-        raise BadSignature(f"the header {name} is {short_repr(value, 40)}.")
+        raise BadSignature(f"the header {name} has the invalid value {short_repr(value, 40)}.")
     return value
 
 

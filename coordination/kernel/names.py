@@ -1,46 +1,128 @@
-"""The rules for names, aliases and nodes."""
+"""Validates the names of locks, counters, queues and nodes, and quotes names inside keys."""
 
 import re
 from functools import lru_cache
+from pathlib import PurePath
+from uuid import UUID
 
 from coordination.exceptions import InvalidName
 from coordination.kernel.reprs import short_repr
 
+Name = str | int | UUID | PurePath
+"""A name, op id, group or key in the public API. Concord uses its text, so 7 and "7" are equal."""
+
 NAME_BYTES_MAX = 200
 
-NODE_PATTERN = re.compile(r"[a-z0-9][a-z0-9-]{0,15}")
-"""A node's name starts every gid and queue name, so it is short and plain."""
+NODE_PATTERN = re.compile(r"[a-z0-9][a-z0-9_-]{0,15}")
+"""A node's name prefixes its gids and Celery queues, so it must be short and simple."""
 
-# Braces choose a Redis hash slot; the others are wildcards of KEYS, ACL rules and routes.
-_RESERVED = frozenset("{}*?[]\\")
+# Braces select a Redis hash slot and quote names in keys. The others are the wildcard and the
+# escape character of routes, filters and Redis ACL rules.
+_RESERVED = frozenset("{}*\\")
+_NOT_IN_IDENTIFIERS = frozenset(" ?[]")
+_INT_BITS_MAX = 1000
+"""The most bits of an int that is converted to text for use as a name.
+
+An int of this size is already too long for a valid name. Python refuses to convert a far larger int
+to text.
+"""
+
+
+def name_text(value: object) -> str | None:
+    """Return the text of a str, int, UUID or path, or None for any other value."""
+    if isinstance(value, str):
+        # An f-string formats a member of `class Names(str, Enum)` as "Names.ORDERS".
+        return str.__str__(value)
+    if isinstance(value, UUID):
+        return str(value)
+    if isinstance(value, PurePath):
+        return value.as_posix()
+    if isinstance(value, int) and not isinstance(value, bool):
+        return int.__repr__(value) if value.bit_length() <= _INT_BITS_MAX else None
+    return None
 
 
 def validate_name(name: object, *, what: str = "name") -> str:
-    """Return ``name``, as a plain str, when it obeys the rules for names.
+    """Return the text of ``name``, which is a str, an int, a UUID or a path.
 
-    A name is 1 to 200 bytes of UTF-8: printable, without spaces and without ``{ } * ? [ ] \\``.
+    A name is 1 to 200 bytes of printable UTF-8, without ``{ } * \\`` and without a space at its
+    start or end.
 
     Raises:
-        InvalidName: it does not; the message names the value and the rule.
+        InvalidName: the name is invalid. The message names the value and the rule.
+    """
+    text = name if type(name) is str else name_text(name)
+    if text is None:
+        raise InvalidName(
+            f"{what} must be a str, an int, a UUID or a path, not {type(name).__name__}: "
+            f"{short_repr(name)}."
+        )
+    problem = _find_problem(text)
+    if problem is not None:
+        raise InvalidName(f"{what} {text[:80]!r} {problem}.", name=text[:NAME_BYTES_MAX])
+    return text
+
+
+def validate_name_keeping_type(name: object, *, what: str) -> str:
+    """Validate like `validate_name`, but return an instance of a str subclass unchanged.
+
+    Some existing keys in the stores were built from a member of `class Names(str, Enum)`, and so
+    contain "Names.ORDERS". Converting the name to its plain value would change those keys.
+    """
+    text = validate_name(name, what=what)
+    return name if isinstance(name, str) else text
+
+
+def validate_identifier(name: object, *, what: str) -> str:
+    """Validate an identifier, such as a participant's name or a grant's id, and return it.
+
+    It must be a str that `validate_name` accepts, with no space and none of `? [ ]`. The extra
+    rules exist because identifiers are used in glob patterns in the settings, or stored unquoted.
+    Raises InvalidName.
     """
     if not isinstance(name, str):
         raise InvalidName(f"{what} must be a str, not {type(name).__name__}: {short_repr(name)}.")
-    fault = _fault(name)
-    if fault is not None:
-        raise InvalidName(f"{what} {name[:80]!r} {fault}.", name=name[:NAME_BYTES_MAX])
-    # An f-string writes a member of `class Names(str, Enum)` as "Names.ORDERS", not by its value.
-    return name if type(name) is str else str.__str__(name)
+    text = validate_name(name, what=what)
+    if not _NOT_IN_IDENTIFIERS.isdisjoint(text):
+        raise InvalidName(
+            f"{what} {text[:80]!r} must not contain a space or any of ? [ ].", name=text
+        )
+    return text
+
+
+def quote_name(name: str) -> str:
+    """Quote a name so that it can be one field of a space-separated store key.
+
+    A name that contains a space is wrapped in braces, which valid names never contain. Other names
+    are returned unchanged.
+    """
+    return f"{{{name}}}" if " " in name else name
+
+
+def split_quoted_name(fields: str) -> tuple[str, str]:
+    """Return the name that `quote_name` wrote at the start of `fields`, and the fields after it."""
+    if fields.startswith("{"):
+        name, _, rest = fields[1:].partition("}")
+        return name, rest.removeprefix(" ")
+    name, _, rest = fields.partition(" ")
+    return name, rest
 
 
 @lru_cache(maxsize=4096)
-def _fault(name: str) -> str | None:
+def _find_problem(name: str) -> str | None:
     if not name:
         return "is empty"
-    if not name.isprintable() or " " in name:
-        return "holds a space or an unprintable character"
+    if not name.isprintable():
+        return "contains an unprintable character"
+    # Forms strip such spaces, and some collations ignore them.
+    if name[0] == " " or name[-1] == " ":
+        return "starts or ends with a space. Remove it with strip()"
     if len(name.encode()) > NAME_BYTES_MAX:
         return f"is {len(name.encode())} bytes long; at most {NAME_BYTES_MAX} are allowed"
     reserved = sorted(_RESERVED.intersection(name))
     if reserved:
-        return f"holds the reserved character {reserved[0]!r}"
+        return (
+            f"contains the reserved character {reserved[0]!r}. Replace it, for example with "
+            "urllib.parse.quote()"
+        )
     return None

@@ -1,6 +1,7 @@
-"""Server URLs that may hold a password: how to validate them and show them in a message."""
+"""Validates server URLs, and formats them for messages without their passwords."""
 
 import re
+from collections.abc import Sequence
 from itertools import islice
 from urllib.parse import urlsplit
 
@@ -10,17 +11,58 @@ MALFORMED = (
     "The URL is malformed. Check its host, port and options, and percent-encode special "
     "characters in the password (@ as %40, / as %2F, ? as %3F, # as %23, [ as %5B)."
 )
-"""Quotes nothing: any part of a malformed URL may be a piece of the password."""
+"""The error text for a malformed URL.
+
+It does not quote the URL, because any part of a malformed URL may be a piece of the password.
+"""
 
 _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]{0,30}://")
 _HOST = r"(?:[\w.-]+|\[[0-9A-Fa-f:.]+\])(?::\d{1,5})?"
 _ADDRESS = re.compile(rf"(?:{_HOST}(?:, ?{_HOST})*)?(?:/[\w./%-]*)?")
 _ADDRESS_CHARS_MAX = 200
 _ITEMS_MAX = 4
+_SCHEME_SYNONYMS = {
+    "valkey": "redis",
+    "valkeys": "rediss",
+    "valkey+sentinel": "redis+sentinel",
+    "valkeys+sentinel": "rediss+sentinel",
+    "pyamqp": "amqp",
+    "pyamqps": "amqps",
+    "librabbitmq": "amqp",
+}
+
+
+def canonical(url: str) -> str:
+    """Return a server's URL with its standard scheme, and without stray spaces, quotes and commas.
+
+    The login and the query are not changed.
+    """
+    url = url.strip()
+    if url[:1] in ("'", '"') and url.endswith(url[0]):
+        url = url[1:-1].strip()  # `docker run --env-file` keeps the quotes
+    if _SCHEME.match(url) is None:
+        return url
+    scheme, _, rest = url.partition("://")
+    scheme = _SCHEME_SYNONYMS.get(scheme.lower(), scheme.lower())
+    if "?" not in rest:
+        rest = re.sub(r"(?<=[0-9/])\s*,$", "", rest)
+    if scheme.endswith("+sentinel"):
+        netloc, slash, path = rest.partition("/")
+        login, at, hosts = netloc.rpartition("@")
+        rest = login + at + ",".join(re.findall(r"[^\s,]+", hosts)) + slash + path
+    return f"{scheme}://{rest}"
+
+
+def wrong_scheme(url: str, schemes: Sequence[str]) -> str:
+    """Return the end of an error message about a URL that begins with none of the `schemes`."""
+    rule = f"must be a URL that begins with {', '.join(schemes[:-1])} or {schemes[-1]}"
+    if _SCHEME.match(url):
+        return f"{rule}, not {redact(url)!r}."
+    return f"{rule}, but no such scheme comes before {redact(url)!r}."
 
 
 def is_well_formed(url: str) -> bool:
-    """Return whether the URL can be parsed and its password does not spill past the host.
+    """Return whether the URL can be parsed, with no sign of an unescaped character in its password.
 
     An unescaped ``/``, ``?`` or ``#`` in a password ends the host early. The rest of the password
     would then be used as a host name, a path or an option, and appear in error messages.
@@ -35,8 +77,20 @@ def is_well_formed(url: str) -> bool:
     return not any("@" in part for part in (path, parts.fragment, *names))
 
 
+def validate_host(host: str | None) -> None:
+    """Raise ValueError for a URL's host that no resolver could look up."""
+    if host and re.search(r"[\s,;'\"<>{}$]", host):
+        # The host is not quoted: without an @, it is the start of the login.
+        raise ValueError(
+            "The host of the URL has a space, a comma, a quote or a placeholder. Name one server."
+        )
+
+
 def redact(text: str) -> str:
-    """Return the scheme, hosts and path of a location, and an ellipsis where they are unclear."""
+    """Return a server location without credentials and query: only its scheme, hosts and path.
+
+    If the hosts and path cannot be told apart from a password, an ellipsis replaces them.
+    """
     scheme = _SCHEME.match(text)
     prefix = scheme[0] if scheme else ""
     address, _, query = text.removeprefix(prefix).partition("?")

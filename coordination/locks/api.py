@@ -1,90 +1,135 @@
-"""`lock`: what users call to take, keep and give back a lock."""
+"""The `lock()` function and its operator methods, `force_release` and `request_revoke`."""
 
 import secrets
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, Never
 
 from coordination import registry
-from coordination.identity import identity
 from coordination.kernel import durations
-from coordination.kernel.texts import note_text
-from coordination.locks.leased import Leased
-from coordination.locks.options import kind_of, options_of, resource_of, words
-from coordination.locks.store import LockStore
-from coordination.locks.stores import lock_store
-from coordination.locks.types import KEPT_MS, Kind, Resource
+from coordination.kernel.names import Name
+from coordination.kernel.text_sanitizer import note_text
+from coordination.locks.client.base_lock import BaseLock
+from coordination.locks.client.options import (
+    DEFAULT,
+    Seconds,
+    validate_kind,
+    validate_note,
+    validate_options,
+    validate_resource,
+)
+from coordination.locks.core.types import RESULT_TTL_MS, Resource, ResourceKind
+from coordination.locks.stores.backends import lock_store
+from coordination.locks.stores.protocol import LockStore
+from coordination.runtime.process_identity import identity
 
 
-class Lock(Leased):
-    """A lock by name."""
+class Lock(BaseLock):
+    """A named distributed lock. Create one with `lock()`."""
 
 
 class LockFunction:
-    """`lock(name, …)`, with the operators' verbs beside it."""
+    """The type of `lock`: a function that also has methods for operators."""
 
-    def __call__(self, name: str, **options: Any) -> Lock:
-        r"""A lock by name; nothing is sent before `acquire`.
+    def __call__(  # noqa: PLR0913
+        self,
+        name: Name,
+        *,
+        ttl: Seconds | None = None,
+        wait: Seconds | None = DEFAULT,
+        shared: bool = False,
+        renew: bool = True,
+        max_hold: Seconds | None = DEFAULT,
+        using: str | None = None,
+        owner: Name | None = None,
+        metadata: Mapping[str, Any] | None = None,
+        **unknown: Never,
+    ) -> Lock:
+        r"""Return a distributed lock. The store is not contacted until the lock is acquired.
+
+        Each duration is a number of seconds, also as a string such as "5", or a timedelta. To lock
+        a whole function, use `@locked`.
 
         Args:
-            name: 1 to 200 bytes, without spaces and `{}*?[]\`.
-            ttl: seconds of its lease, LOCKS["TTL"] by default.
-            wait: seconds to wait for it, LOCKS["WAIT"] by default; None for ever, 0 not at all.
-            shared: together with others who ask for it so.
-            renew: whether this process renews the lease while it is held.
-            max_hold: seconds after which it is renewed no more, LOCKS["MAX_HOLD"] by default;
-                None renews it for ever.
-            using: alias of its store; ROUTES by default.
-            owner: a name for who asks; one of its own for each grant by default.
-            metadata: JSON to be shown beside the owner.
+            name: A str, int, UUID or path. Its text is 1 to 200 bytes, without ``{}*\``.
+                `lock(7)` and `lock("7")` are the same lock.
+            ttl: The length of the lease in seconds. Defaults to LOCKS["TTL"].
+            wait: Seconds to wait for a busy lock. None waits forever and 0 does not wait.
+                Defaults to LOCKS["WAIT"].
+            shared: Hold the lock together with other shared holders, like a read lock.
+            renew: Renew the lease in the background while the lock is held.
+            max_hold: Seconds after which renewal stops. None renews forever. Defaults to
+                LOCKS["MAX_HOLD"].
+            using: The alias of the store. By default, ROUTES decides.
+            owner: A label for the holder. By default, each grant gets a unique one.
+            metadata: JSON data to display next to the owner.
 
-        Raises InvalidName, InvalidArgument, NotSupportedByStore.
+        Raises InvalidName, InvalidArgument or NotSupportedByStore.
         """
-        resource = resource_of(Kind.LOCK, name)
-        return Lock(resource, options_of(resource, options))
+        resource = validate_resource(ResourceKind.LOCK, name)
+        options = {
+            "ttl": ttl,
+            "wait": wait,
+            "shared": shared,
+            "renew": renew,
+            "max_hold": max_hold,
+            "using": using,
+            "owner": owner,
+            "metadata": metadata,
+            **unknown,
+        }
+        return Lock(resource, validate_options(resource, options))
 
     def force_release(
         self,
-        name: str,
+        name: Name,
         *,
         reason: str,
         actor: str,
         using: str | None = None,
-        kind: str = Kind.LOCK,
+        kind: str = ResourceKind.LOCK,
     ) -> list[int]:
-        """Take the lock away from whoever holds it, by an operator's word, which is recorded.
+        """Take the lock away from its holders and return their fencing tokens.
 
-        Returns the tokens it was held by. What it guards must compare tokens: whoever had it does
-        not know yet. `kind` is "lock", "semaphore", "election" or "barrier".
+        The actor and the reason are recorded in the lock's history. The former holders do not know
+        yet that they lost the lock, so the protected resource must check tokens. `kind` is "lock",
+        "semaphore", "election" or "barrier".
         """
-        said = {"actor": words(actor, what="actor"), "reason": words(reason, what="reason")}
-        resource = resource_of(kind_of(kind), name)
+        details = {
+            "actor": validate_note(actor, what="actor"),
+            "reason": validate_note(reason, what="reason"),
+        }
+        resource = validate_resource(validate_kind(kind), name)
         call = secrets.token_hex(8)
-        return _locks(resource, using).force_release(resource, call=call, kept_ms=KEPT_MS, **said)
+        return _store_for(resource, using).force_release(
+            resource, call=call, result_ttl_ms=RESULT_TTL_MS, **details
+        )
 
     def request_revoke(
         self,
-        name: str,
+        name: Name,
         *,
         using: str | None = None,
-        grace: Any = 10,
+        grace: Seconds = 10,
         reason: str = "",
         actor: str = "",
-        kind: str = Kind.LOCK,
+        kind: str = ResourceKind.LOCK,
     ) -> int:
-        """Ask holders to give it back; after `grace` seconds it is renewed no more.
+        """Ask the holders to release the lock, and return how many were asked.
 
-        Returns how many were asked; they see it in `Grant.revoked_at` with their next renewal.
+        After `grace` seconds their leases can no longer be renewed. A holder sees the request in
+        `Grant.revoked_at` after its next renewal.
         """
-        said = {
+        details = {
             "actor": note_text(actor or identity(), what="actor"),
             "reason": note_text(reason or "", what="reason"),
         }
         grace_ms = durations.to_ms(grace, what="grace", zero=True)
-        resource = resource_of(kind_of(kind), name)
-        return _locks(resource, using).request_revoke(resource, grace_ms=grace_ms, **said)
+        resource = validate_resource(validate_kind(kind), name)
+        return _store_for(resource, using).request_revoke(resource, grace_ms=grace_ms, **details)
 
 
 lock = LockFunction()
 
 
-def _locks(resource: Resource, using: str | None) -> LockStore:
+def _store_for(resource: Resource, using: str | None) -> LockStore:
     return lock_store(registry.route(resource.kind, resource.name, using=using))

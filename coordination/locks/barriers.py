@@ -1,102 +1,123 @@
-"""`barrier`: nobody goes on before so many have come."""
+"""The `barrier()` function: callers block until a given number of them have arrived."""
 
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, Never
 
 from coordination import registry
+from coordination.connections.thread_pools import require_no_event_loop
 from coordination.exceptions import LockTimeout
-from coordination.locks import asynchronous, waiting
-from coordination.locks.asking import request_for
-from coordination.locks.options import (
+from coordination.kernel.names import Name
+from coordination.locks.client import acquisition, async_acquisition, thread_pool
+from coordination.locks.client.options import (
     DEFAULT,
-    count,
-    options_of,
-    refuse_unknown,
-    resource_of,
-    seconds,
+    Seconds,
+    reject_unknown_options,
+    validate_count,
+    validate_options,
+    validate_resource,
+    wait_seconds,
 )
-from coordination.locks.stores import lock_store
-from coordination.locks.taken import Taken
-from coordination.locks.types import PASSING_MS, Held, Kind, LockInfo, Mode
-from coordination.threads import refuse_in_event_loop
+from coordination.locks.client.request_builder import build_request
+from coordination.locks.core.types import (
+    BARRIER_PASS_TTL_MS,
+    AcquiredLease,
+    Granted,
+    LockInfo,
+    LockMode,
+    ResourceKind,
+)
+from coordination.locks.stores.backends import lock_store
 
-KNOWN = ("using", "owner", "metadata")
+OPTIONS = ("using", "owner", "metadata")
 
 
 class Barrier:
-    """A barrier by name. It may be used again at once, by the next who come."""
+    """A named distributed barrier: callers block in `wait()` until `parties` of them have arrived.
 
-    def __init__(self, name: str, *, parties: int, **options: Any) -> None:
-        self.resource = resource_of(Kind.BARRIER, name)
-        self.parties = count(parties, what="parties")
-        refuse_unknown(Kind.BARRIER, options, KNOWN)
-        self._options = options_of(
+    The barrier can be reused as soon as those callers have passed.
+    """
+
+    def __init__(self, name: Name, *, parties: int, **options: Any) -> None:
+        self.resource = validate_resource(ResourceKind.BARRIER, name)
+        self.parties = validate_count(parties, what="parties")
+        reject_unknown_options(ResourceKind.BARRIER, options, OPTIONS)
+        self._options = validate_options(
             self.resource,
-            {**options, "ttl": PASSING_MS / 1000},
-            known=(*KNOWN, "ttl"),
-            mode=Mode.PARTY,
+            {**options, "ttl": BARRIER_PASS_TTL_MS / 1000},
+            known=(*OPTIONS, "ttl"),
+            mode=LockMode.PARTY,
             limit=self.parties,
         )
-        self.store = registry.route(Kind.BARRIER, name, using=self._options.using)
+        self.store = registry.route(ResourceKind.BARRIER, self.name, using=self._options.using)
         self._locks = lock_store(self.store)
 
     @property
     def name(self) -> str:
         return self.resource.name
 
-    def wait(self, wait: Any = DEFAULT) -> int:
-        """Wait for the others; returns the order of arrival, from 0.
+    def wait(self, wait: Seconds | None = DEFAULT) -> int:
+        """Wait for the other parties and return this caller's order of arrival, starting at 0.
 
         Args:
-            wait: seconds, LOCKS["WAIT"] by default; None for ever.
+            wait: Seconds to wait. Defaults to LOCKS["WAIT"]. None waits forever.
 
-        Raises LockTimeout when fewer than `parties` were there at the end, InvalidArgument when
-        others wait who have named another number, StoreUnavailable or OutcomeUnknown from the
-        store. Whoever died waiting does not count.
+        Raises LockTimeout if fewer than `parties` callers arrived in time, InvalidArgument if the
+        other waiters passed a different `parties`, and StoreUnavailable or OutcomeUnknown if the
+        store fails. A party that died while waiting is not counted.
         """
-        refuse_in_event_loop("wait", "wait_async")
-        wait_s = seconds(wait, default=self._options.wait_s)
-        request = request_for(self.resource, self._options)
-        taken = waiting.take(self._locks, request, wait_s=wait_s)
-        held = self._let_go(taken, wait_s)
-        waiting.give_up(self._locks, request)
+        require_no_event_loop("wait", "wait_async")
+        wait_s = wait_seconds(wait, default=self._options.wait_s)
+        request = build_request(self.resource, self._options)
+        acquired = acquisition.acquire(self._locks, request, wait_s=wait_s)
+        held = self._require_granted(acquired, wait_s)
+        acquisition.cancel_request(self._locks, request)
         return held.index
 
-    async def wait_async(self, wait: Any = DEFAULT) -> int:
-        """As `wait`."""
-        wait_s = seconds(wait, default=self._options.wait_s)
-        request = request_for(self.resource, self._options)
-        taken = await asynchronous.take(self._locks, request, wait_s=wait_s)
-        held = self._let_go(taken, wait_s)
-        await asynchronous.in_thread(
-            lambda: waiting.give_up(self._locks, request), store=self._locks
+    async def wait_async(self, wait: Seconds | None = DEFAULT) -> int:
+        """Async version of `wait()`."""
+        wait_s = wait_seconds(wait, default=self._options.wait_s)
+        request = build_request(self.resource, self._options)
+        acquired = await async_acquisition.acquire(self._locks, request, wait_s=wait_s)
+        held = self._require_granted(acquired, wait_s)
+        await thread_pool.in_thread(
+            lambda: acquisition.cancel_request(self._locks, request), store=self._locks
         )
         return held.index
 
     def info(self) -> LockInfo:
-        """Who has come, in order."""
+        """Return the parties that have arrived, in order."""
         return self._locks.info(self.resource)
 
-    def _let_go(self, taken: Taken | None, wait_s: float | None) -> Held:
-        if taken is None:
+    def _require_granted(self, acquired: AcquiredLease | None, wait_s: float | None) -> Granted:
+        if acquired is None:
             raise LockTimeout(
-                f"{self.resource}: fewer than {self.parties} had come after {wait_s or 0:g} s.",
+                f"{self.resource}: fewer than {self.parties} parties arrived within "
+                f"{wait_s or 0:g} s.",
                 name=self.name,
                 store=self.store,
             )
-        return taken.held
+        return acquired.granted
 
     def __repr__(self) -> str:
         return f"<Barrier {self.name} for {self.parties} on {self.store}>"
 
 
-def barrier(name: str, *, parties: int, **options: Any) -> Barrier:
-    """A barrier by name; nothing is sent before `wait`.
+def barrier(
+    name: Name,
+    parties: int,
+    *,
+    using: str | None = None,
+    owner: Name | None = None,
+    metadata: Mapping[str, Any] | None = None,
+    **unknown: Never,
+) -> Barrier:
+    """Return a distributed barrier. The store is not contacted until `wait()`.
 
     Args:
-        name: as for `lock`.
-        parties: how many have to come, from 1 to 10,000; all must say the same number.
-        **options: using, owner, metadata as for `lock`.
+        name: As for `lock()`.
+        parties: How many callers must arrive, from 1 to 10,000. All must pass the same number.
 
-    Raises InvalidName, InvalidArgument, NotSupportedByStore.
+    The other options are those of `lock()`. Raises InvalidName, InvalidArgument or
+    NotSupportedByStore.
     """
-    return Barrier(name, parties=parties, **options)
+    return Barrier(name, parties=parties, using=using, owner=owner, metadata=metadata, **unknown)

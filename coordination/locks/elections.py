@@ -1,10 +1,11 @@
-"""`election`: one leader at a time, with a term that can be checked."""
+"""The `election()` function: leader election, with a fencing token for each term."""
 
 import logging
 import threading
-from collections.abc import Callable
-from typing import Any, TypeVar
+from collections.abc import Callable, Mapping
+from typing import Any, Never, TypeVar
 
+from coordination.connections.thread_pools import require_no_event_loop
 from coordination.exceptions import (
     CoordinationError,
     Deadlock,
@@ -12,25 +13,30 @@ from coordination.exceptions import (
     OutcomeUnknown,
     StoreUnavailable,
 )
-from coordination.kernel.callables import require_done, require_plain
-from coordination.locks.grant import Grant
-from coordination.locks.leased import Leased
-from coordination.locks.leaving import give_back
-from coordination.locks.options import options_of, refuse_unknown, resource_of
-from coordination.locks.types import Kind, LockInfo
-from coordination.locks.waiting import never
-from coordination.pauses import pause_ms
-from coordination.threads import refuse_in_event_loop
+from coordination.kernel.callables import require_eager_result, require_sync_function
+from coordination.kernel.names import Name
+from coordination.locks.client.acquisition import never_cancelled
+from coordination.locks.client.base_lock import BaseLock
+from coordination.locks.client.grant import Grant
+from coordination.locks.client.options import (
+    Seconds,
+    reject_unknown_options,
+    validate_options,
+    validate_resource,
+)
+from coordination.locks.client.release import release_grant
+from coordination.locks.core.types import LockInfo, ResourceKind
+from coordination.runtime.retry import pause_ms
 
 logger = logging.getLogger(__name__)
 
-KNOWN = ("ttl", "using", "owner", "metadata")
+OPTIONS = ("ttl", "using", "owner", "metadata")
 
 T = TypeVar("T")
 
 
-class Election(Leased):
-    """A candidate for one leadership."""
+class Election(BaseLock):
+    """A candidate in a leader election. Create one with `election()`."""
 
     def run(
         self,
@@ -40,47 +46,52 @@ class Election(Leased):
         on_deposed: Callable[[Grant, str], None] | None = None,
         stop: threading.Event | None = None,
     ) -> T | None:
-        """Wait to be elected, do `work(term)`, step down; returns what `work` returned.
+        """Wait to be elected, call `work(term)`, step down, and return the result of `work`.
 
-        `term` is the grant of this term: its `token` rises with every term, `term.ensure_held()`
-        raises LockLost once another may lead. A leader that is deposed while it works stands for
-        election again, and `work` begins anew; whatever else `work` raises ends this.
+        `term` is the grant for this term of leadership. Its `token` increases with every term, and
+        `term.ensure_held()` raises LockLost once another process may be the leader. If `work`
+        raises LockLost because leadership was lost, this candidate runs for election again and
+        `work` restarts. Any other exception propagates.
 
         Args:
-            work: what only the leader does.
-            on_elected: called with the term before `work`.
-            on_deposed: called with the term and the reason as soon as this is known, from another
-                thread: the place to tell `work` to stop. It must return soon.
-            stop: set it to end the candidacy; None is returned then.
+            work: The function that only the leader runs.
+            on_elected: Called with the term before `work` starts.
+            on_deposed: Called from another thread, with the term and the reason, as soon as
+                leadership is lost. Use it to tell `work` to stop. It must return quickly.
+            stop: Set this event to withdraw from the election. `run()` then returns None.
 
-        An unreachable store is waited for.
+        While the store is unreachable, `run()` keeps retrying.
         """
-        refuse_in_event_loop("run", "a thread")
-        require_plain(work, what="work")
+        require_no_event_loop("run", "a thread")
+        require_sync_function(work, what="work")
         failures = 0
         while stop is None or not stop.is_set():
             try:
-                term = self._stand(stop)
+                term = self._campaign(stop)
             except (StoreUnavailable, OutcomeUnknown, Deadlock) as error:
                 failures += 1
-                logger.warning("%s: not standing for now: %s", self.resource, error)
+                logger.warning(
+                    "%s: could not join the election; will retry: %s", self.resource, error
+                )
                 wait_ms = pause_ms(failures, base_ms=200, cap_ms=5_000)
                 (stop or threading.Event()).wait(wait_ms / 1000)
                 continue
             failures = 0
             if term is not None:
-                over, result = self._lead(term, work, on_elected, on_deposed)
-                if over:
+                finished, result = self._lead(term, work, on_elected, on_deposed)
+                if finished:
                     return result
         return None
 
     def leader(self) -> LockInfo:
-        """Who leads, and who stands."""
+        """Return the current leader and the other candidates."""
         return self.info()
 
-    def _stand(self, stop: threading.Event | None) -> Grant | None:
-        """Be elected, or None when it is to stop."""
-        return self._acquire(None, given_up=stop.is_set if stop is not None else never)
+    def _campaign(self, stop: threading.Event | None) -> Grant | None:
+        """Wait to be elected and return the grant, or None if `stop` was set."""
+        return self._acquire(
+            None, is_cancelled=stop.is_set if stop is not None else never_cancelled
+        )
 
     def _lead(
         self,
@@ -89,16 +100,20 @@ class Election(Leased):
         on_elected: Callable[[Grant], None] | None,
         on_deposed: Callable[[Grant, str], None] | None,
     ) -> tuple[bool, T | None]:
-        """Whether the work is done, and what it returned."""
+        """Run `work` as the leader for one term, then step down.
+
+        Return `(True, result)` if `work` finished, or `(False, None)` if it raised LockLost because
+        leadership was lost.
+        """
         if on_deposed is not None:
             term.when_lost(lambda reason: on_deposed(term, reason))
         try:
             if on_elected is not None:
                 on_elected(term)
-            return True, require_done(work(term), what="work")
+            return True, require_eager_result(work(term), what="work")
         except LockLost:
             if term.lost is None:
-                raise  # of something else
+                raise  # a different lock was lost
             return False, None
         finally:
             self._step_down(term)
@@ -106,22 +121,37 @@ class Election(Leased):
     def _step_down(self, term: Grant) -> None:
         self.grant = None
         try:
-            give_back(term)
+            release_grant(term)
         except CoordinationError as error:
-            logger.warning("%r ends with its lease: %s", term, error)
+            logger.warning(
+                "Could not step down from %r; the term ends when its lease expires: %s", term, error
+            )
 
 
-def election(name: str, **options: Any) -> Election:
-    """A candidate for a leadership by name; nothing is sent before `run`.
+def election(
+    name: Name,
+    *,
+    ttl: Seconds | None = None,
+    using: str | None = None,
+    owner: Name | None = None,
+    metadata: Mapping[str, Any] | None = None,
+    **unknown: Never,
+) -> Election:
+    """Return a candidate for a leader election. The store is not contacted until `run()`.
+
+    A live leader stays in office until its work is done.
 
     Args:
-        name: as for `lock`; a lock of the same name is something else.
-        **options: ttl (after which a dead leader is replaced), using, owner, metadata as for
-            `lock`. A living leader leads until its work is done.
+        name: As for `lock()`. A lock with the same name is unrelated.
+        ttl: Seconds after which a dead leader is replaced. Defaults to LOCKS["TTL"].
 
-    Raises InvalidName, InvalidArgument, NotSupportedByStore.
+    The other options are those of `lock()`. Raises InvalidName, InvalidArgument or
+    NotSupportedByStore.
     """
-    resource = resource_of(Kind.ELECTION, name)
-    refuse_unknown(Kind.ELECTION, options, KNOWN)
-    chosen = options_of(resource, {**options, "max_hold": None}, known=(*KNOWN, "max_hold"))
-    return Election(resource, chosen)
+    options = {"ttl": ttl, "using": using, "owner": owner, "metadata": metadata, **unknown}
+    resource = validate_resource(ResourceKind.ELECTION, name)
+    reject_unknown_options(ResourceKind.ELECTION, options, OPTIONS)
+    validated = validate_options(
+        resource, {**options, "max_hold": None}, known=(*OPTIONS, "max_hold")
+    )
+    return Election(resource, validated)

@@ -1,131 +1,143 @@
-"""`multilock`: several locks together, taken in the order of their names so that none deadlocks."""
+"""The `multilock()` function: acquires several locks in name order, which prevents deadlocks."""
 
 import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
 from types import MappingProxyType, TracebackType
-from typing import Any
+from typing import Any, Never
 
-from coordination import clock
 from coordination.exceptions import CoordinationError, InvalidArgument, LockTimeout, NotOwner
+from coordination.kernel.names import Name
 from coordination.locks.api import Lock
-from coordination.locks.grant import Grant
-from coordination.locks.leaving import agive_back, leave
-from coordination.locks.options import DEFAULT, options_of, refuse_unknown, resource_of, seconds
-from coordination.locks.types import Kind
+from coordination.locks.client.grant import Grant
+from coordination.locks.client.options import (
+    DEFAULT,
+    Seconds,
+    reject_unknown_options,
+    validate_options,
+    validate_resource,
+    wait_seconds,
+)
+from coordination.locks.client.release import arelease_grant, release_after_commit
+from coordination.locks.core.types import ResourceKind
+from coordination.runtime import clock
 
 
 class MultiGrant:
-    """Several locks that are held together."""
+    """The grants of a multilock."""
 
     def __init__(self, grants: tuple[Grant, ...]) -> None:
         self.grants = grants
-        """In the order of their names."""
+        """The individual grants, sorted by lock name."""
 
     @property
     def tokens(self) -> Mapping[str, int]:
-        """The token of each, by its name."""
+        """The fencing token of each lock, by lock name."""
         return MappingProxyType({grant.name: grant.token for grant in self.grants})
 
     @property
     def lost(self) -> str | None:
-        """Why the first of them is held no more, or None. Asks nobody."""
+        """The reason why one of the locks was lost, or None. Reading this does not contact the
+        store.
+        """
         return next((grant.lost for grant in self.grants if grant.lost is not None), None)
 
     def ensure_held(self) -> None:
-        """Raise LockLost unless this process may still rely on all of them."""
+        """Raise LockLost unless all of the locks are still held."""
         for grant in self.grants:
             grant.ensure_held()
 
     def renew(self) -> None:
-        """Let all leases begin anew. Raises as `Grant.renew`, for the first that fails."""
+        """Restart all leases. Stops at the first error, as raised by `Grant.renew()`."""
         for grant in self.grants:
             grant.renew()
 
     def release(self) -> None:
-        """Give all back, last taken first. Raises as `Grant.release`, once all were tried."""
-        first: CoordinationError | None = None
+        """Release all locks in reverse order. Tries every lock, then raises the first error, if
+        any.
+        """
+        first_error: CoordinationError | None = None
         for grant in reversed(self.grants):
             try:
                 grant.release()
             except CoordinationError as error:
-                first = first or error
-        if first is not None:
-            raise first
+                first_error = first_error or error
+        if first_error is not None:
+            raise first_error
 
     async def arelease(self) -> None:
-        """As `release`."""
-        first: CoordinationError | None = None
+        """Async version of `release()`."""
+        first_error: CoordinationError | None = None
         for grant in reversed(self.grants):
             try:
                 await grant.arelease()
             except CoordinationError as error:
-                first = first or error
-        if first is not None:
-            raise first
+                first_error = first_error or error
+        if first_error is not None:
+            raise first_error
 
     def __repr__(self) -> str:
         return f"<MultiGrant {', '.join(grant.name for grant in self.grants)}>"
 
 
 class MultiLock:
-    """Locks by their names; all or none are held."""
+    """A set of locks that are acquired all together or not at all."""
 
-    def __init__(self, names: tuple[str, ...], options: Mapping[str, Any]) -> None:
-        resources = [resource_of(Kind.LOCK, name) for name in names]
+    def __init__(self, names: tuple[Name, ...], options: Mapping[str, Any]) -> None:
+        resources = [validate_resource(ResourceKind.LOCK, name) for name in names]
         if not resources:
             raise InvalidArgument("multilock needs at least one name.")
-        twice = {name for name in names if names.count(name) > 1}
-        if twice:
-            raise InvalidArgument(f"multilock was given {min(twice)!r} more than once.")
+        duplicates = {each.name for each in resources if resources.count(each) > 1}
+        if duplicates:
+            raise InvalidArgument(f"multilock was given {min(duplicates)!r} more than once.")
         in_order = sorted(resources, key=lambda each: each.name)
-        checked = [(each, options_of(each, options)) for each in in_order]
+        checked = [(each, validate_options(each, options)) for each in in_order]
         self._wait_s = checked[0][1].wait_s
-        self._locks = [Lock(resource, chosen) for resource, chosen in checked]
+        self._locks = [Lock(resource, lock_options) for resource, lock_options in checked]
         self._grant: MultiGrant | None = None
 
-    def acquire(self, wait: Any = DEFAULT, **unknown: Any) -> MultiGrant | None:
-        """Have all of them, or None when one is still busy after `wait` seconds in all."""
+    def acquire(self, wait: Seconds | None = DEFAULT, **unknown: Never) -> MultiGrant | None:
+        """Acquire all locks, or return None if one is still busy after `wait` seconds in total."""
         if unknown:
-            refuse_unknown("acquire", unknown, ("wait",))
-        return self._acquire(seconds(wait, default=self._wait_s))
+            reject_unknown_options("acquire", unknown, ("wait",))
+        return self._acquire(wait_seconds(wait, default=self._wait_s))
 
-    def _acquire(self, wait_s: float | None, *, again: bool = False) -> MultiGrant | None:
-        until = _until(wait_s)
+    def _acquire(self, wait_s: float | None, *, reentrant: bool = False) -> MultiGrant | None:
+        until = _deadline(wait_s)
         grants: list[Grant] = []
         try:
             for lock in self._locks:
-                grant, lock.grant = lock._acquire(_left(until), again=again), None
+                grant, lock.grant = lock._acquire(_seconds_left(until), reentrant=reentrant), None
                 if grant is None:
-                    self._give_up(grants)
+                    self._release_quietly(grants)
                     return None
                 grants.append(grant)
         except BaseException:
-            self._give_up(grants)
+            self._release_quietly(grants)
             raise
         return MultiGrant(tuple(grants))
 
-    async def aacquire(self, wait: Any = DEFAULT, **unknown: Any) -> MultiGrant | None:
-        """As `acquire`."""
+    async def aacquire(self, wait: Seconds | None = DEFAULT, **unknown: Never) -> MultiGrant | None:
+        """Async version of `acquire()`."""
         if unknown:
-            refuse_unknown("acquire", unknown, ("wait",))
-        until = _until(seconds(wait, default=self._wait_s))
+            reject_unknown_options("acquire", unknown, ("wait",))
+        until = _deadline(wait_seconds(wait, default=self._wait_s))
         grants: list[Grant] = []
         try:
             for lock in self._locks:
-                grant, lock.grant = await lock.aacquire(wait=_left(until)), None
+                grant, lock.grant = await lock.aacquire(wait=_seconds_left(until)), None
                 if grant is None:
-                    await _agive_up(grants)
+                    await _arelease_quietly(grants)
                     return None
                 grants.append(grant)
         except BaseException:
-            await asyncio.shield(_agive_up(grants))
+            await asyncio.shield(_arelease_quietly(grants))
             raise
         return MultiGrant(tuple(grants))
 
     def __enter__(self) -> MultiGrant:
-        self._refuse_held()
-        self._grant = self._entered(self._acquire(self._wait_s, again=True))
+        self._check_not_held()
+        self._grant = self._require_granted(self._acquire(self._wait_s, reentrant=True))
         return self._grant
 
     def __exit__(
@@ -134,18 +146,18 @@ class MultiLock:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        first: CoordinationError | None = None
-        for grant in reversed(self._left_with().grants):
+        first_error: CoordinationError | None = None
+        for grant in reversed(self._pop_grant().grants):
             try:
-                leave(grant)
+                release_after_commit(grant)
             except CoordinationError as lost:
-                first = first or lost
-        if first is not None and kind is None:
-            raise first
+                first_error = first_error or lost
+        if first_error is not None and kind is None:
+            raise first_error
 
     async def __aenter__(self) -> MultiGrant:
-        self._refuse_held()
-        self._grant = self._entered(await self.aacquire())
+        self._check_not_held()
+        self._grant = self._require_granted(await self.aacquire())
         return self._grant
 
     async def __aexit__(
@@ -155,70 +167,97 @@ class MultiLock:
         trace: TracebackType | None,
     ) -> None:
         try:
-            await asyncio.shield(_aleave(self._left_with()))
+            await asyncio.shield(_arelease_all(self._pop_grant()))
         except CoordinationError:
             if kind is None:
                 raise
 
-    def _refuse_held(self) -> None:
-        """Refuse to enter it twice: only one of the blocks could give back what it has."""
+    def _check_not_held(self) -> None:
+        """Raise InvalidArgument on a nested `with`: only one of the blocks could release the
+        locks.
+        """
         if self._grant is not None and self._grant.lost is None:
             raise InvalidArgument(
-                f"{self._grant!r} is held by this object already: locks are not reentrant, and "
-                "each thread needs an object of its own."
+                f"{self._grant!r} is already held by this object. Locks are not reentrant, and "
+                "each thread needs its own lock object."
             )
 
-    def _left_with(self) -> MultiGrant:
+    def _pop_grant(self) -> MultiGrant:
         grant, self._grant = self._grant, None
         if grant is None:
             raise NotOwner("This multilock is not held by this object.")
         return grant
 
-    def _entered(self, grant: MultiGrant | None) -> MultiGrant:
+    def _require_granted(self, grant: MultiGrant | None) -> MultiGrant:
         if grant is None:
             names = ", ".join(lock.name for lock in self._locks)
-            raise LockTimeout(f"One of the locks {names} was busy after {self._wait_s or 0:g} s.")
+            raise LockTimeout(
+                f"One of the locks {names} was still busy after {self._wait_s or 0:g} s."
+            )
         return grant
 
     @staticmethod
-    def _give_up(grants: list[Grant]) -> None:
+    def _release_quietly(grants: list[Grant]) -> None:
         for grant in reversed(grants):
-            with suppress(CoordinationError):  # what was lost needs no giving back
-                leave(grant, worked=False)
+            with suppress(CoordinationError):  # a lost lock needs no release
+                release_after_commit(grant, did_work=False)
 
 
-async def _aleave(held: MultiGrant) -> None:
-    """Give all back. Raises LockLost for the first that was lost, once all were tried."""
-    first: CoordinationError | None = None
+async def _arelease_all(held: MultiGrant) -> None:
+    """Release all locks. Tries every lock, then raises LockLost for the first that was lost."""
+    first_error: CoordinationError | None = None
     for grant in reversed(held.grants):
         try:
-            await agive_back(grant)
+            await arelease_grant(grant)
         except CoordinationError as error:
-            first = first or error
-    if first is not None:
-        raise first
+            first_error = first_error or error
+    if first_error is not None:
+        raise first_error
 
 
-async def _agive_up(grants: list[Grant]) -> None:
-    with suppress(CoordinationError):  # what was lost needs no giving back
-        await _aleave(MultiGrant(tuple(grants)))
+async def _arelease_quietly(grants: list[Grant]) -> None:
+    with suppress(CoordinationError):  # a lost lock needs no release
+        await _arelease_all(MultiGrant(tuple(grants)))
 
 
-def _until(wait_s: float | None) -> float | None:
+def _deadline(wait_s: float | None) -> float | None:
     return None if wait_s is None else clock.monotonic() + wait_s
 
 
-def _left(until: float | None) -> float | None:
+def _seconds_left(until: float | None) -> float | None:
     return None if until is None else max(0.0, until - clock.monotonic())
 
 
-def multilock(*names: str, **options: Any) -> MultiLock:
-    """Several locks together, taken in the order of their names; nothing is sent before `acquire`.
+def multilock(
+    *names: Name,
+    ttl: Seconds | None = None,
+    wait: Seconds | None = DEFAULT,
+    shared: bool = False,
+    renew: bool = True,
+    max_hold: Seconds | None = DEFAULT,
+    using: str | None = None,
+    owner: Name | None = None,
+    metadata: Mapping[str, Any] | None = None,
+    **unknown: Never,
+) -> MultiLock:
+    """Return a lock on several names. They are acquired in sorted order, all or none.
 
     Args:
-        *names: as for `lock`, each once; they may live on different stores.
-        **options: as for `lock`; `wait` is for all of them together.
+        *names: Distinct names, as for `lock()`. They may be routed to different stores.
+        wait: Seconds to wait for all of the locks in total.
 
-    Raises InvalidName, InvalidArgument, NotSupportedByStore.
+    The other options are those of `lock()`. The stores are not contacted until the locks are
+    acquired. Raises InvalidName, InvalidArgument or NotSupportedByStore.
     """
+    options = {
+        "ttl": ttl,
+        "wait": wait,
+        "shared": shared,
+        "renew": renew,
+        "max_hold": max_hold,
+        "using": using,
+        "owner": owner,
+        "metadata": metadata,
+        **unknown,
+    }
     return MultiLock(names, options)

@@ -1,23 +1,25 @@
-"""What operators may do to locks, always through the public API and always recorded by the store.
+"""Operator actions on locks: request a release, force a release, and move names to another store.
 
-An operator decides by what a page showed, which is a read model and may be late. So each operation
-asks the store first, and does nothing when others hold the lock now than those who were shown.
-Between that look and the deed somebody may still give it back and another take it: the answer tells
-whose tokens it fell on.
+An operator decides based on a page, which shows a read model and may be out of date. A release
+action therefore checks the store first, and does nothing if the holders differ from those on the
+page. The lock can still change hands between that check and the action, so the result reports the
+affected tokens. Both actions use the public API, and the store records them.
 """
 
 import logging
 from dataclasses import dataclass
 
+from django.utils.translation import gettext as _
+
 from coordination import registry
+from coordination.admin_base.error_messages import NOTHING_DONE
+from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.exceptions import InvalidArgument, NotOwner, OutcomeUnknown, StoreUnavailable
-from coordination.intervening.failures import NOTHING_DONE
-from coordination.intervening.reasons import require_actor, require_reason
 from coordination.kernel.reprs import short_repr
 from coordination.locks.api import lock
-from coordination.locks.options import resource_of
-from coordination.locks.stores import lock_store
-from coordination.locks.types import Kind, LockInfo
+from coordination.locks.client.options import validate_resource
+from coordination.locks.core.types import LockInfo, ResourceKind
+from coordination.locks.stores.backends import aliases_in_use, lock_store
 
 logger = logging.getLogger(__name__)
 
@@ -25,8 +27,8 @@ GRACE_S = 10
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Shown:
-    """A lock as its operator saw it: where it lives, and the tokens of those who held it."""
+class ExpectedLockState:
+    """A lock as the operator saw it: its store, and the tokens of its holders."""
 
     kind: str
     name: str
@@ -34,75 +36,140 @@ class Shown:
     tokens: frozenset[int]
 
 
-def look(kind: str, name: str, *, store: str) -> LockInfo:
-    """How it stands, by its store's own word.
+def read_lock(kind: str, name: str, *, store: str) -> LockInfo:
+    """Return the current state of a lock, read directly from its store.
 
-    Raises InvalidName, InvalidArgument for an unknown kind or store, StoreUnavailable or
-    OutcomeUnknown when the store does not answer.
+    Raises InvalidName for a bad name, InvalidArgument for an unknown kind or store, and
+    StoreUnavailable or OutcomeUnknown if the store does not respond.
     """
-    resource = resource_of(_kind(kind), name)
-    return lock_store(registry.route(resource.kind, name, using=store)).info(resource)
+    resource = validate_resource(_parse_kind(kind), name)
+    return lock_store(registry.route(resource.kind, resource.name, using=store)).info(resource)
 
 
-def ask_to_release(shown: Shown, *, actor: str, reason: str) -> int:
-    """Ask those who were shown to give it back; after `GRACE_S` seconds it is renewed no more.
+def request_revoke(expected: ExpectedLockState, *, actor: str, reason: str) -> int:
+    """Ask the expected holders to release the lock, and return how many were asked.
 
-    Returns how many were asked. Raises NotOwner when others hold it now, StoreUnavailable when the
-    store does not say who does (nobody was asked), OutcomeUnknown when it does not say whether it
-    asked them, InvalidArgument without a reason of at least ten characters.
+    Renewals stop after `GRACE_S` seconds. Raises NotOwner if the holders have changed,
+    StoreUnavailable if they could not be checked (nothing was done), OutcomeUnknown if the request
+    got no response, and InvalidArgument if the reason is shorter than ten characters.
     """
     require_actor(actor)
     require_reason(reason)
-    _require_same(shown)
-    asked = lock.request_revoke(
-        shown.name, using=shown.store, grace=GRACE_S, reason=reason, actor=actor, kind=shown.kind
+    _require_unchanged(expected)
+    count = lock.request_revoke(
+        expected.name,
+        using=expected.store,
+        grace=GRACE_S,
+        reason=reason,
+        actor=actor,
+        kind=expected.kind,
     )
-    logger.info("%s %s: %s asked to release by %s", shown.kind, shown.name, asked, actor)
-    return asked
+    logger.info(
+        "%s %s: %s holder(s) asked to release it by %s", expected.kind, expected.name, count, actor
+    )
+    return count
 
 
-def force_release(shown: Shown, *, actor: str, reason: str) -> list[int]:
-    """Take it away from those who were shown; returns the tokens it was held by.
+def force_release(expected: ExpectedLockState, *, actor: str, reason: str) -> list[int]:
+    """Take the lock away from the expected holders and return their tokens.
 
-    Raises NotOwner when others hold it now, StoreUnavailable when the store does not say who does
-    (nothing was taken away), OutcomeUnknown when it does not say whether it did, InvalidArgument
-    without a reason.
+    Raises NotOwner if the holders have changed, StoreUnavailable if they could not be checked
+    (nothing was done), OutcomeUnknown if the release got no response, and InvalidArgument if the
+    reason is missing.
     """
     require_actor(actor)
     require_reason(reason)
-    _require_same(shown)
+    _require_unchanged(expected)
     tokens = lock.force_release(
-        shown.name, using=shown.store, reason=reason, actor=actor, kind=shown.kind
+        expected.name, using=expected.store, reason=reason, actor=actor, kind=expected.kind
     )
-    logger.info("%s %s: tokens %s taken away by %s", shown.kind, shown.name, tokens, actor)
+    logger.info(
+        "%s %s: tokens %s were force-released by %s", expected.kind, expected.name, tokens, actor
+    )
     return tokens
 
 
-def _require_same(shown: Shown) -> None:
+def _require_unchanged(expected: ExpectedLockState) -> None:
     try:
-        found = look(shown.kind, shown.name, store=shown.store)
+        current = read_lock(expected.kind, expected.name, store=expected.store)
     except OutcomeUnknown as error:
-        # Only the look has no answer; the deed was not begun.
-        raise StoreUnavailable(str(error), name=shown.name, store=shown.store) from error
-    tokens = frozenset(each.token or 0 for each in found.holders)
-    if tokens != shown.tokens:
+        # Only the read failed. The action itself was never sent.
+        raise StoreUnavailable(str(error), name=expected.name, store=expected.store) from error
+    tokens = frozenset(each.token or 0 for each in current.holders)
+    if tokens != expected.tokens:
         raise NotOwner(
-            f"It has changed meanwhile: {_told(found)}. {NOTHING_DONE}",
-            name=shown.name,
-            store=shown.store,
+            f"{_describe_change(current)} {NOTHING_DONE}",
+            name=expected.name,
+            store=expected.store,
         )
 
 
-def _told(found: LockInfo) -> str:
-    if not found.holders:
-        return "nobody holds it now"
-    first = found.holders[0]
-    rest = f" and {len(found.holders) - 1} more" if len(found.holders) > 1 else ""
-    return f"it is held by {first.owner}, token {first.token}{rest}"
+def _describe_change(current: LockInfo) -> str:
+    if not current.holders:
+        return _("The lock has changed since the page was loaded: it is now free.")
+    first, others = current.holders[0], len(current.holders) - 1
+    if others:
+        message = _(
+            "The lock has changed since the page was loaded: it is now held by {owner}, token "
+            "{token} and {count} more."
+        )
+    else:
+        message = _(
+            "The lock has changed since the page was loaded: it is now held by {owner}, token "
+            "{token}."
+        )
+    return message.format(owner=first.owner, token=first.token, count=others)
 
 
-def _kind(kind: str) -> Kind:
+def _parse_kind(kind: str) -> ResourceKind:
     try:
-        return Kind(kind)
+        return ResourceKind(kind)
     except ValueError:
-        raise InvalidArgument(f"there is no kind {short_repr(kind, 40)}.") from None
+        raise InvalidArgument(
+            f"Unknown lock kind {short_repr(kind, 40)}. Use lock, semaphore, election or barrier."
+        ) from None
+
+
+MOVE_MARGIN_US = 24 * 3_600 * 1_000_000
+"""When locks move to another store, how far its fencing tokens are raised above the old store's.
+
+Tokens follow the clock in microseconds, so this leaves a day to change ROUTES before the old
+store's tokens catch up.
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RaisedTokenFloor:
+    """The result of `raise_floor()`."""
+
+    store: str
+    floor: int
+    """Every future token of the store is greater than this."""
+    sources: tuple[str, ...]
+
+
+def raise_floor(to: str, *, sources: tuple[str, ...] = ()) -> RaisedTokenFloor:
+    """Prepare to move locks to the store `to` without their fencing tokens decreasing.
+
+    Every future token of `to` will be greater than any token that `sources` issue within a day.
+
+    Args:
+        to: The alias of the store that will serve the locks.
+        sources: The aliases that served them so far. Defaults to those in ROUTES and DEFAULT.
+
+    Raises InvalidArgument or NotSupportedByStore for a bad alias, and StoreUnavailable if a store
+    cannot be reached, because its tokens are then unknown.
+    """
+    source_aliases = sources or tuple(sorted(aliases_in_use() - {to}))
+    if to in source_aliases:
+        raise InvalidArgument(
+            f"Store {to!r} cannot be both the source and the target of a move.", store=to
+        )
+    if not source_aliases:
+        raise InvalidArgument(
+            f"No store other than {to!r} is in use. Name the source store with --from."
+        )
+    target = lock_store(to)
+    floor = max(lock_store(each).highest_token() for each in source_aliases) + MOVE_MARGIN_US
+    target.raise_tokens(floor)
+    return RaisedTokenFloor(store=to, floor=floor, sources=source_aliases)

@@ -1,34 +1,66 @@
-"""`semaphore`: at most so many at once, a lease for each."""
+"""The `semaphore()` function: limits how many callers can hold a name at once."""
 
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, Never
 
-from coordination.locks.leased import Leased
-from coordination.locks.options import OF_LOCKS, count, options_of, resource_of
-from coordination.locks.types import Kind, Mode
+from coordination.kernel.names import Name
+from coordination.locks.client.base_lock import BaseLock
+from coordination.locks.client.options import (
+    DEFAULT,
+    LOCK_OPTIONS,
+    Seconds,
+    validate_count,
+    validate_options,
+    validate_resource,
+)
+from coordination.locks.core.types import LockMode, ResourceKind
 
-KNOWN = tuple(option for option in OF_LOCKS if option != "shared")
+OPTIONS = tuple(option for option in LOCK_OPTIONS if option != "shared")
 
 
-class Semaphore(Leased):
-    """A semaphore by name; one object has at most one permit."""
+class Semaphore(BaseLock):
+    """A named distributed semaphore. One object holds at most one permit."""
 
 
-def semaphore(name: str, *, permits: int, **options: Any) -> Semaphore:
-    """A permit of a semaphore; nothing is sent before `acquire`.
+def semaphore(  # noqa: PLR0913
+    name: Name,
+    permits: int,
+    *,
+    ttl: Seconds | None = None,
+    wait: Seconds | None = DEFAULT,
+    renew: bool = True,
+    max_hold: Seconds | None = DEFAULT,
+    using: str | None = None,
+    owner: Name | None = None,
+    metadata: Mapping[str, Any] | None = None,
+    **unknown: Never,
+) -> Semaphore:
+    """Return a distributed semaphore. The store is not contacted until a permit is acquired.
 
-    Permits are leases: one whose holder died is free again when its lease ends, and giving one back
-    twice is an error instead of one too many. `permits` belongs to the call: with different numbers
-    each call waits until fewer than its own are held.
+    Each permit is a lease. The permit of a dead holder is freed when its lease expires, and
+    releasing twice raises an error instead of adding a permit. `permits` applies to this call only:
+    the caller waits until fewer than that many permits are held.
 
     Args:
-        name: as for `lock`; a lock of the same name is something else.
-        permits: how many may have one at once, from 1 to 10,000.
-        **options: ttl, wait, renew, max_hold, using, owner, metadata as for `lock`.
+        name: As for `lock()`. A lock with the same name is unrelated.
+        permits: The maximum number of holders, from 1 to 10,000.
 
-    Raises InvalidName, InvalidArgument, NotSupportedByStore.
+    The other options are those of `lock()`. Raises InvalidName, InvalidArgument or
+    NotSupportedByStore.
     """
-    resource = resource_of(Kind.SEMAPHORE, name)
-    limit = count(permits, what="permits")
+    options = {
+        "ttl": ttl,
+        "wait": wait,
+        "renew": renew,
+        "max_hold": max_hold,
+        "using": using,
+        "owner": owner,
+        "metadata": metadata,
+        **unknown,
+    }
+    resource = validate_resource(ResourceKind.SEMAPHORE, name)
+    limit = validate_count(permits, what="permits")
     return Semaphore(
-        resource, options_of(resource, options, known=KNOWN, mode=Mode.PERMIT, limit=limit)
+        resource,
+        validate_options(resource, options, known=OPTIONS, mode=LockMode.PERMIT, limit=limit),
     )

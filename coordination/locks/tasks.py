@@ -1,21 +1,14 @@
-"""Celery tasks of locks, by stable names. JSON in, JSON out; each is safe to run twice."""
+"""The Celery tasks for locks. Their names are stable, they use JSON, and each is safe to retry."""
 
-from celery import shared_task
+from coordination.celery_support.json_tasks import json_task
+from coordination.locks import task_handlers
+from coordination.locks.continuations.runner import run_granted
 
-from coordination.answers import DURABLE, asked
-from coordination.locks import requests
-from coordination.locks.continuations import running
-from coordination.locks.continuations.sending import RUN
+__all__ = ["acquire", "force_release", "info", "release", "renew", "run_granted", "run_locked"]
 
-acquire = asked("coordination.lock.acquire", requests.acquire)
-release = asked("coordination.lock.release", requests.release)
-renew = asked("coordination.lock.renew", requests.renew)
-info = asked("coordination.lock.info", requests.info)
-force_release = asked("coordination.lock.force_release", requests.force_release)
-run_locked = asked("coordination.lock.run_locked", requests.run_locked)
-
-
-@shared_task(name=RUN, ignore_result=True, **DURABLE)
-def run_granted(continuation: str, attempt: int) -> str:
-    """Begin a continuation that was granted its lock; a copy of this message does nothing."""
-    return running.run(continuation, attempt)
+acquire = json_task("coordination.lock.acquire", task_handlers.acquire)
+release = json_task("coordination.lock.release", task_handlers.release)
+renew = json_task("coordination.lock.renew", task_handlers.renew)
+info = json_task("coordination.lock.info", task_handlers.info)
+force_release = json_task("coordination.lock.force_release", task_handlers.force_release)
+run_locked = json_task("coordination.lock.run_locked", task_handlers.run_locked)

@@ -1,1 +1,28 @@
-"""Who takes part, and who of them owns what: a ring that all compute alike, and live leases."""
+"""Group membership with leases, and a hash ring that assigns keys to the live members.
+
+Names are loaded on first use, so that `ring` can be imported without Django.
+"""
+
+from typing import TYPE_CHECKING
+
+from coordination.kernel.exports import lazy_exports
+
+if TYPE_CHECKING:
+    from coordination.membership.api import Membership
+    from coordination.membership.core.types import Member
+    from coordination.membership.ring import Ring, Transfer, slot_of
+
+__all__ = ["Member", "Membership", "Ring", "Transfer", "slot_of"]
+
+_MODULES = {
+    "Member": "core.types",
+    "Membership": "api",
+    "Ring": "ring",
+    "Transfer": "ring",
+    "slot_of": "ring",
+}
+__getattr__ = lazy_exports(__name__, _MODULES)
+
+
+def __dir__() -> list[str]:
+    return sorted(__all__)

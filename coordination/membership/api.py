@@ -1,4 +1,4 @@
-"""`Membership`: take part in a ring while this process lives, and see who else does."""
+"""`Membership`: joins a hash ring for the lifetime of this process and tracks its other members."""
 
 import logging
 import math
@@ -9,243 +9,277 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from types import MappingProxyType
 
-from coordination import clock, registry, runtime
+from coordination import registry, runtime
 from coordination.exceptions import ConflictError, CoordinationError, InvalidArgument
-from coordination.kernel.arguments import json_arguments
-from coordination.kernel.names import validate_name
+from coordination.kernel.exports import link_former_names
+from coordination.kernel.json_values import json_arguments
+from coordination.kernel.names import Name, validate_name
 from coordination.kernel.reprs import short_repr
-from coordination.membership.beating import process_beats
+from coordination.membership.client.heartbeat_thread import heartbeat_thread
+from coordination.membership.core.types import Member, MemberSnapshot
 from coordination.membership.ring import Ring, check_weight
-from coordination.membership.stores import member_store
-from coordination.membership.types import Member, Roster
+from coordination.membership.stores.backends import member_store
+from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
 
 DATA_BYTES_MAX = 4 * 1024
-SHARE = 3
-"""A beat may take this part of a lease, so two may fail before it ends."""
-MARGIN = 0.02
-"""The part of a lease that is not relied on: clocks run apart, and the last step takes time."""
-AGAIN_S = 0.2
-"""How soon a name is asked for again that is still another's."""
-SPARE_S = 1.0
-"""How much longer than a lease it is asked for."""
-NEVER = (-math.inf, -math.inf)
+HEARTBEATS_PER_LEASE = 3
+"""The timeout of a heartbeat is at most the lease divided by this number, so that two heartbeats
+can fail before the lease expires.
+"""
+LEASE_MARGIN = 0.02
+"""The fraction of a lease that is not relied on, to allow for clock drift and processing time."""
+JOIN_RETRY_S = 0.2
+"""How often `join` retries while another process holds the name."""
+JOIN_GRACE_S = 1.0
+"""Extra seconds, beyond the length of one lease, for which `join` keeps retrying while another
+process holds the member name.
+"""
+NO_LEASE = (-math.inf, -math.inf)
+_FORMER_NAMES = {"heartbeat": "beat", "notify_watchers": "tell", "reset_after_fork": "start_afresh"}
 
 
 @dataclass(slots=True, eq=False)
-class _Watcher:
+class _RingWatcher:
     call: Callable[[Ring], None]
-    told: Ring | None = None
+    last_ring: Ring | None = None
 
 
 class Membership:
-    """The members of one ring. Make one and keep it; threads may share it.
+    """Tracks the live members of one hash ring. Thread-safe; create one per ring and keep it.
 
-    With `join` this process becomes a member. Who only looks need not join.
+    `join` makes this process a member. A process that only looks up which member owns a key need
+    not join.
     """
 
-    def __init__(self, name: str, using: str | None = None) -> None:
-        """Describe it; nothing is sent.
+    def __init__(self, name: Name, using: str | None = None) -> None:
+        """Set up the membership without any I/O.
 
         Args:
-            name: of the ring; each has members of its own.
-            using: alias of a store on Redis or ZooKeeper; None: as ROUTES say, else DEFAULT.
+            name: the name of the ring: a str, an int, a UUID or a path.
+            using: the alias of a Redis or ZooKeeper store. The default comes from ROUTES or
+                DEFAULT.
 
         Raises:
-            InvalidName: the name breaks the rules for names.
+            InvalidName: the name is not valid.
             InvalidArgument: no store has this alias.
-            NotSupportedByStore: the store is neither a Redis nor a ZooKeeper.
+            NotSupportedByStore: the store is neither Redis nor ZooKeeper.
         """
         self.name = validate_name(name)
-        self.store = registry.route("ring", name, using=using)
-        self.source = self._members = member_store(self.store)
-        self.start_afresh()
-        runtime.register(after_fork=self.start_afresh, after_patch=self._replace_mutex)
+        self.store = registry.route("ring", self.name, using=using)
+        self.source = self._member_store = member_store(self.store)
+        self.reset_after_fork()
+        runtime.register(after_fork=self.reset_after_fork, after_patch=self._replace_mutex)
 
-    def start_afresh(self) -> None:
-        """In a forked child: its parent is the member, and what it saw is old."""
+    def reset_after_fork(self) -> None:
+        """Reset the state in a forked child, which is not a member and must read the ring again."""
         self._pid: int | None = None
-        """The process that beats for this; None before the first use."""
+        """The process that sends this object's heartbeats, or None before its first use."""
         self._replace_mutex()
         self._ring = Ring.of({})
-        self._roster: Mapping[str, Member] = MappingProxyType({})
+        self._members_by_name: Mapping[str, Member] = MappingProxyType({})
         self._me: Member | None = None
-        self._left: list[Member] = []
-        """To be removed, should the store not have said yet that they are."""
-        self._trusted = NEVER
-        """When the last beat was sent that was answered well, and until when it may be relied on.
+        self._pending_removals: list[Member] = []
+        """Members that have left, but whose removal the store has not confirmed yet."""
+        self._lease = NO_LEASE
+        """When the last successful heartbeat was sent, and until when its lease can be relied
+        on.
         """
-        self._watchers: list[_Watcher] = []
+        self._watchers: list[_RingWatcher] = []
 
     def _replace_mutex(self) -> None:
         self._mutex = threading.Lock()
 
     def ring(self) -> Ring:
-        """Who owns what, as it was heard of last: at most a second ago while the store answers.
+        """Return the last known ring. While the store responds, it is at most a second old.
 
-        The first call in a process asks the store, and raises StoreUnavailable or OutcomeUnknown.
+        The first call in a process queries the store, and can raise StoreUnavailable or
+        OutcomeUnknown.
         """
         if self._pid != os.getpid():
-            self._begin()
+            self._start()
         return self._ring
 
     def members(self) -> Mapping[str, Member]:
-        """Name → member, with the weight and data it joined with. As `ring`."""
+        """Return the ring's members by name, with their weights and data.
+
+        As with `ring`, the result is cached. The first call in a process queries the store, and can
+        raise StoreUnavailable or OutcomeUnknown.
+        """
         if self._pid != os.getpid():
-            self._begin()
-        return self._roster
+            self._start()
+        return self._members_by_name
 
     def join(
-        self, member: str, *, weight: int = 1, data: Mapping[str, object] | None = None
+        self, member: Name, *, weight: int = 1, data: Mapping[str, object] | None = None
     ) -> None:
-        """Take part under this name until `leave`, or until this process ends.
+        """Join under this name until `leave` is called or the process exits.
 
-        While another process has the name it waits, for as long as the lease of one that was
-        killed may last. Joined again under the same name, it changes weight and data.
+        If another process holds the name, this waits long enough for a dead process's lease to
+        expire. Joining again under the same name updates the weight and the data.
 
         Args:
-            member: the name, one for each process that takes part.
-            weight: how much it owns compared with others, from 1 to 100.
-            data: what others are to know of it, such as its address: JSON of 4 KiB at most.
+            member: a name that is unique to this process.
+            weight: its share of the keys relative to other members, from 1 to 100.
+            data: up to 4 KiB of JSON for other members to read, such as an address.
 
         Raises:
-            InvalidName, InvalidArgument: before anything is sent; also when this membership has
-                joined under another name.
-            ConflictError: another living process has the name.
-            StoreUnavailable, OutcomeUnknown: it did not join.
+            InvalidName, InvalidArgument: an argument is invalid, or this object has already joined
+                under
+                another name. Nothing was sent.
+            ConflictError: another live process holds the name.
+            StoreUnavailable, OutcomeUnknown: the process did not join.
         """
         member = validate_name(member, what="member")
         check_weight(weight, member=member)
         try:
-            told = dict(data or {})
+            member_data = dict(data or {})
         except (TypeError, ValueError):
             raise InvalidArgument(f"data must be a dict, not {short_repr(data)}.") from None
-        json_arguments(told, what=f"member {member!r}", bytes_max=DATA_BYTES_MAX)
+        json_arguments(member_data, what=f"member {member!r}", bytes_max=DATA_BYTES_MAX)
         if self._pid != os.getpid():
-            self._begin()
-        until, pause = clock.monotonic() + self._lease_s + SPARE_S, threading.Event()
-        while not self._joined(member, weight, told):
-            if clock.monotonic() > until:
+            self._start()
+        deadline, pause = clock.monotonic() + self._lease_s + JOIN_GRACE_S, threading.Event()
+        while not self._try_join(member, weight, member_data):
+            if clock.monotonic() > deadline:
                 raise ConflictError(
-                    f"Another process is member {member!r} of ring {self.name!r}.",
+                    f"Another process is member {member!r} of ring {self.name!r}. Give each "
+                    "process its own member name.",
                     name=self.name,
                     store=self.store,
                 )
-            pause.wait(AGAIN_S)
+            pause.wait(JOIN_RETRY_S)
 
     def leave(self) -> None:
-        """Take part no more; others take over at once.
+        """Leave the ring, so that other members take over at once.
 
-        Raises StoreUnavailable or OutcomeUnknown when the store does not say so. It is asked again
-        then until it does, and this process does not regard itself as a member in any case.
+        Raises StoreUnavailable or OutcomeUnknown if the store does not confirm it. The removal is
+        then retried in the background, and this process no longer considers itself a member.
         """
         runtime.check_fork()
         with self._mutex:
-            self._trusted = NEVER
+            self._lease = NO_LEASE
             if self._me is not None:
-                self._left.append(self._me)
+                self._pending_removals.append(self._me)
                 self._me = None
-            self._beat()
+            self._heartbeat()
 
     def still_member(self) -> bool:
-        """Whether others still regard this process as a member. Asks nobody.
+        """Return whether this process can still rely on being a member of the ring. Does no I/O.
 
-        It is False before anybody takes over, also in a process that was stopped meanwhile.
+        The result becomes False before any other member takes over this member's keys, even if the
+        process was paused in the meantime.
         """
-        sent_at, until = self._trusted
+        sent_at, until = self._lease
         return (
             self._pid == os.getpid()
-            and sent_at > self._members.doubted_at
+            and sent_at > self._member_store.disconnected_at
             and clock.monotonic() < until
         )
 
     def watch(self, callback: Callable[[Ring], None]) -> None:
-        """Call it soon with the present ring, and with each later one, as long as this is kept.
+        """Register `callback` to be called with the current ring soon, and again after each change.
 
-        In a thread that beats for all members of this process: it must return soon. Whatever it
-        raises is logged. Raises as `ring`.
+        The calls continue as long as this `Membership` exists. The callback runs in the thread that
+        sends all heartbeats of this process, so it must return quickly. Its exceptions are logged.
+        The first use of this object in a process queries the store, and can raise StoreUnavailable
+        or OutcomeUnknown.
         """
         if self._pid != os.getpid():
-            self._begin()
-        self._watchers.append(_Watcher(callback))
+            self._start()
+        self._watchers.append(_RingWatcher(callback))
 
     def __repr__(self) -> str:
         return f"<Membership of ring {self.name} at {self.store}>"
 
-    # For the thread that beats
+    # Called by the heartbeat thread
 
-    def beat(self) -> None:
-        """Renew the lease and hear what is new. Raises CoordinationError."""
+    def heartbeat(self) -> None:
+        """Renew the lease and fetch membership changes. Raises CoordinationError."""
         with self._mutex:
-            self._beat()
+            self._heartbeat()
 
-    def tell(self) -> None:
-        """Call those who want to know of changes."""
+    def notify_watchers(self) -> None:
+        """Call each `watch()` callback that has not received the current hash ring yet."""
         ring = self._ring
         for watcher in list(self._watchers):
-            if watcher.told is not ring:
-                watcher.told = ring
+            if watcher.last_ring is not ring:
+                watcher.last_ring = ring
                 try:
                     watcher.call(ring)
                 except BaseException:  # SystemExit would end the heartbeats of every ring
                     logger.exception("%r: a callback failed.", self)
 
+    # Former names, which subclasses may also override.
+    beat = heartbeat
+    tell = notify_watchers
+    start_afresh = reset_after_fork
+
+    def __init_subclass__(cls, **kwargs: object) -> None:
+        super().__init_subclass__(**kwargs)
+        link_former_names(cls, _FORMER_NAMES)
+
     @property
     def _lease_s(self) -> float:
-        return self._members.lease_ms / 1000
+        return self._member_store.lease_ms / 1000
 
     @property
     def _deadline_ms(self) -> int:
-        return min(self._members.deadline_ms, self._members.lease_ms // SHARE)
+        return min(
+            self._member_store.deadline_ms, self._member_store.lease_ms // HEARTBEATS_PER_LEASE
+        )
 
-    def _begin(self) -> None:
-        process_beats.follow(self)
-        self.beat()
+    def _start(self) -> None:
+        heartbeat_thread.register(self)
+        self.heartbeat()
         self._pid = os.getpid()
 
-    def _joined(self, name: str, weight: int, data: Mapping[str, object]) -> bool:
+    def _try_join(self, name: str, weight: int, data: Mapping[str, object]) -> bool:
         with self._mutex:
-            former = self._me
-            if former is not None and former.name != name:
+            previous = self._me
+            if previous is not None and previous.name != name:
                 raise InvalidArgument(
-                    f"This process is member {former.name!r} of ring {self.name!r}: leave() first.",
+                    f"This process is already member {previous.name!r} of ring {self.name!r}. Call "
+                    "leave() first.",
                     name=self.name,
                 )
-            id_ = secrets.token_hex(8) if former is None else former.id
+            id_ = secrets.token_hex(8) if previous is None else previous.id
             self._me = Member(name=name, weight=weight, data=data, id=id_)
-            process_beats.keep(self)
+            heartbeat_thread.pin(self)
             try:
-                self._beat()
+                self._heartbeat()
             except CoordinationError:
-                if former is None:
-                    self._left.append(self._me)
-                self._me = former
+                if previous is None:
+                    self._pending_removals.append(self._me)
+                self._me = previous
                 raise
-            if self._trusted is NEVER:
-                self._me = former
+            if self._lease is NO_LEASE:
+                self._me = previous
                 return False
             return True
 
-    def _beat(self) -> None:
-        while self._left:
-            self._members.leave(self.name, self._left[0], deadline_ms=self._deadline_ms)
-            del self._left[0]
+    def _heartbeat(self) -> None:
+        while self._pending_removals:
+            self._member_store.leave(
+                self.name, self._pending_removals[0], deadline_ms=self._deadline_ms
+            )
+            del self._pending_removals[0]
         if self._me is None:
-            process_beats.let_go(self)
+            heartbeat_thread.unpin(self)
         sent_at = clock.monotonic()
-        heard = self._members.beat(
-            self.name, self._me, known=self._ring.epoch, deadline_ms=self._deadline_ms
+        reply = self._member_store.heartbeat(
+            self.name, self._me, known_epoch=self._ring.epoch, deadline_ms=self._deadline_ms
         )
-        if heard.held:
-            self._trusted = (sent_at, sent_at + self._lease_s * (1 - MARGIN))
+        if reply.is_member:
+            self._lease = (sent_at, sent_at + self._lease_s * (1 - LEASE_MARGIN))
         else:
-            self._trusted = NEVER
-        if heard.roster is not None:
-            self._take(heard.roster)
+            self._lease = NO_LEASE
+        if reply.snapshot is not None:
+            self._apply_snapshot(reply.snapshot)
 
-    def _take(self, roster: Roster) -> None:
-        members = {member.name: member for member in roster.members}
+    def _apply_snapshot(self, snapshot: MemberSnapshot) -> None:
+        members = {member.name: member for member in snapshot.members}
         weights = {name: member.weight for name, member in members.items()}
-        self._roster = MappingProxyType(members)
-        self._ring = Ring.of(weights, epoch=roster.epoch)
+        self._members_by_name = MappingProxyType(members)
+        self._ring = Ring.of(weights, epoch=snapshot.epoch)

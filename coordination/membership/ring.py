@@ -1,102 +1,120 @@
-"""An immutable map: key → slot → member. Threads may share it; a change makes another one."""
+"""The hash ring: an immutable, thread-safe map from key to slot to member."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby
 from types import MappingProxyType
+from typing import Any, cast
 from zlib import crc32
 
 from coordination.exceptions import InvalidArgument, NoMembers
-from coordination.kernel.names import validate_name
-from coordination.kernel.nearest import unknown_message
+from coordination.kernel.names import Name, name_text, validate_name
 from coordination.kernel.reprs import short_repr
-from coordination.membership.placing import SLOTS, place, rank
+from coordination.kernel.suggestions import unknown_message
+from coordination.membership.core.rendezvous_hash import SLOTS, assign_slots, rank
 
 WEIGHT_MAX = 100
 
 
-def slot_of(key: str | bytes) -> int:
-    """The slot of a key, from 0 to 16,383; the same for ever."""
-    return crc32(key.encode() if isinstance(key, str) else key) % SLOTS
+def slot_of(key: Name | bytes) -> int:
+    """Return a key's slot, from 0 to 16,383. The result never changes between releases.
+
+    An int, a UUID or a path has the slot of its text.
+    """
+    if isinstance(key, str):
+        return crc32(key.encode()) % SLOTS
+    text = name_text(key)
+    return crc32(cast("bytes", key) if text is None else text.encode()) % SLOTS
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Transfer:
-    """Slots that another member owns after a change."""
+    """The hash slots, and so the keys, that move between two members when the ring changes."""
 
     source: str | None
-    """Who owned them; None: there was nobody."""
+    """The previous owner, or None if the ring was empty."""
     target: str | None
-    """Who owns them then; None: nobody is left."""
+    """The new owner, or None if the ring becomes empty."""
     slots: tuple[int, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Ring:
-    """Who owns what while the members are these. `Ring.of` makes one."""
+    """An immutable hash ring, which assigns every key to one member. Create it with `Ring.of`.
+
+    Each key hashes to one of 16,384 slots, and each slot is owned by one member.
+    """
 
     epoch: int
-    """Rises with every change of the members."""
+    """Increases with every membership change."""
     members: Mapping[str, int]
-    """Name → weight, by name."""
+    """The weight of each member, sorted by name."""
     slots: tuple[str, ...]
-    """The owner of each slot; empty without members."""
+    """The owner of each slot. Empty if there are no members."""
 
     @classmethod
-    def of(cls, members: Mapping[str, int], *, epoch: int = 0) -> "Ring":
-        """The ring of these members, name → weight: whoever makes it, it is the same.
+    def of(cls, members: Mapping[Any, int], *, epoch: int = 0) -> "Ring":
+        """Return the ring for a mapping of names to weights. Every process gets the same result.
 
-        A member of weight 2 owns twice as much as one of weight 1.
+        A member of weight 2 owns twice as many slots as one of weight 1.
 
         Raises:
-            InvalidName: a name breaks the rules for names.
-            InvalidArgument: a weight is not a whole number from 1 to 100.
+            InvalidName: a name is not valid.
+            InvalidArgument: a weight is not an integer from 1 to 100.
         """
-        for name, weight in members.items():
-            validate_name(name, what="member")
+        weights = {validate_name(name, what="member"): weight for name, weight in members.items()}
+        for name, weight in weights.items():
             check_weight(weight, member=name)
-        ordered = MappingProxyType({name: members[name] for name in sorted(members)})
-        return cls(epoch, ordered, place(tuple(ordered.items())))
+        ordered = MappingProxyType(dict(sorted(weights.items())))
+        return cls(epoch, ordered, assign_slots(tuple(ordered.items())))
 
-    def owner(self, key: str | bytes) -> str:
-        """The member that owns the key. Raises NoMembers when there is none."""
+    def owner(self, key: Name | bytes) -> str:
+        """Return the member that owns the key. Raises NoMembers if the ring is empty."""
         return self.owner_of_slot(slot_of(key))
 
     def owner_of_slot(self, slot: int) -> str:
-        """The member that owns the slot. Raises NoMembers, InvalidArgument."""
+        """Return the member that owns the slot. Raises NoMembers or InvalidArgument."""
         if not self.slots:
             raise NoMembers
-        return self.slots[_checked(slot)]
+        return self.slots[_validate_slot(slot)]
 
     def preferences(self, slot: int, n: int) -> Sequence[str]:
-        """The owner of the slot, then who is to take its place, the next best first: `n` at most.
+        """Return up to `n` member names for a hash slot, starting with the slot's owner.
 
-        Raises NoMembers, InvalidArgument.
+        The other members follow in the order in which rendezvous hashing ranks them for this slot.
+        Raises NoMembers if the ring is empty, and InvalidArgument for an invalid `slot` or `n`.
         """
         if type(n) is not int or n < 1:
-            raise InvalidArgument(f"n must be a whole number from 1, not {short_repr(n, 40)}.")
+            raise InvalidArgument(f"n must be an integer of at least 1, not {short_repr(n, 40)}.")
         owner = self.owner_of_slot(slot)
         others = [name for name in self.members if name != owner]
         others.sort(key=lambda name: rank(name, self.members[name], slot))
         return [owner, *others[: n - 1]]
 
-    def slots_of(self, member: str) -> Sequence[int]:
-        """The slots that the member owns. Raises InvalidArgument for an unknown one."""
-        self._require(member)
+    def slots_of(self, member: Name) -> Sequence[int]:
+        """Return the slots that the member owns. Raises InvalidArgument for an unknown member."""
+        member = self._require(member)
         return [slot for slot, owner in enumerate(self.slots) if owner == member]
 
-    def with_member(self, member: str, *, weight: int = 1) -> "Ring":
-        """The next ring, with one member more, or with another weight of one. Raises as `of`."""
+    def with_member(self, member: Name, *, weight: int = 1) -> "Ring":
+        """Return a new ring with the member added, or with its weight changed.
+
+        The new ring's `epoch` is one higher. Raises InvalidName for an invalid name, and
+        InvalidArgument unless the weight is an integer from 1 to 100.
+        """
         return Ring.of({**self.members, member: weight}, epoch=self.epoch + 1)
 
-    def without_member(self, member: str) -> "Ring":
-        """The next ring, without this member. Raises InvalidArgument for an unknown one."""
-        self._require(member)
-        left = {name: weight for name, weight in self.members.items() if name != member}
-        return Ring.of(left, epoch=self.epoch + 1)
+    def without_member(self, member: Name) -> "Ring":
+        """Return a new ring without this member, with an `epoch` that is one higher.
+
+        Raises InvalidArgument for an unknown member.
+        """
+        member = self._require(member)
+        remaining = {name: weight for name, weight in self.members.items() if name != member}
+        return Ring.of(remaining, epoch=self.epoch + 1)
 
     def preview(self, other: "Ring") -> Sequence[Transfer]:
-        """What would move from whom to whom if the members were those of the `other` ring."""
+        """Return the slot transfers that a change from this ring to `other` would cause."""
         before = self.slots or (None,) * SLOTS
         after = other.slots or (None,) * SLOTS
         moves = [
@@ -109,26 +127,28 @@ class Ring:
             for (source, target), moved in groupby(sorted(moves), key=lambda move: move[:2])
         ]
 
-    def _require(self, member: str) -> None:
-        if member not in self.members:
+    def _require(self, member: Name) -> str:
+        name = name_text(member)
+        if name is None or name not in self.members:
             raise InvalidArgument(unknown_message("member", member, self.members))
+        return name
 
     def __repr__(self) -> str:
         return f"<Ring {self.epoch} of {len(self.members)} members>"
 
 
 def check_weight(weight: object, *, member: str) -> None:
-    """Raise InvalidArgument unless it is a weight that a member may have."""
+    """Raise InvalidArgument unless the weight is an integer from 1 to `WEIGHT_MAX`."""
     if type(weight) is not int or not 1 <= weight <= WEIGHT_MAX:
         raise InvalidArgument(
-            f"The weight of member {member!r} must be a whole number from 1 to {WEIGHT_MAX}, "
-            f"not {short_repr(weight, 40)}."
+            f"The weight of member {member!r} must be an integer from 1 to {WEIGHT_MAX}, not "
+            f"{short_repr(weight, 40)}."
         )
 
 
-def _checked(slot: int) -> int:
+def _validate_slot(slot: int) -> int:
     if type(slot) is not int or not 0 <= slot < SLOTS:
         raise InvalidArgument(
-            f"A slot is a whole number from 0 to {SLOTS - 1}, not {short_repr(slot, 40)}."
+            f"A slot must be an integer from 0 to {SLOTS - 1}, not {short_repr(slot, 40)}."
         )
     return slot

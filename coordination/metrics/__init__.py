@@ -1,1 +1,1 @@
-"""Metrics: how Concord is, as Prometheus and those who speak its format read it."""
+"""Concord's metrics in the Prometheus format."""

@@ -1,24 +1,27 @@
-"""Concord's metrics for any registry of `prometheus_client`."""
+"""A collector that adds Concord's metrics to a `prometheus_client` registry."""
 
 from collections.abc import Iterator
 
 from prometheus_client.core import Metric
 
-from coordination.metrics import reading
-from coordination.metrics.families import families
+from coordination.metrics import queries
+from coordination.metrics.definitions import families
 
 
 class Collector:
-    """Reads the coordinator's database whenever it is asked.
+    """A Prometheus collector that queries the coordinator's database on each scrape.
 
-    `REGISTRY.register(Collector())` adds Concord's metrics to a project's own. All processes tell
-    the same, so one of them is enough.
+    `REGISTRY.register(Collector())` adds Concord's metrics to a project's own. Every process
+    reports the same values, so it is enough to scrape one.
     """
 
     def describe(self) -> list[Metric]:
-        """Nothing: else the database were asked when this is registered."""
+        """Return no metrics.
+
+        Without this method, registering the collector would query the database.
+        """
         return []
 
     def collect(self) -> Iterator[Metric]:
-        """All metrics as of now. Raises what `database.run` raises."""
-        return families(reading.read())
+        """Return the current metrics. Raises the errors of `database.run`."""
+        return families(queries.read())

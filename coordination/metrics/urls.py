@@ -1,4 +1,4 @@
-"""The address that Prometheus asks; include it where it is to be."""
+"""The URL that Prometheus scrapes. Include it in the project's URLconf."""
 
 from django.urls import path
 

@@ -1,4 +1,4 @@
-"""The address that Prometheus asks."""
+"""The view that Prometheus scrapes."""
 
 from django.contrib.auth.decorators import login_not_required
 from django.db import transaction
@@ -9,11 +9,11 @@ from django.views.decorators.http import require_safe
 from prometheus_client.exposition import choose_encoder
 
 from coordination import conf
-from coordination.connections.database import UNREACHABLE
+from coordination.connections.django_db.database import UNREACHABLE
 from coordination.exceptions import NotSupportedByStore
 from coordination.metrics.collector import Collector
 
-REFUSED = (
+UNAUTHORIZED_BODY = (
     "Send COORDINATION['METRICS_TOKEN'] as a bearer token, or log in as a user with the permission "
     "coordination.view_transactionrecord.\n"
 )
@@ -24,22 +24,24 @@ REFUSED = (
 @login_not_required
 @transaction.non_atomic_requests
 def metrics(request: HttpRequest) -> HttpResponse:
-    """All metrics in the format asked for; 503 while the coordinator's database does not answer."""
+    """Return all metrics in the requested format, or 503 if the coordinator's database is down."""
     if not _may_read(request):
         headers = {"WWW-Authenticate": "Bearer"}
-        return HttpResponse(REFUSED, status=401, content_type="text/plain", headers=headers)
+        return HttpResponse(
+            UNAUTHORIZED_BODY, status=401, content_type="text/plain", headers=headers
+        )
     encode, content_type = choose_encoder(request.headers.get("Accept", ""))
     try:
         return HttpResponse(encode(Collector()), content_type=content_type)
     except (*UNREACHABLE, NotSupportedByStore) as error:
-        reason = f"The coordinator's database tells nothing: {error}\n"
+        reason = f"Could not read the metrics from the coordinator's database: {error}\n"
         return HttpResponse(reason, status=503, content_type="text/plain")
 
 
 def _may_read(request: HttpRequest) -> bool:
     token = conf.current().metrics_token
-    given = request.headers.get("Authorization", "")
-    if token is not None and constant_time_compare(given, f"Bearer {token}"):
+    authorization = request.headers.get("Authorization", "")
+    if token is not None and constant_time_compare(authorization, f"Bearer {token}"):
         return True
     user = getattr(request, "user", None)
     return user is not None and user.has_perm("coordination.view_transactionrecord")

@@ -1,1 +1,4 @@
-"""Observation: recorded events become records, roll-ups, verdicts and one ordered feed."""
+"""The shared observer: turns stored events into read models, audit verdicts and one ordered feed.
+
+This package imports no primitive. Each primitive plugs in through its `observe/pipeline.py`.
+"""

@@ -1,23 +1,24 @@
-"""The one ordered feed of all events: a Redis stream; observers append to it, web readers read.
+"""The ordered feed of all events: a Redis stream that observers append to and the dashboard reads.
 
-Keys, for node `N`: stream `concord:{N}:feed`, epoch beside it in `concord:{N}:feed:epoch`. Entry
-ids are `<seq>-0`; `seq` has no holes. Each entry has one field, `m`, a JSON object:
+For node `N`, the stream is `concord:{N}:feed` and its epoch is in `concord:{N}:feed:epoch`. Entry
+ids are `<seq>-0`, and `seq` has no gaps. Each entry has one field, `m`, which is a JSON object:
 
-    seq      int, position in the feed
-    epoch    str; another one than the reader's means the feed was lost: take a new snapshot
+    seq      int, the position in the feed
+    epoch    str; if it changes, the feed was lost and the reader must take a new snapshot
     kind     str, e.g. `branch.voted`
-    object   str, e.g. `transaction`
-    name     str, which object; the gid
-    version  int, of the object, from 1
+    object   str, the object type, e.g. `transaction`
+    name     str, the object's name, e.g. a transaction's gid
+    version  int, the object's version, from 1
     at       str, ISO 8601 with offset, by the store's clock
     node     str
     actor    str
-    data     object of the event's kind; `{"omitted_bytes": n}` when larger than DATA_BYTES_MAX
-    row      object or null: the object's record after this event, or (after a repair) a later one;
-             `row.version` tells. Apply it when its version is not older than what you have.
+    data     object, depends on `kind`; `{"omitted_bytes": n}` if larger than DATA_BYTES_MAX
+    row      object or null: the object's record after this event, or a later one after a repair.
+             Apply it unless `row.version` is older than the version that you have.
 
-A reader whose next entry is not its last `seq` + 1 missed trimmed entries and takes a new snapshot.
-The feed carries no truth: the database has every event, and observers repair the stream from it.
+If the next entry is not the reader's last `seq` + 1, entries were trimmed and the reader must take
+a new snapshot. The feed is not a source of truth: the database has every event, and observers
+repair the stream from it.
 """
 
 from __future__ import annotations
@@ -29,9 +30,9 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
 
-from coordination.connections.redis import RedisStore
+from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import CoordinationError
-from coordination.kernel.events import Event
+from coordination.kernel.events import StoreEvent
 
 ENTRIES_MAX = 20_000
 DATA_BYTES_MAX = 8_192
@@ -40,24 +41,29 @@ DEADLINE_MS = 2_000
 
 
 class FeedUnavailable(Exception):
-    """Redis cannot be reached or refuses; what was sent may or may not have arrived."""
+    """Redis is unreachable or returned an error. The command may or may not have been applied."""
 
 
-class Standing(StrEnum):
-    """What an append found."""
+class AppendStatus(StrEnum):
+    """The result of appending to the feed."""
 
     OK = "ok"
     GAP = "gap"
-    """The stream lacks entries before the first message; nothing was appended."""
+    """The stream ends before the entry that should precede the first new message, so appending
+    would leave a gap. Nothing was appended.
+    """
     LOST = "lost"
-    """The stream is not of this epoch; nothing was appended."""
+    """The stream was lost or restarted: its epoch id is not the expected one.
+
+    Nothing was appended.
+    """
 
 
-# Append messages that continue the stream; those it has already are passed over.
-#   KEYS  stream, epoch key
-#   ARGV  epoch, fresh ('1': begin the stream anew), entries kept, then seq and message in turn
-#   → standing, seq of the stream's last entry ('0' when empty)
-# One script, so that two observers cannot interleave and leave a hole behind a later entry.
+# Append messages that continue the stream, and skip those that it already has.
+#   KEYS     stream, epoch key
+#   ARGV     epoch, fresh ('1' restarts the stream), maximum length, then pairs of seq and message
+#   Returns  the status, and the seq of the stream's last entry ('0' if it is empty)
+# This is one script so that two observers cannot interleave and leave a gap before a later entry.
 APPEND = """
 if ARGV[2] == '1' then
     redis.call('DEL', KEYS[1])
@@ -80,25 +86,25 @@ return {'ok', last}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Message:
-    """One entry of the feed; `body` is its JSON."""
+class FeedEntry:
+    """One entry of the feed. `body` is its JSON text."""
 
     seq: int
     body: str
 
 
 def stream_key(node: str) -> str:
-    """The stream's key; the braces keep it and the epoch on one shard of a cluster."""
+    """Return the stream's key. The braces keep it in the same cluster slot as the epoch key."""
     return f"concord:{{{node}}}:feed"
 
 
 def epoch_key(node: str) -> str:
-    """The key of the epoch the stream was begun in."""
+    """Return the Redis key of the feed's epoch, an id that changes when the stream restarts."""
     return f"{stream_key(node)}:epoch"
 
 
-def encode(seq: int, event: Event, *, epoch: str, row: dict[str, Any] | None) -> Message:
-    """The feed's message of one event and the record after it."""
+def encode(seq: int, event: StoreEvent, *, epoch: str, row: dict[str, Any] | None) -> FeedEntry:
+    """Build the feed entry for an event and for the object's record after that event."""
     data: Any = dict(event.data)
     size = len(json.dumps(data))
     if size > DATA_BYTES_MAX:
@@ -116,11 +122,11 @@ def encode(seq: int, event: Event, *, epoch: str, row: dict[str, Any] | None) ->
         "data": data,
         "row": row,
     }
-    return Message(seq=seq, body=json.dumps(body, separators=(",", ":")))
+    return FeedEntry(seq=seq, body=json.dumps(body, separators=(",", ":")))
 
 
 class Feed:
-    """The feed of one node in one Redis store."""
+    """The Redis stream from which the dashboard reads one service's events, in order."""
 
     def __init__(self, store: RedisStore, node: str) -> None:
         self._store = store
@@ -128,46 +134,45 @@ class Feed:
         self._append = store.script(APPEND)
 
     def append(
-        self, messages: Sequence[Message], *, epoch: str, fresh: bool = False
-    ) -> tuple[Standing, int]:
-        """Append `messages`, consecutive and in order; without any, only look.
+        self, messages: Sequence[FeedEntry], *, epoch: str, fresh: bool = False
+    ) -> tuple[AppendStatus, int]:
+        """Append consecutive `messages` in order. With no messages, only check the stream.
 
         Args:
             messages: at most APPEND_MESSAGES_MAX.
-            epoch: the epoch the stream must be of.
-            fresh: drop the stream and begin it anew in `epoch`.
+            epoch: the epoch that the stream must belong to.
+            fresh: delete the stream first and restart it in `epoch`.
 
-        Returns: what was found, and the `seq` of the stream's last entry.
-
-        Raises FeedUnavailable; appending again is harmless.
+        Returns the status and the `seq` of the stream's last entry. Raises FeedUnavailable. The
+        call is idempotent, so it is safe to retry.
         """
         pairs = [part for message in messages for part in (message.seq, message.body)]
-        with _reaching():
-            standing, last = self._append(
+        with _as_feed_unavailable():
+            status, last = self._append(
                 [self.stream, self.epoch],
                 [epoch, "1" if fresh else "0", ENTRIES_MAX, *pairs],
                 deadline_ms=DEADLINE_MS,
             )
-        return Standing(standing.decode()), int(last)
+        return AppendStatus(status.decode()), int(last)
 
     def read_since(self, seq: int, *, count: int = 500, block_ms: int = 0) -> list[dict[str, Any]]:
-        """Messages after `seq` in order, decoded; waits up to `block_ms` (0: not at all) for one.
+        """Return the decoded messages after `seq`, in order. Wait up to `block_ms` for the first.
 
         Raises FeedUnavailable.
         """
         block: tuple[str | int, ...] = ("BLOCK", block_ms) if block_ms > 0 else ()
         command = ("XREAD", "COUNT", count, *block, "STREAMS", self.stream, f"{seq}-0")
-        with _reaching():
+        with _as_feed_unavailable():
             reply = self._store.blocking(*command, block_ms=block_ms, deadline_ms=DEADLINE_MS)
         entries = reply[0][1] if reply else []
         return [json.loads(fields[1]) for _id, fields in entries]
 
     def newest(self) -> tuple[str | None, dict[str, Any] | None]:
-        """The stream's epoch (None: there is no feed) and its last message, decoded.
+        """Return the stream's epoch (None if there is no feed) and its last message, decoded.
 
         Raises FeedUnavailable.
         """
-        with _reaching():
+        with _as_feed_unavailable():
             epoch, newest = self._store.pipeline(
                 [("GET", self.epoch), ("XREVRANGE", self.stream, "+", "-", "COUNT", 1)],
                 deadline_ms=DEADLINE_MS,
@@ -177,7 +182,7 @@ class Feed:
 
 
 @contextmanager
-def _reaching() -> Iterator[None]:
+def _as_feed_unavailable() -> Iterator[None]:
     try:
         yield
     except CoordinationError as error:

@@ -1,4 +1,4 @@
-"""What people did by hand: a row each, which observers write beside the records of a primitive."""
+"""The audit log of operators' actions. Observers write one row per action, next to the records."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from coordination.connections.database import Statement
-from coordination.observing.projections import Step
+from coordination.connections.django_db.database import Statement
+from coordination.observing.projections import ProjectedEvent
 
 _SAVE: Final = """
 INSERT INTO concord_intervention (event_id, at, actor, action, object, name, reason)
@@ -16,30 +16,35 @@ FROM jsonb_to_recordset(%s::jsonb) AS x(
     event_id bigint, at timestamptz, actor text, action text, object text, name text, reason text)
 ON CONFLICT (event_id) DO NOTHING
 """
-# One whose event is pruned could not be told again.
+# Keeps the rows whose events were pruned, because a rebuild could not recreate them.
 _CLEAR: Final = """
 DELETE FROM concord_intervention i USING concord_event e WHERE i.object = %s AND e.id = i.event_id
 """
 
 
-def intervention(step: Step, *, actor: str, action: str, name: str, reason: str) -> dict[str, Any]:
-    """The row of what `actor` did to `name`, as JSON values."""
+def intervention(
+    projected: ProjectedEvent, *, actor: str, action: str, name: str, reason: str
+) -> dict[str, Any]:
+    """Return the audit log row for an action of `actor` on the object `name`, as JSON values."""
     return {
-        "event_id": step.event_id,
-        "at": step.event.at.isoformat(),
+        "event_id": projected.event_id,
+        "at": projected.event.at.isoformat(),
         "actor": actor,
         "action": action,
-        "object": step.event.object,
+        "object": projected.event.object,
         "name": name,
         "reason": reason,
     }
 
 
 def save(rows: Sequence[Mapping[str, Any]]) -> list[Statement]:
-    """Records them, if there are any; those that are recorded already stay as they are."""
+    """Return the statement that inserts the rows, if any. Existing rows are left unchanged."""
     return [Statement(_SAVE, (json.dumps(rows),))] if rows else []
 
 
-def clear(kind: str) -> Statement:
-    """Drops those that the events of one `object` can tell again."""
-    return Statement(_CLEAR, (kind,))
+def clear(object_type: str) -> Statement:
+    """Return SQL that deletes one object type's audit log rows before the read models are rebuilt.
+
+    Only the rows that the rebuild recreates from events are deleted.
+    """
+    return Statement(_CLEAR, (object_type,))

@@ -1,8 +1,9 @@
-"""One observer: takes unsequenced events, gives them their place, folds them, appends the feed.
+"""The observer: gives new events their feed positions, updates read models, appends to the feed.
 
-Any number may run. Each batch is one message to the database whose first statement moves the
-cursor from where this observer read it; the others find it moved, and nothing of their batch
-stands. So nobody can be paused between taking the cursor and committing.
+Any number of observers may run. Each batch is sent to the database as one message, whose first
+statement moves the cursor from where this observer read it. Other observers find the cursor moved,
+and their batches are rolled back. Because it is one message, an observer cannot be paused between
+locking the cursor and committing.
 """
 
 from __future__ import annotations
@@ -10,78 +11,94 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from coordination import failpoints
-from coordination.connections.database import ConnectionLost
-from coordination.observing import totals
+from coordination.connections.django_db.database import ConnectionLost
+from coordination.observing import metric_totals
+from coordination.observing.event_log import BATCH_EVENTS_MAX, EventLog, FeedPosition
+from coordination.observing.event_ordering import PendingEvent, limit_batch, select_events
 from coordination.observing.feed import Feed
-from coordination.observing.feed_upkeep import FeedUpkeep
-from coordination.observing.folding import Folding, Key
-from coordination.observing.journal import BATCH_EVENTS_MAX, Journal, Place
-from coordination.observing.projections import Projection, Step
-from coordination.observing.sequencing import Pending, choose, share
+from coordination.observing.feed_publisher import FeedPublisher
+from coordination.observing.projections import (
+    ObjectKey,
+    ProjectedEvent,
+    Projection,
+    ProjectionDispatcher,
+)
 
-LISTED_MAX = 10_000
-"""Messages, for example, that the events of one batch may list: a second's work."""
+LIST_ITEMS_MAX = 10_000
+"""Limits the size of a batch to about a second's work. The size is the total number of list items
+in the events' data, such as the messages of a bulk publish.
+"""
 
 
 class Observer:
-    """Folds one database's events into records and the feed, batch by batch."""
+    """Applies one database's events to the read models and the feed, one batch at a time."""
 
     def __init__(
-        self, journal: Journal, projections: Sequence[Projection], feed: Feed | None
+        self, event_log: EventLog, projections: Sequence[Projection], feed: Feed | None
     ) -> None:
-        """Observe `journal`. Without a `feed` the records are kept all the same."""
-        self._journal = journal
-        self._folding = Folding(projections)
-        self._upkeep = FeedUpkeep(feed, journal, self._folding) if feed is not None else None
+        """Observe `event_log`. Without a `feed`, only the read models are updated."""
+        self._event_log = event_log
+        self._projections = ProjectionDispatcher(projections)
+        self._publisher = (
+            FeedPublisher(feed, event_log, self._projections) if feed is not None else None
+        )
         self._after_id = 0
 
     def step(self) -> int:
-        """Observe one batch; returns how many events got their place.
+        """Process one batch. Return how many events were given a feed position.
 
-        Raises Fenced when another observer was first, and what `database.run` raises.
+        Raises CursorMoved if another observer committed first, and the errors of `database.run`.
         """
         try:
-            place, page = self._journal.pending(after_id=self._after_id)
-            pending = share(page, most=LISTED_MAX)
-            steps = self._sequence(place, pending) if pending else []
+            position, page = self._event_log.pending(after_id=self._after_id)
+            pending = limit_batch(page, most=LIST_ITEMS_MAX)
+            batch = self._sequence(position, pending) if pending else []
         except ConnectionLost:
-            # A batch may have committed that nobody appends; the server may have lost history.
-            if self._upkeep is not None:
-                self._upkeep.distrust()
+            # The batch may be committed but not appended, or the server may have lost history.
+            if self._publisher is not None:
+                self._publisher.mark_out_of_sync()
             raise
-        if steps and self._upkeep is not None:
+        if batch and self._publisher is not None:
             failpoints.hit("observe.append.before")
-            self._upkeep.publish(place, steps)
-        # Events that wait for a predecessor must not fill the page for ever.
+            self._publisher.publish(position, batch)
+        # Skip past a full page of events that wait for predecessors, so that later ones are
+        # reached.
         full = len(page) == BATCH_EVENTS_MAX or len(pending) < len(page)
-        self._after_id = pending[-1].id if full and not steps else 0
-        return len(steps)
+        self._after_id = pending[-1].id if full and not batch else 0
+        return len(batch)
 
-    def stand_by(self) -> None:
-        """What an observer does about once a second while nothing happens."""
-        self._journal.heartbeat()
-        if self._upkeep is not None:
-            self._upkeep.repair()
+    def maintain(self) -> None:
+        """Record that this observer is alive, and copy any missing events to the Redis feed.
 
-    def _sequence(self, place: Place, pending: Sequence[Pending]) -> list[Step]:
-        records = self._folding.load(self._journal.using, [item.event for item in pending])
-        versions = self._folding.versions(pending, records)
-        choice = choose(pending, versions=versions, now=place.now)
-        if not choice.ready:
+        Call this about once a second.
+        """
+        self._event_log.heartbeat()
+        if self._publisher is not None:
+            self._publisher.repair()
+
+    def _sequence(
+        self, position: FeedPosition, pending: Sequence[PendingEvent]
+    ) -> list[ProjectedEvent]:
+        records = self._projections.load(self._event_log.using, [item.event for item in pending])
+        versions = self._projections.versions(pending, records)
+        selection = select_events(pending, versions=versions, now=position.now)
+        if not selection.ready:
             return []
-        for key in choice.late:
-            records[key] = self._refold(key, choice.ready)
-        steps = self._folding.steps(choice.ready, records, after=place.seq)
+        for key in selection.late:
+            records[key] = self._rebuild_record(key, selection.ready)
+        batch = self._projections.apply_batch(selection.ready, records, after=position.seq)
         failpoints.hit("observe.commit.before")
-        ids = [step.event_id for step in steps]
-        counted = totals.grow(totals.counted(step.event for step in steps))
-        self._journal.commit(place, ids, *self._folding.save(steps), counted)
-        return steps
+        ids = [projected.event_id for projected in batch]
+        update_totals = metric_totals.increment(
+            metric_totals.count_by_kind(projected.event for projected in batch)
+        )
+        self._event_log.commit(position, ids, *self._projections.save(batch), update_totals)
+        return batch
 
-    def _refold(self, key: Key, ready: Sequence[Pending]) -> object:
-        """The record from its whole history, now that an event given up has arrived."""
+    def _rebuild_record(self, key: ObjectKey, ready: Sequence[PendingEvent]) -> object:
+        """Rebuild an object's record from its whole history, after an event arrived late."""
         ids = [item.id for item in ready if item.key == key]
         record = None
-        for event in self._journal.history(*key, ids):
-            record = self._folding.apply(record, event, 0)
+        for event in self._event_log.history(*key, ids):
+            record = self._projections.apply(record, event, 0)
         return record

@@ -1,48 +1,51 @@
-"""Drop all records and fold them again from the events; observers wait meanwhile."""
+"""Deleting all read models and rebuilding them from the events. Observers wait meanwhile."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from coordination.connections import database
-from coordination.connections.database import Statement
-from coordination.connections.orm_isolation import read_committed
-from coordination.observing.folding import Folding
-from coordination.observing.journal import CURSOR, Journal, Sequenced
-from coordination.observing.projections import Projection, Step
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
+from coordination.connections.django_db.orm_isolation import read_committed
+from coordination.observing.event_log import FEED_CURSOR, EventLog, SequencedEvent
+from coordination.observing.projections import ProjectedEvent, Projection, ProjectionDispatcher
 
 PAGE_EVENTS = 2_000
 
-# Every observer's batch begins by moving this row.
-HOLD_CURSOR = "SELECT seq FROM concord_cursor WHERE name = %s FOR UPDATE"
+# Every observer's batch starts by updating this row, so locking it pauses them all.
+LOCK_CURSOR = "SELECT seq FROM concord_cursor WHERE name = %s FOR UPDATE"
 
 
-def rebuild(journal: Journal, projections: Sequence[Projection]) -> int:
-    """Rebuild all records in one transaction; returns how many events were folded."""
-    folding = Folding(projections)
-    folded = 0
-    with read_committed(journal.using):
-        database.run(journal.using, Statement(HOLD_CURSOR, (CURSOR,)))
-        for kind, projection in folding.projections.items():
-            database.run(journal.using, *projection.clear())
-            folded += _fold_kind(journal, folding, kind)
-    return folded
+def rebuild(event_log: EventLog, projections: Sequence[Projection]) -> int:
+    """Rebuild all read models in one transaction. Return how many events were applied."""
+    dispatcher = ProjectionDispatcher(projections)
+    applied = 0
+    with read_committed(event_log.using):
+        database.run(event_log.using, Statement(LOCK_CURSOR, (FEED_CURSOR,)))
+        for object_type, projection in dispatcher.projections.items():
+            database.run(event_log.using, *projection.clear())
+            applied += _rebuild_object_type(event_log, dispatcher, object_type)
+    return applied
 
 
-def _fold_kind(journal: Journal, folding: Folding, kind: str) -> int:
-    folded, after = 0, ("", 0)
+def _rebuild_object_type(
+    event_log: EventLog, dispatcher: ProjectionDispatcher, object_type: str
+) -> int:
+    applied, after = 0, ("", 0)
     record: object = None
-    while page := journal.sequenced(kind, after, limit=PAGE_EVENTS):
-        steps = []
+    while page := event_log.sequenced(object_type, after, limit=PAGE_EVENTS):
+        batch = []
         for item in page:
             before = record if item.event.name == after[0] else None
-            record = folding.apply(before, item.event, item.seq)
-            steps.append(_step(item, before, record))
+            record = dispatcher.apply(before, item.event, item.seq)
+            batch.append(_projected(item, before, record))
             after = item.event.name, item.event.version
-        database.run(journal.using, *folding.save(steps))
-        folded += len(page)
-    return folded
+        database.run(event_log.using, *dispatcher.save(batch))
+        applied += len(page)
+    return applied
 
 
-def _step(item: Sequenced, before: object, after: object) -> Step:
-    return Step(seq=item.seq, event_id=item.id, event=item.event, before=before, after=after)
+def _projected(item: SequencedEvent, before: object, after: object) -> ProjectedEvent:
+    return ProjectedEvent(
+        seq=item.seq, event_id=item.id, event=item.event, before=before, after=after
+    )

@@ -1,7 +1,7 @@
-"""Read models that every primitive shares: verdicts with their violations, and interventions.
+"""Read models that all primitives share: verdicts, violations, totals and interventions.
 
-An auditor keeps the verdicts, the observer the interventions. `Violation` outlives a rebuild: its
-acknowledgement is an operator's word and stands nowhere else.
+Auditors write the verdicts and violations, and the observer writes the rest. A rebuild keeps
+`Violation`, because an operator's acknowledgement is stored nowhere else.
 """
 
 from __future__ import annotations
@@ -9,16 +9,16 @@ from __future__ import annotations
 from django.db import models
 from django.db.models import Func, Q
 
-from coordination.observing.types import VerdictState
+from coordination.observing.verdict_state import VerdictState
 
 _NOW = Func(function="clock_timestamp", output_field=models.DateTimeField())
 
 
 class Verdict(models.Model):
-    """What a checker can say about one promise now, and on what evidence.
+    """An auditor's current conclusion about one guarantee, and the evidence for it.
 
-    A reader treats a row whose `checked_at` is older than twice `period_s` as UNPROVEN, whatever
-    `state` says: a checker that died cannot turn its own tile grey.
+    Readers treat a row as UNPROVEN if `checked_at` is older than twice `period_s`, because an
+    auditor that has crashed cannot update its own verdict. See `VerdictState.after`.
     """
 
     name = models.TextField(primary_key=True)
@@ -40,7 +40,7 @@ class Verdict(models.Model):
 
 
 class Total(models.Model):
-    """A figure that only grows; a rebuild of the records may begin it anew."""
+    """A monotonic counter for metrics. A rebuild of the read models may reset it."""
 
     name = models.TextField(primary_key=True)
     value = models.BigIntegerField()
@@ -53,13 +53,16 @@ class Total(models.Model):
 
 
 class Violation(models.Model):
-    """One broken rule with the rows that show it; open until somebody acknowledges it."""
+    """One violation of a guarantee, with its evidence. It is open until an operator acknowledges
+    it.
+    """
 
     verdict = models.TextField()
     gid = models.TextField()
     branch_seq = models.SmallIntegerField(default=0)
     kind = models.TextField()
     sentence = models.TextField()
+    """A one-line description of the violation."""
     evidence = models.JSONField(default=dict)
     found_at = models.DateTimeField(db_default=_NOW)
     acknowledged_at = models.DateTimeField(null=True)
@@ -87,7 +90,7 @@ class Violation(models.Model):
 
 
 class Intervention(models.Model):
-    """What an operator did by hand, folded from the event that recorded it."""
+    """A manual action by an operator, derived from the event that recorded it."""
 
     event_id = models.BigIntegerField(primary_key=True)
     at = models.DateTimeField()

@@ -1,7 +1,7 @@
-"""Truth of the observation side: the events the SQL stores record and the observer's cursor.
+"""The event log and the cursors of the processes that follow it.
 
-Events are inserted by the SQL functions that change an object, in the same transaction as the
-change; nothing here writes them. The observer alone sets `seq` and moves the cursor.
+The SQL functions that change an object insert its events in the same transaction. Nothing writes
+events through these models. Only the observer sets `seq` and moves the feed cursor.
 """
 
 from __future__ import annotations
@@ -15,15 +15,15 @@ from django.db.models import Func, Q
 
 
 class Event(models.Model):
-    """One fact a store recorded about one object; never changed but for its feed position."""
+    """One recorded change of one object. Only its feed position is ever updated."""
 
     id = models.BigAutoField(primary_key=True)
-    # Ids are given before commit, so they do not order the feed; `seq` does.
+    # Ids are assigned before commit, so the feed is ordered by `seq` and not by id.
     seq = models.BigIntegerField(null=True, editable=False)
     kind = models.TextField()
     object = models.TextField()
     name = models.TextField()
-    # A lock that is fought over gets thousands a second.
+    # A contended lock gets thousands of versions a second.
     version = models.BigIntegerField()
     at = models.DateTimeField(
         db_default=Func(function="clock_timestamp", output_field=models.DateTimeField())
@@ -46,7 +46,7 @@ class Event(models.Model):
             models.Index(
                 fields=("id",), condition=Q(seq__isnull=True), name="concord_event_unsequenced"
             ),
-            # Events are kept; should a project prune them, it prunes by age.
+            # For projects that prune old events by age.
             BrinIndex(fields=("at",), name="concord_event_at"),
         )
 
@@ -55,16 +55,18 @@ class Event(models.Model):
 
     @classmethod
     def check(cls, **kwargs: Any) -> list[checks.CheckMessage]:
-        """As Django's; but the index needs nothing that `django.contrib.postgres` installs."""
+        """Run Django's checks, except that the BRIN index does not need
+        `django.contrib.postgres`.
+        """
         return [each for each in super().check(**kwargs) if each.id != "postgres.E005"]
 
 
 class Cursor(models.Model):
-    """How far an observer came; `UPDATE … WHERE seq = old` on it is the fence between observers."""
+    """The progress of an observer, importer or auditor. Moved by compare-and-set on `seq`."""
 
     name = models.TextField(primary_key=True)
     seq = models.BigIntegerField(default=0)
-    # Changes when the feed was lost; a reader that sees another epoch takes a new snapshot.
+    # Changes when the feed is lost. A reader that sees a new epoch takes a new snapshot.
     epoch = models.TextField()
     updated_at = models.DateTimeField(
         db_default=Func(function="clock_timestamp", output_field=models.DateTimeField())

@@ -1,143 +1,214 @@
-"""`queue`: what users call to publish messages, take them and look after them."""
+"""The public API of queues: `queue()`, `Queue` and `Delivery`."""
 
 from __future__ import annotations
 
+import json
 import threading
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from datetime import datetime
+from types import MappingProxyType
+from typing import Any, Final, Never
 
 from coordination import conf, registry
+from coordination.connections.thread_pools import require_no_event_loop
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
+from coordination.kernel import typed_values
+from coordination.kernel.json_values import list_of
+from coordination.kernel.names import Name
 from coordination.kernel.reprs import short_repr
-from coordination.queues import asynchronous, operation_ids, options, settling
-from coordination.queues.consuming import consume
-from coordination.queues.contents import content_of
-from coordination.queues.declared import declared, redeclared
-from coordination.queues.delivery import Delivery
-from coordination.queues.keeping import relied_on
-from coordination.queues.message import Message, bare, checked, ids, message, several
-from coordination.queues.operating import Progress, picked, said, swept
-from coordination.queues.publishing import publish
-from coordination.queues.settling import Receipts, all_of, receipts_of
-from coordination.queues.store import QueueStore
-from coordination.queues.stores import queue_store
-from coordination.queues.types import (
+from coordination.kernel.suggestions import fold_choice
+from coordination.kernel.timestamps import from_us
+from coordination.queues.bulk.steps import ProgressCallback, audit_metadata, pick_message, run_steps
+from coordination.queues.client import acknowledgements, aio, op_ids, options
+from coordination.queues.client.consumer import QueueConsumer, consume
+from coordination.queues.client.lease_renewal import confirm_leases
+from coordination.queues.client.message import (
+    Message,
+    build_message,
+    encode_body,
+    encode_message,
+    message_ids,
+    to_message_list,
+)
+from coordination.queues.client.options import OMITTED, Omitted, Seconds
+from coordination.queues.client.publisher import publish
+from coordination.queues.client.reservation import ReservedBatch, reserve
+from coordination.queues.core.op_id_digests import digest_of
+from coordination.queues.core.types import (
     BATCH_MAX,
-    KEPT_MS,
+    RESULT_TTL_MS,
     Capability,
     Declaration,
-    Seen,
-    State,
-    Stats,
+    MessageState,
+    PeekedMessage,
+    QueueStats,
+    ReservedMessage,
+    Settlement,
 )
-from coordination.queues.waiting import Batch, take
-from coordination.threads import refuse_in_event_loop
+from coordination.queues.stores.backends import queue_store
+from coordination.queues.stores.declaration_cache import get_declaration, redeclare
+from coordination.queues.stores.protocol import QueueStore
 
 
 class Queue:
-    """A queue by name; nothing is sent before the first verb."""
+    """A handle on a named queue. Creating one does not contact the store."""
 
-    def __init__(self, name: str, *, using: str | None, given: dict[str, Any]) -> None:
-        self.name = options.queue_name(name)
-        self.store: QueueStore = queue_store(registry.route("queue", name, using=using))
-        self._given = options.declared_fields(
-            self.name, given, store=self.store.alias, able=self.store.capabilities
+    def __init__(self, name: Name, *, using: str | None, given: dict[str, Any]) -> None:
+        self.name = options.check_queue_name(name)
+        self.store: QueueStore = queue_store(registry.route("queue", self.name, using=using))
+        self._given = options.to_declaration_fields(
+            self.name, given, store=self.store.alias, capabilities=self.store.capabilities
         )
 
     @property
     def given(self) -> dict[str, Any]:
-        """Fields of `Declaration` that were given here."""
+        """The options that the caller passed to `queue()`, as `Declaration` fields."""
         return dict(self._given)
 
     @property
     def declared(self) -> Declaration:
-        """What it is, for everybody who uses it. Raises InvalidArgument if not as given here."""
-        return declared(self.store, self.name, self._given)
+        """The queue's options as saved in the store, which all processes share.
 
-    def publish(
-        self, body: Any, *, op_id: str | None = None, within: str | None = None, **options: Any
+        Raises InvalidArgument if they differ from the options passed to `queue()`.
+        """
+        return get_declaration(self.store, self.name, self._given)
+
+    def publish(  # noqa: PLR0913
+        self,
+        body: Any,
+        *,
+        op_id: Name | None = None,
+        within: str | None = None,
+        headers: Mapping[str, Any] | None = None,
+        priority: int = 0,
+        delay: Seconds = 0,
+        eta: datetime | None = None,
+        group: Name | None = None,
+        dedup_id: Name | None = None,
+        expires: Seconds | None = None,
+        **unknown: Never,
     ) -> str:
-        """Put a message into the queue; returns its id when the store has it for sure.
+        """Publish a message and return its id once the store has confirmed it.
 
-        Inside `atomic()` it is published if and only if that commits, on every store.
+        Inside `atomic()`, the message is published if and only if the transaction commits, on every
+        store.
+
+        `op_id`, `group` and `dedup_id` may each be a str, an int, a UUID or a path.
 
         Args:
-            body: JSON.
-            op_id: the same one publishes once, for `OP_ID_TTL`; with something else it is refused.
-            within: alias whose `atomic()` it goes with, where several are open.
-            options: `headers`: a JSON object to go with it. `priority`: 0 to 9; higher ones are
-                taken first. `delay`: seconds for which nobody takes it. `eta`: an aware datetime
-                before which nobody takes it. `group`: of one group one is taken at a time, in the
-                order of publishing. `dedup_id`: another with the same within `DEDUP_WINDOW` is the
-                same message, whose id this returns. `expires`: seconds until it is thrown away.
+            body: a JSON value. It may also hold UUID, Decimal, datetime, date and time values,
+                which the consumer receives with their types.
+            op_id: idempotency key. Repeating a call within `OP_ID_TTL` publishes once; reusing
+                the key for a different message raises InvalidArgument.
+            within: database alias whose transaction to join, if several are open.
+            headers: a dict to deliver with the body. It may hold the same values as `body`.
+            priority: 0 to 9. Higher priorities are delivered first.
+            delay: seconds before the message can be delivered.
+            eta: an aware datetime before which the message is not delivered.
+            group: messages of one group are delivered one at a time, in publishing order.
+            dedup_id: a second message with this id within `DEDUP_WINDOW` is dropped, and the
+                id of the first is returned.
+            expires: seconds after which an undelivered message is discarded.
 
-        Raises InvalidArgument, QueueFull, QueuePaused, Unroutable, NotSupportedByStore,
-        StoreUnavailable: nothing was published; OutcomeUnknown.
+        Raises InvalidArgument, QueueFull, QueuePaused, Unroutable, NotSupportedByStore or
+        StoreUnavailable if nothing was published, and OutcomeUnknown if it may have been.
         """
-        one = message(body, options) if options or isinstance(body, Message) else body
-        return self.publish_many([one], op_id=op_id, within=within)[0]
+        if unknown or isinstance(body, Message):
+            build_message(body, unknown)  # raises an error that explains the mistake
+        # A message without options skips their validation. The type checks make sure that False and
+        # 0.0, which equal 0, are still validated.
+        is_bare = (
+            headers is None
+            and eta is None
+            and group is None
+            and dedup_id is None
+            and expires is None
+            and type(priority) is int
+            and type(delay) is int
+            and priority == delay == 0
+        )
+        item = (
+            body
+            if is_bare
+            else Message(body, headers, priority, delay, eta, group, dedup_id, expires)
+        )
+        return self.publish_many([item], op_id=op_id, within=within)[0]
 
     def publish_many(
         self,
         messages: Iterable[Any],
         *,
-        op_id: str | None = None,
+        op_id: Name | None = None,
         within: str | None = None,
     ) -> list[str]:
-        """Publish bodies, or `Message(body, **options)`, all or none; at most 1,000, 16 MiB."""
-        written = several(messages)
-        named = op_id is not None
-        op = self._op("publish", op_id)
-        able, alias = self.store.capabilities, self.store.alias
+        """Publish bodies or `Message` objects atomically and return their ids.
+
+        A call takes at most 1,000 messages and 16 MiB. See `publish` for arguments and errors.
+        """
+        items = to_message_list(messages)
+        has_op_id = op_id is not None
+        op = self._op_id("publish", op_id)
+        capabilities, alias = self.store.capabilities, self.store.alias
         batch = [
-            checked(each, id_, queue=self.name, store=alias, able=able)
+            encode_message(each, id_, queue=self.name, store=alias, capabilities=capabilities)
             if isinstance(each, Message)
-            else bare(each, id_, queue=self.name)
-            for each, id_ in zip(written, ids(op, len(written)), strict=True)
+            else encode_body(each, id_, queue=self.name)
+            for each, id_ in zip(items, message_ids(op, len(items)), strict=True)
         ]
         if not batch:
             return []
-        kept_ms = conf.current().op_id_ttl_ms if named else KEPT_MS
+        result_ttl_ms = conf.current().op_id_ttl_ms if has_op_id else RESULT_TTL_MS
         return publish(
             self.store,
             lambda: self.declared,
             batch,
             op=op,
-            kept_ms=kept_ms,
-            content=content_of(batch) if named else "",
+            result_ttl_ms=result_ttl_ms,
+            digest=digest_of(batch) if has_op_id else "",
             within=within,
-            told=(self.name, self._given),
+            name=self.name,
+            given=self._given,
         )
 
-    def reserve(self, batch: int = 1, wait: Any = 0, *, op_id: str | None = None) -> list[Delivery]:
-        """Take up to `batch` messages, waiting for the first up to `wait` seconds (None: for ever).
+    def reserve(
+        self, batch: int = 1, wait: Seconds | None = 0, *, op_id: Name | None = None
+    ) -> list[Delivery]:
+        """Reserve up to `batch` messages, waiting up to `wait` seconds (None: forever).
 
-        Each is this process's for the queue's visibility, and has to be settled in it. The same
-        `op_id` gets the same ones again, their leases begun anew; what is somebody else's by then
-        is `lost`.
+        Each message is leased to the caller for the queue's visibility timeout, and must be acked,
+        nacked or rejected in that time. Repeating the call with the same `op_id` returns the same
+        messages and renews their leases. If one of them has meanwhile gone to another consumer, its
+        `Delivery` has `lost` set.
         """
-        if wait != 0:
-            refuse_in_event_loop("reserve()", "areserve()")
-        return self._reserve(options.batch(batch), options.wait_s(wait), op_id)
+        wait_s = options.to_wait_s(wait)
+        if wait_s != 0:
+            require_no_event_loop("reserve()", "areserve()")
+        return self._reserve(options.check_batch_size(batch), wait_s, op_id)
 
-    def _reserve(self, count: int, wait_s: float | None, op_id: str | None) -> list[Delivery]:
-        op = self._op("reserve", op_id)
-        found = take(self.store, self.declared, op=op, count=count, wait_s=wait_s)
-        return self._taken(found, repeats=op_id is not None)
+    def _reserve(self, count: int, wait_s: float | None, op_id: Name | None) -> list[Delivery]:
+        op = self._op_id("reserve", op_id)
+        reserved = reserve(self.store, self.declared, op=op, count=count, wait_s=wait_s)
+        return self._deliveries(reserved, repeated=op_id is not None)
 
-    def _taken(self, found: Batch, *, repeats: bool) -> list[Delivery]:
-        until = found.trusted_until
-        taken = [Delivery(self, each, trusted_until=until) for each in found.taken]
-        if repeats:
-            relied_on(self, taken)
-        return taken
+    def _deliveries(self, reserved: ReservedBatch, *, repeated: bool = False) -> list[Delivery]:
+        until = reserved.trusted_until
+        deliveries = [Delivery(self, each, trusted_until=until) for each in reserved.messages]
+        if repeated:
+            confirm_leases(self, deliveries)
+        return deliveries
 
-    def consume(self, batch: int = 1, wait: Any = None) -> Iterator[Delivery]:
-        """Messages one after the other, taken by the `batch`; ends after `wait` idle seconds.
+    def consume(self, batch: int = 1, wait: Seconds | None = None) -> Iterator[Delivery]:
+        """Yield messages, reserving `batch` at a time, until none arrives for `wait` seconds.
 
-        What was taken and not come to yet when the loop is left goes back at once, uncounted.
+        If the loop is left early, messages that were reserved but not yet yielded are released at
+        once, and the attempt is not counted.
         """
-        return consume(self, count=options.batch(batch), wait_s=options.wait_s(wait))
+        return consume(
+            self,
+            to_deliveries=self._deliveries,
+            count=options.check_batch_size(batch),
+            wait_s=options.to_wait_s(wait),
+        )
 
     def run(
         self,
@@ -146,72 +217,97 @@ class Queue:
         concurrency: int = 4,
         stop: threading.Event | None = None,
     ) -> None:
-        """Let `handler` work on messages until `stop` is set, or SIGTERM or SIGINT comes.
+        """Call `handler` for each message until `stop` is set or SIGTERM or SIGINT arrives.
 
-        Its return acks, its exception is a failed attempt. The lease is kept alive meanwhile. What
-        is under way when it is to stop is completed first. An async one raises InvalidArgument.
+        The message is acked if the handler returns, and retried if it raises. Its lease is renewed
+        while the handler runs. On shutdown, running handlers finish first. An async handler raises
+        InvalidArgument.
         """
-        from coordination.queues.running import Runner
 
-        workers = options.count(concurrency, what="concurrency", most=BATCH_MAX)
-        Runner(self, handler, concurrency=workers).run(stop)
+        workers = options.check_count(concurrency, what="concurrency", maximum=BATCH_MAX)
+        QueueConsumer(self, handler, to_deliveries=self._deliveries, concurrency=workers).run(stop)
 
     def ack(self, deliveries: Receipts) -> None:
-        """They are done: a delivery or receipt, or several. Raises StaleReceipt, naming those."""
-        taken = all_of(deliveries)
-        settling.settle_taken(self, taken, settling.acked(receipts_of(taken)))
+        """Acknowledge deliveries or their receipts. Raises StaleReceipt, which lists the receipts
+        that are no longer valid.
+        """
+        items = _as_list(deliveries)
+        self._settle(items, acknowledgements.for_ack(_receipts_of(items)))
 
-    def nack(self, deliveries: Receipts, *, delay: Any = None, error: object = "") -> None:
-        """These attempts failed; see `Delivery.nack`. Raises StaleReceipt, naming those."""
-        taken = all_of(deliveries)
-        failed = settling.failed(self.declared, receipts_of(taken), delay=delay, error=error)
-        settling.settle_taken(self, taken, failed)
+    def nack(
+        self, deliveries: Receipts, *, delay: Seconds | None = None, error: object = ""
+    ) -> None:
+        """Report failed attempts; see `Delivery.nack`. Raises StaleReceipt, which lists the
+        receipts that are no longer valid.
+        """
+        items = _as_list(deliveries)
+        failed = acknowledgements.for_nack(
+            self.declared, _receipts_of(items), delay=delay, error=error
+        )
+        self._settle(items, failed)
 
     def reject(self, deliveries: Receipts, *, error: object = "") -> None:
-        """No attempt will help: to the dead letters. Raises StaleReceipt, naming those."""
-        taken = all_of(deliveries)
-        settling.settle_taken(
-            self, taken, settling.rejected(self.declared, receipts_of(taken), error=error)
+        """Dead-letter messages without retrying them. Raises StaleReceipt, which lists the receipts
+        that are no longer valid.
+        """
+        items = _as_list(deliveries)
+        self._settle(
+            items, acknowledgements.for_reject(self.declared, _receipts_of(items), error=error)
         )
 
-    def extend(self, deliveries: Receipts, *, seconds: Any = None) -> None:
-        """Keep them for `seconds` from now, or for its visibility. Raises StaleReceipt."""
+    def extend(self, deliveries: Receipts, *, seconds: Seconds | None = None) -> None:
+        """Extend leases to `seconds` from now (default: the visibility timeout).
+
+        Raises StaleReceipt, listing the stale receipts.
+        """
         self.require(Capability.EXTEND)
         lease_ms = self.declared.visibility_ms
         if seconds is not None:
-            lease_ms = options.lease_ms(seconds, what="seconds")
-        receipts = receipts_of(deliveries)
-        settling.extend(self.store, self.declared, receipts, lease_ms=lease_ms)
+            lease_ms = options.to_lease_ms(seconds, what="seconds")
+        receipts = _receipts_of(deliveries)
+        acknowledgements.extend(self.store, self.declared, receipts, lease_ms=lease_ms)
 
-    def peek(self, limit: int = 10, *, state: str = State.READY) -> list[Seen]:
-        """Look at the first messages that are "ready", "delayed" or "in_flight"."""
+    def peek(self, limit: int = 10, *, state: str = MessageState.READY) -> list[PeekedMessage]:
+        """Return the first `limit` messages in `state`, without reserving them.
+
+        `state` is "ready", "delayed" or "in_flight".
+        """
         self.require(Capability.PEEK)
-        options.count(limit, what="limit", most=BATCH_MAX)
-        if state not in tuple(State):
+        options.check_count(limit, what="limit", maximum=BATCH_MAX)
+        choice = fold_choice(state)
+        if choice not in tuple(MessageState):
             raise InvalidArgument(
-                f"state must be one of {', '.join(State)}, not {short_repr(state, 40)}."
+                f"state must be one of {', '.join(MessageState)}, not {short_repr(state, 40)}."
             )
-        return self.store.peek(self.declared, state=State(state), limit=limit)
+        return self.store.peek(self.declared, state=MessageState(str(choice)), limit=limit)
 
     def move(
         self,
-        to: str,
+        to: Name,
         *,
         only: str | None = None,
         limit: int | None = None,
         actor: str = "",
         reason: str = "",
-        progress: Progress | None = None,
+        progress: ProgressCallback | None = None,
     ) -> int:
-        """Move what is ready or delayed now to another queue of the same store; returns how many.
+        """Move the ready and delayed messages to another queue of the same store; return the count.
 
-        `only` the message with this id; `progress` is told after each step how many it has been.
+        Args:
+            to: name of the target queue.
+            only: id of the single message to move.
+            limit: the maximum number of messages to move.
+            actor: the operator's name, for the history.
+            reason: the operator's reason, for the history.
+            progress: called after each step with the number of messages moved so far.
         """
         self.require(Capability.MOVE if only is None else Capability.PICK)
-        to = options.queue_name(to)
+        to = options.check_queue_name(to)
         if to == self.name:
-            raise InvalidArgument(f"queue {to!r} is where the messages are already.", name=to)
-        return self._move(self.name, to, only, limit, said(actor, reason), progress)
+            raise InvalidArgument(
+                f"Cannot move messages from queue {to!r} to itself. Name another queue.", name=to
+            )
+        return self._transfer(self.name, to, only, limit, audit_metadata(actor, reason), progress)
 
     def redrive(
         self,
@@ -220,16 +316,22 @@ class Queue:
         limit: int | None = None,
         actor: str = "",
         reason: str = "",
-        progress: Progress | None = None,
+        progress: ProgressCallback | None = None,
     ) -> int:
-        """Give its dead letters another chance, attempts counted anew; as `move`."""
+        """Move this queue's dead letters back into this queue, reset their attempt counts, and
+        return the number moved. See `move` for the arguments.
+        """
         if only is not None:
             self.require(Capability.PICK)
         dead_letter = self.declared.dead_letter
         if dead_letter is None:
-            raise InvalidArgument(f"queue {self.name!r} has no dead letters.", name=self.name)
-        words = said(actor, reason)
-        return self._move(dead_letter, self.name, only, limit, words, progress, died_in=self.name)
+            raise InvalidArgument(
+                f"Queue {self.name!r} has no dead-letter queue to redrive from.", name=self.name
+            )
+        metadata = audit_metadata(actor, reason)
+        return self._transfer(
+            dead_letter, self.name, only, limit, metadata, progress, dead_letters_of=self.name
+        )
 
     def purge(
         self,
@@ -238,17 +340,21 @@ class Queue:
         limit: int | None = None,
         actor: str = "",
         reason: str = "",
-        progress: Progress | None = None,
+        progress: ProgressCallback | None = None,
     ) -> int:
-        """Throw away what is ready or delayed now, not what is taken; as `move`."""
-        words, store = said(actor, reason), self.store
+        """Delete the ready and delayed messages, but not those in flight, and return the number
+        deleted. See `move` for the arguments.
+        """
+        metadata, store = audit_metadata(actor, reason), self.store
         if only is not None:
             self.require(Capability.PICK)
-            return picked(store, self.declared, None, only, died_in=None, said=words)
+            return pick_message(
+                store, self.declared, None, only, dead_letters_of=None, metadata=metadata
+            )
         queue = self.declared
-        return swept(
+        return run_steps(
             lambda op, size, cursor, deadline_ms: store.purge(
-                queue, op=op, limit=size, cursor=cursor, said=words, deadline_ms=deadline_ms
+                queue, op=op, limit=size, cursor=cursor, metadata=metadata, deadline_ms=deadline_ms
             ),
             store=store,
             limit=limit,
@@ -263,104 +369,182 @@ class Queue:
         actor: str = "",
         reason: str = "",
     ) -> None:
-        """Refuse publications (QueuePaused) and give out nothing; what is taken may be settled."""
+        """Pause publishing (which then raises QueuePaused), consuming, or both.
+
+        Messages that are already in flight can still be settled.
+        """
         self.require(Capability.PAUSE)
-        words = said(actor, reason)
+        metadata = audit_metadata(actor, reason)
         self.store.pause(
-            self.declared, publishing=bool(publishing), consuming=bool(consuming), said=words
+            self.declared, publishing=bool(publishing), consuming=bool(consuming), metadata=metadata
         )
 
     def resume(self, *, actor: str = "", reason: str = "") -> None:
-        """Go on after `pause`."""
+        """Resume publishing and consuming after `pause`."""
         self.pause(publishing=False, consuming=False, actor=actor, reason=reason)
 
-    def stats(self) -> Stats:
-        """How it stands, by its store's own word."""
+    def stats(self) -> QueueStats:
+        """Return the queue's current statistics, read from its store."""
         return self.store.stats(self.declared)
 
-    def redeclare(self, **given: Any) -> Declaration:
-        """Change what it is, for everybody: visibility, max_attempts, dead_letter, max_length."""
-        alias, able = self.store.alias, self.store.capabilities
-        fields = options.declared_fields(self.name, given, store=alias, able=able)
-        found = redeclared(self.store, self.name, fields)
+    def redeclare(
+        self,
+        *,
+        visibility: Seconds | Omitted = OMITTED,
+        max_attempts: int | Omitted = OMITTED,
+        dead_letter: Name | Omitted | None = OMITTED,
+        max_length: int | Omitted | None = OMITTED,
+        **unknown: Never,
+    ) -> Declaration:
+        """Change the queue's options for all processes and return the new declaration.
+
+        Options that are left out keep their values. See `queue` for their meaning.
+        """
+        given = (
+            options.without_omitted(
+                visibility=visibility,
+                max_attempts=max_attempts,
+                dead_letter=dead_letter,
+                max_length=max_length,
+            )
+            | unknown
+        )
+        alias, capabilities = self.store.alias, self.store.capabilities
+        fields = options.to_declaration_fields(
+            self.name, given, store=alias, capabilities=capabilities
+        )
+        declaration = redeclare(self.store, self.name, fields)
         self._given |= fields
-        return found
+        return declaration
 
-    # Twins of the verbs of a request's path.
+    # Async versions of the methods that are used while serving a request.
 
-    async def apublish(self, body: Any, **given: Any) -> str:
-        """As `publish`."""
-        return await asynchronous.publish(lambda: self.publish(body, **given), store=self.store)
+    async def apublish(  # noqa: PLR0913
+        self,
+        body: Any,
+        *,
+        op_id: Name | None = None,
+        within: str | None = None,
+        headers: Mapping[str, Any] | None = None,
+        priority: int = 0,
+        delay: Seconds = 0,
+        eta: datetime | None = None,
+        group: Name | None = None,
+        dedup_id: Name | None = None,
+        expires: Seconds | None = None,
+        **unknown: Never,
+    ) -> str:
+        """Async version of `publish`."""
+        return await aio.publish(
+            lambda: self.publish(
+                body,
+                op_id=op_id,
+                within=within,
+                headers=headers,
+                priority=priority,
+                delay=delay,
+                eta=eta,
+                group=group,
+                dedup_id=dedup_id,
+                expires=expires,
+                **unknown,
+            ),
+            store=self.store,
+        )
 
-    async def apublish_many(self, messages: Iterable[Any], **given: Any) -> list[str]:
-        """As `publish_many`."""
-        return await asynchronous.publish(
-            lambda: self.publish_many(messages, **given), store=self.store
+    async def apublish_many(
+        self,
+        messages: Iterable[Any],
+        *,
+        op_id: Name | None = None,
+        within: str | None = None,
+        **unknown: Never,
+    ) -> list[str]:
+        """Async version of `publish_many`."""
+        return await aio.publish(
+            lambda: self.publish_many(messages, op_id=op_id, within=within, **unknown),
+            store=self.store,
         )
 
     async def areserve(
-        self, batch: int = 1, wait: Any = 0, *, op_id: str | None = None
+        self, batch: int = 1, wait: Seconds | None = 0, *, op_id: Name | None = None
     ) -> list[Delivery]:
-        """As `reserve`. What a task that is cancelled has taken by then goes back, uncounted."""
-        count, wait_s = options.batch(batch), options.wait_s(wait)
-        op = self._op("reserve", op_id)
-        declared = await asynchronous.in_thread(lambda: self.declared, store=self.store)
-        found = await asynchronous.take(self.store, declared, op=op, count=count, wait_s=wait_s)
+        """Async version of `reserve`.
+
+        If the task is cancelled, any reserved messages are released and the attempt is not counted.
+        """
+        count, wait_s = options.check_batch_size(batch), options.to_wait_s(wait)
+        op = self._op_id("reserve", op_id)
+        declared = await aio.in_thread(lambda: self.declared, store=self.store)
+        reserved = await aio.reserve(self.store, declared, op=op, count=count, wait_s=wait_s)
         if op_id is None:
-            return self._taken(found, repeats=False)
-        return await asynchronous.in_thread(
-            lambda: self._taken(found, repeats=True), store=self.store
+            return self._deliveries(reserved)
+        return await aio.in_thread(
+            lambda: self._deliveries(reserved, repeated=True), store=self.store
         )
 
     async def aack(self, deliveries: Receipts) -> None:
-        """As `ack`."""
-        await asynchronous.in_thread(lambda: self.ack(deliveries), store=self.store)
+        """Async version of `ack`."""
+        await aio.in_thread(lambda: self.ack(deliveries), store=self.store)
 
-    async def anack(self, deliveries: Receipts, *, delay: Any = None, error: object = "") -> None:
-        """As `nack`."""
-        await asynchronous.in_thread(
+    async def anack(
+        self, deliveries: Receipts, *, delay: Seconds | None = None, error: object = ""
+    ) -> None:
+        """Async version of `nack`."""
+        await aio.in_thread(
             lambda: self.nack(deliveries, delay=delay, error=error), store=self.store
         )
 
     async def areject(self, deliveries: Receipts, *, error: object = "") -> None:
-        """As `reject`."""
-        await asynchronous.in_thread(lambda: self.reject(deliveries, error=error), store=self.store)
+        """Async version of `reject`."""
+        await aio.in_thread(lambda: self.reject(deliveries, error=error), store=self.store)
 
-    async def aextend(self, deliveries: Receipts, *, seconds: Any = None) -> None:
-        """As `extend`."""
-        await asynchronous.in_thread(
-            lambda: self.extend(deliveries, seconds=seconds), store=self.store
-        )
+    async def aextend(self, deliveries: Receipts, *, seconds: Seconds | None = None) -> None:
+        """Async version of `extend`."""
+        await aio.in_thread(lambda: self.extend(deliveries, seconds=seconds), store=self.store)
 
-    def _op(self, verb: str, op_id: str | None) -> str:
+    def _settle(self, items: Sequence[Delivery | str], batch: Sequence[Settlement]) -> None:
+        """Send acks, nacks or rejections to the store, and set `settled` on the deliveries that it
+        accepted. Raises StaleReceipt for the others.
+        """
+        stale = acknowledgements.try_settle(self.store, self.declared, batch)
+        for each in items:
+            if isinstance(each, Delivery) and each.receipt not in stale:
+                each.settled = True
+        if stale:
+            raise acknowledgements.stale_receipt_error(self.declared, stale, store=self.store)
+
+    def _op_id(self, operation: str, op_id: Name | None) -> str:
         if op_id is None:
-            return operation_ids.new()
-        return operation_ids.of(verb, op_id, queue=self.name, store=self.store.alias)
+            return op_ids.new()
+        return op_ids.derive(operation, op_id, queue=self.name, store=self.store.alias)
 
-    def _move(
+    def _transfer(
         self,
         source: str,
         to: str,
         only: str | None,
         limit: int | None,
-        words: Any,
-        progress: Progress | None,
+        metadata: Mapping[str, str],
+        progress: ProgressCallback | None,
         *,
-        died_in: str | None = None,
+        dead_letters_of: str | None = None,
     ) -> int:
         store = self.store
-        origin, target = declared(store, source, {}), declared(store, to, {})
+        origin, target = get_declaration(store, source, {}), get_declaration(store, to, {})
         if only is not None:
-            return picked(store, origin, target, only, died_in=died_in, said=words)
-        return swept(
+            return pick_message(
+                store, origin, target, only, dead_letters_of=dead_letters_of, metadata=metadata
+            )
+        return run_steps(
             lambda op, size, cursor, deadline_ms: store.move(
                 origin,
                 target,
                 op=op,
                 limit=size,
                 cursor=cursor,
-                died_in=died_in,
-                said=words,
+                dead_letters_of=dead_letters_of,
+                metadata=metadata,
                 deadline_ms=deadline_ms,
             ),
             store=store,
@@ -369,10 +553,11 @@ class Queue:
         )
 
     def require(self, capability: Capability) -> None:
-        """Raises NotSupportedByStore when the store cannot do it."""
+        """Raise NotSupportedByStore unless the queue's store has `capability`."""
         if capability not in self.store.capabilities:
             raise NotSupportedByStore(
-                f"Store {self.store.alias!r} cannot {capability} messages of a queue.",
+                f"Store {self.store.alias!r} cannot {capability} messages of a queue. Use a "
+                "store that supports this operation.",
                 name=self.name,
                 store=self.store.alias,
             )
@@ -381,21 +566,215 @@ class Queue:
         return f"<Queue {self.name} on {self.store.alias}>"
 
 
-def queue(name: str, *, using: str | None = None, **given: Any) -> Queue:
-    r"""A queue by name; nothing is sent before its first verb.
+def queue(
+    name: Name,
+    *,
+    using: str | None = None,
+    visibility: Seconds | Omitted = OMITTED,
+    max_attempts: int | Omitted = OMITTED,
+    dead_letter: Name | Omitted | None = OMITTED,
+    max_length: int | Omitted | None = OMITTED,
+    **unknown: Never,
+) -> Queue:
+    r"""Return a handle on the named queue, without contacting the store.
 
-    What is not given is as it was declared, by the first who used the queue, or its default. What
-    is given must be the same for everybody (InvalidArgument).
+    The first process to use a queue declares its options. An omitted option takes the declared
+    value, or its default on first use. An option that differs from the declaration raises
+    InvalidArgument when the queue is used.
 
     Args:
-        name: 1 to 200 bytes, without spaces and `{}*?[]\`; a `.dlq` at its end is not counted.
-        using: alias of its store; ROUTES by default.
-        given: `visibility`: seconds that a message belongs to who took it, QUEUES["VISIBILITY"] by
-            default. `max_attempts`: attempts after which it is a dead letter,
-            QUEUES["MAX_ATTEMPTS"] by default. `dead_letter`: the queue that keeps dead letters,
-            "<name>.dlq" by default; None: none dies, it is tried again for ever. `max_length`:
-            messages that it may hold (QueueFull), None by default: as many as there is room for.
+        name: a str, int, UUID or path. Its text is 1 to 200 bytes, without ``{}*\``.
+            A `.dlq` suffix does not count.
+        using: the store's alias. By default, the ROUTES setting chooses it.
+        visibility: seconds for which a reserved message is leased to its consumer.
+            Default: QUEUES["VISIBILITY"].
+        max_attempts: failed attempts after which a message is dead-lettered.
+            Default: QUEUES["MAX_ATTEMPTS"].
+        dead_letter: name of the dead-letter queue, or None to retry forever.
+            Default: "<name>.dlq".
+        max_length: number of messages beyond which publishing raises QueueFull.
+            Default: None, for no limit.
 
-    Raises InvalidName, InvalidArgument, NotSupportedByStore.
+    Raises InvalidName, InvalidArgument or NotSupportedByStore.
     """
+    given = (
+        options.without_omitted(
+            visibility=visibility,
+            max_attempts=max_attempts,
+            dead_letter=dead_letter,
+            max_length=max_length,
+        )
+        | unknown
+    )
     return Queue(name, using=using, given=given)
+
+
+_NOT_DECODED: Final = object()
+_DECODER = json.JSONDecoder()
+_DECODE_ERRORS = (ValueError, RecursionError)
+
+
+class Delivery:
+    """One delivery of a message. The consumer holds the message until it acks, nacks or rejects it,
+    or until the lease ends at `trusted_until`.
+    """
+
+    def __init__(self, queue: Queue, message: ReservedMessage, *, trusted_until: float) -> None:
+        self.queue = queue
+        self.trusted_until = trusted_until
+        """When the lease ends, on this process's monotonic clock, measured from before the
+        request.
+        """
+        self.settled = False
+        """Whether the message was acked, nacked or rejected, alone or in a batch."""
+        self.lost = False
+        """Whether the lease is known to be lost."""
+        self._message = message
+        self._body: Any = _NOT_DECODED
+
+    @property
+    def id(self) -> str:
+        """The message id, which is the same for every attempt."""
+        return self._message.id
+
+    @property
+    def receipt(self) -> str:
+        """The token needed to ack, nack or reject this delivery. It can be passed to another
+        process.
+        """
+        return self._message.receipt
+
+    @property
+    def attempts(self) -> int:
+        """The number of times the message was delivered, including this one."""
+        return self._message.attempts
+
+    @property
+    def body(self) -> Any:
+        """The published body. It is str or bytes if another program sent non-JSON to RabbitMQ."""
+        # Not a cached_property, whose lock would cost more than the decoding.
+        if self._body is _NOT_DECODED:
+            self._body = typed_values.unwrap(decode_body(self._message.body))
+        return self._body
+
+    @property
+    def headers(self) -> Mapping[str, Any]:
+        """The headers that were published with the message."""
+        return MappingProxyType(typed_values.unwrap(json.loads(self._message.headers)))
+
+    @property
+    def priority(self) -> int:
+        """The priority, from 0 (lowest) to 9 (highest)."""
+        return self._message.priority
+
+    @property
+    def group(self) -> str | None:
+        """The message's group. Messages of a group are delivered one at a time, in order."""
+        return self._message.group or None
+
+    @property
+    def suspect(self) -> bool:
+        """Whether the previous delivery's lease expired without an ack, nack or reject.
+
+        The message may have crashed its consumer, so it is not delivered in a batch with others.
+        """
+        return self._message.suspect
+
+    @property
+    def published_at(self) -> datetime:
+        """When the message was published, by the store's clock."""
+        return from_us(self._message.published_us)
+
+    @property
+    def expires_at(self) -> datetime | None:
+        """When the message expires, or None if it does not."""
+        return from_us(self._message.expires_us) if self._message.expires_us else None
+
+    @property
+    def source(self) -> str | None:
+        """For a dead letter, the queue in which it failed."""
+        return self._message.source or None
+
+    @property
+    def error(self) -> str | None:
+        """The error of the previous attempt."""
+        return self._message.error or None
+
+    def ack(self) -> None:
+        """Acknowledge the message. Raises StaleReceipt if this consumer no longer holds the
+        message.
+        """
+        self.queue.ack(self)
+
+    def nack(self, *, delay: Seconds | None = None, error: object = "") -> None:
+        """Retry the message after `delay` seconds, or dead-letter it if this was the last attempt.
+
+        Without `delay`, the backoff grows with each attempt. Raises the same errors as `ack`.
+        """
+        self.queue.nack(self, delay=delay, error=error)
+
+    def reject(self, *, error: object = "") -> None:
+        """Dead-letter the message without retrying it. Raises the same errors as `ack`."""
+        self.queue.reject(self, error=error)
+
+    def extend(self, seconds: Seconds | None = None) -> None:
+        """Extend the lease to `seconds` from now (default: the visibility timeout). Raises the same
+        errors as `ack`.
+        """
+        self.queue.extend(self, seconds=seconds)
+
+    async def aack(self) -> None:
+        """Async version of `ack`."""
+        await self.queue.aack(self)
+
+    async def anack(self, *, delay: Seconds | None = None, error: object = "") -> None:
+        """Async version of `nack`."""
+        await self.queue.anack(self, delay=delay, error=error)
+
+    async def areject(self, *, error: object = "") -> None:
+        """Async version of `reject`."""
+        await self.queue.areject(self, error=error)
+
+    async def aextend(self, seconds: Seconds | None = None) -> None:
+        """Async version of `extend`."""
+        await self.queue.aextend(self, seconds=seconds)
+
+    def __repr__(self) -> str:
+        return f"<Delivery {self.id} of {self.queue.name}, attempt {self.attempts}>"
+
+
+def decode_body(body: str | bytes) -> Any:
+    """Decode a JSON body. Return a body that is not JSON unchanged.
+
+    The fast path relies on Concord writing JSON without surrounding whitespace. Other publishers
+    may send anything.
+    """
+    if isinstance(body, bytes):
+        return body
+    try:
+        value, end = _DECODER.raw_decode(body)
+        return value if end == len(body) else json.loads(body)
+    except _DECODE_ERRORS:
+        pass
+    try:
+        return json.loads(body)
+    except _DECODE_ERRORS:
+        return body
+
+
+Receipts = Delivery | str | Iterable[Delivery | str]
+"""One or more deliveries or receipts."""
+
+
+def _as_list(given: Receipts) -> list[Delivery | str]:
+    """Return one or more deliveries or receipts as a list."""
+    return [given] if isinstance(given, Delivery | str) else list_of(given, what="deliveries")
+
+
+def _receipts_of(given: Receipts) -> list[str]:
+    """Return the receipts. Raises InvalidArgument for a malformed receipt, or for too many."""
+    receipts = [
+        each.receipt if isinstance(each, Delivery) else acknowledgements.check_receipt(each)
+        for each in _as_list(given)
+    ]
+    return acknowledgements.check_receipt_count(receipts)

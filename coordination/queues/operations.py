@@ -1,8 +1,9 @@
-"""What operators may do to queues, always through the public API and always recorded by the store.
+"""Operator actions on queues. They use the public API, and the store records each of them.
 
-Of a whole queue at most as many messages are touched as the operator was shown, and none that came
-after the order: its first step, made before the order is answered, freezes the set. What is left
-then is carried on in steps (`sweeps`), whether or not the process that took the order lives.
+A bulk operation affects at most as many messages as the operator was shown, and none that were
+published later: its first step runs before `start_bulk` returns and limits the operation to the
+messages present then. The remaining steps (see `bulk/runner.py`) run even if the requesting process
+dies.
 """
 
 import logging
@@ -11,236 +12,279 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from coordination import conf
+from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
-from coordination.intervening.reasons import require_actor, require_reason
 from coordination.kernel.reprs import short_repr
-from coordination.kernel.texts import note_text
+from coordination.kernel.text_sanitizer import note_text
 from coordination.queues.api import Queue, queue
-from coordination.queues.options import count
-from coordination.queues.sweeps import carrying
-from coordination.queues.sweeps.tables import QueueSweep, SweepState, Verb
-from coordination.queues.types import BATCH_MAX, Capability, Seen, State, Stats
+from coordination.queues.bulk import runner
+from coordination.queues.bulk.tables import BulkAction, BulkState, QueueSweep
+from coordination.queues.client.options import check_count
+from coordination.queues.core.types import (
+    BATCH_MAX,
+    Capability,
+    MessageState,
+    PeekedMessage,
+    QueueStats,
+)
 
 logger = logging.getLogger(__name__)
 
-WITHIN_S: Final = 1.5
-"""How long an order is carried on before it is answered; sweepers take the rest."""
-_OP: Final = re.compile(r"^[A-Za-z0-9]{8,64}$")
+INLINE_RUN_S: Final = 1.5
+"""The seconds for which a redrive, move or purge runs in the caller's process before the sweeper
+takes over.
+"""
+_OP_PATTERN: Final = re.compile(r"^[A-Za-z0-9]{8,64}$")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Place:
-    """A queue, and the alias of the store it is in."""
+class QueueRef:
+    """A reference to a queue: its store alias and its name."""
 
     store: str
     name: str
 
     @property
     def queue(self) -> Queue:
-        """Raises InvalidName, InvalidArgument for an unknown store, NotSupportedByStore."""
+        """The `Queue` object that this reference names.
+
+        Raises InvalidName, InvalidArgument or NotSupportedByStore.
+        """
         return queue(self.name, using=self.store)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Order:
-    """What is to be done to the messages of a queue."""
+class BulkRequest:
+    """A request to redrive, move or purge the messages of a queue."""
 
     op: str
-    """Chosen by who asks; asked for again, it is the same order."""
-    verb: Verb
-    place: Place
+    """An idempotency key that the caller chooses."""
+    verb: BulkAction
+    place: QueueRef
     at_most: int
-    """So many were shown; the order falls on no more."""
+    """The maximum number of messages to affect: the count that the operator was shown."""
     to: str = ""
-    """Of a move: the queue they go to, in the same store."""
+    """For a move, the target queue in the same store."""
+    last_seq: int | None = None
+    """The sequence number of the last message to affect. By default, the first step decides."""
 
 
-# Looking
+# Reading
 
 
-def look(place: Place) -> Stats:
-    """How it stands, by its store's own word.
+def stats(ref: QueueRef) -> QueueStats:
+    """Return the queue's current statistics, read from its store.
 
-    Raises StoreUnavailable or OutcomeUnknown when the store does not answer.
+    Raises StoreUnavailable or OutcomeUnknown if the store does not respond.
     """
-    return place.queue.stats()
+    return ref.queue.stats()
 
 
-def able(place: Place) -> frozenset[Capability]:
-    """What can be done to it. Raises as `Place.queue`."""
-    return place.queue.store.capabilities
-
-
-def find(place: Place, message: str) -> Seen | None:
-    """A message as its store has it, with its body, if it is among the first of its state.
-
-    Raises NotSupportedByStore where nobody can look, StoreUnavailable, OutcomeUnknown.
+def capabilities(ref: QueueRef) -> frozenset[Capability]:
+    """Return the features that the queue's store supports. Raises the same errors as
+    `QueueRef.queue`.
     """
-    for state in State:
-        for seen in place.queue.peek(BATCH_MAX, state=state):
-            if seen.id == message:
-                return seen
+    return ref.queue.store.capabilities
+
+
+def find_message(ref: QueueRef, message: str) -> PeekedMessage | None:
+    """Find a message by id and return it with its body, or return None. Only the first 1,000 ready,
+    delayed and in-flight messages each are searched.
+
+    Raises NotSupportedByStore if the store cannot peek, and StoreUnavailable or OutcomeUnknown if
+    it does not respond.
+    """
+    for state in MessageState:
+        for peeked in ref.queue.peek(BATCH_MAX, state=state):
+            if peeked.id == message:
+                return peeked
     return None
 
 
-# The whole queue
+# Pausing
 
 
-def pause(place: Place, *, publishing: bool, consuming: bool, actor: str, reason: str) -> bool:
-    """Refuse publications, give out no messages, or both; False when it is so already.
+def pause(ref: QueueRef, *, publishing: bool, consuming: bool, actor: str, reason: str) -> bool:
+    """Pause publishing, consuming or both. Return False if the queue was already in that state.
 
-    Raises NotSupportedByStore, StoreUnavailable (nothing was done), OutcomeUnknown,
-    InvalidArgument without a reason.
+    Raises InvalidArgument without a reason, NotSupportedByStore, StoreUnavailable (nothing was
+    changed) or OutcomeUnknown.
     """
     if not publishing and not consuming:
-        raise InvalidArgument("nothing is to be paused: neither publishing nor consuming.")
-    return _turn(place, publishing=publishing, consuming=consuming, actor=actor, reason=reason)
+        raise InvalidArgument("Nothing to pause: choose publishing, consuming or both.")
+    return _set_paused(ref, publishing=publishing, consuming=consuming, actor=actor, reason=reason)
 
 
-def resume(place: Place, *, actor: str, reason: str) -> bool:
-    """Take publications and give out messages again; False when it does already. As `pause`."""
-    return _turn(place, publishing=False, consuming=False, actor=actor, reason=reason)
+def resume(ref: QueueRef, *, actor: str, reason: str) -> bool:
+    """Resume publishing and consuming. Return False if neither was paused. Raises the same errors
+    as `pause`.
+    """
+    return _set_paused(ref, publishing=False, consuming=False, actor=actor, reason=reason)
 
 
-def _turn(place: Place, *, publishing: bool, consuming: bool, actor: str, reason: str) -> bool:
+def _set_paused(
+    ref: QueueRef, *, publishing: bool, consuming: bool, actor: str, reason: str
+) -> bool:
     require_actor(actor)
     require_reason(reason)
-    found = _looked(place)
-    if (found.publishing_paused, found.consuming_paused) == (publishing, consuming):
+    current = _stats_before_change(ref)
+    if (current.publishing_paused, current.consuming_paused) == (publishing, consuming):
         return False
-    place.queue.pause(publishing=publishing, consuming=consuming, actor=actor, reason=reason)
-    said = "paused" if publishing or consuming else "resumed"
-    logger.info("queue %s on %s %s by %s", place.name, place.store, said, actor)
+    ref.queue.pause(publishing=publishing, consuming=consuming, actor=actor, reason=reason)
+    action = "paused" if publishing or consuming else "resumed"
+    logger.info("queue %s on %s %s by %s", ref.name, ref.store, action, actor)
     return True
 
 
-def _looked(place: Place) -> Stats:
+def _stats_before_change(ref: QueueRef) -> QueueStats:
     try:
-        return look(place)
+        return stats(ref)
     except OutcomeUnknown as error:
-        # Only the look has no answer; the deed was not begun.
-        raise StoreUnavailable(str(error), name=place.name, store=place.store) from error
+        # Only the read timed out. The change itself was never sent.
+        raise StoreUnavailable(str(error), name=ref.name, store=ref.store) from error
 
 
-# Its messages, as many as were shown
+# Bulk operations
 
 
-def order(wanted: Order, *, actor: str, reason: str, within_s: float = WITHIN_S) -> QueueSweep:
-    """Begin a redrive, a purge or a move, and carry it on for a while; returns how it stands.
+def start_bulk(
+    request: BulkRequest, *, actor: str, reason: str, within_s: float = INLINE_RUN_S
+) -> QueueSweep:
+    """Start a redrive, purge or move, and return the `QueueSweep` row that tracks its progress.
 
-    The same `op` again is the same order: it goes on where it stood. Raises InvalidArgument for an
-    op that means another order, a move to nowhere, nothing shown, no reason; NotSupportedByStore,
-    QueueFull, StoreUnavailable (nothing was done); OutcomeUnknown when the store does not say
-    whether it made the first step.
+    The operation runs in this process for up to `within_s` seconds, and the sweeper finishes the
+    rest. Repeating a request with the same `op` continues the same operation.
+
+    Raises InvalidArgument if `op` belongs to a different request, the target is invalid, `at_most`
+    is not positive or the reason is missing. Raises NotSupportedByStore, QueueFull or
+    StoreUnavailable if nothing was changed, and OutcomeUnknown if the first step may have been
+    applied.
     """
     require_actor(actor)
     require_reason(reason)
-    _require_sense(wanted)
+    _check_request(request)
     using = conf.current().transactions.using
     actor, reason = note_text(actor, what="actor"), note_text(reason, what="reason")
-    told = {
-        "verb": wanted.verb.value,
-        "store": wanted.place.store,
-        "queue": wanted.place.name,
-        "to": wanted.to,
-        "at_most": wanted.at_most,
+    fields = {
+        "verb": request.verb.value,
+        "store": request.place.store,
+        "queue": request.place.name,
+        "to": request.to,
+        "at_most": request.at_most,
     }
-    row, fresh = QueueSweep.objects.using(using).get_or_create(
-        op=wanted.op,
-        defaults={**told, "state": SweepState.RUNNING, "actor": actor, "reason": reason},
+    store = request.place.queue.store
+    cursor = None if request.last_seq is None else store.first_cursor(request.last_seq)
+    row, created = QueueSweep.objects.using(using).get_or_create(
+        op=request.op,
+        defaults=fields
+        | {"state": BulkState.RUNNING, "cursor": cursor, "actor": actor, "reason": reason},
     )
-    if not fresh and any(getattr(row, word) != value for word, value in told.items()):
-        raise InvalidArgument(f"op {wanted.op!r} was another order: {row.verb} {row.queue}.")
-    if fresh:
+    if not created and any(getattr(row, field) != value for field, value in fields.items()):
+        raise InvalidArgument(
+            f"The operation id {request.op!r} already belongs to a different operation "
+            f"({row.verb} {row.queue}). Pass a new id as `op`."
+        )
+    if created:
         logger.info("%s of queue %s on %s by %s", row.verb, row.queue, row.store, actor)
-    error = carrying.carry(wanted.op, within_s=within_s)
+    error = runner.advance(request.op, within_s=within_s)
     row.refresh_from_db(using=using)
     if error is not None and row.steps == 0:
         raise error
     return row
 
 
-def go_on(op: str, *, actor: str, within_s: float = WITHIN_S) -> QueueSweep:
-    """Carry an order on that was stopped or waits. Raises as `order`, and when there is none."""
+def resume_bulk(op: str, *, actor: str, within_s: float = INLINE_RUN_S) -> QueueSweep:
+    """Continue a bulk operation that was stopped or is waiting for a retry. Raises the same errors
+    as `start_bulk` and `get_bulk`.
+    """
     require_actor(actor)
-    row = standing(op)
-    if carrying.resume(op):
-        logger.info("%s of queue %s goes on by %s", row.verb, row.queue, actor)
-    error = carrying.carry(op, within_s=within_s)
+    row = get_bulk(op)
+    if runner.resume(op):
+        logger.info("%s of queue %s resumed by %s", row.verb, row.queue, actor)
+    error = runner.advance(op, within_s=within_s)
     if error is not None:
         raise error
-    return standing(op)
+    return get_bulk(op)
 
 
-def stop(op: str, *, actor: str) -> QueueSweep:
-    """Make no more steps of an order; what was done stays done. Raises InvalidArgument."""
+def stop_bulk(op: str, *, actor: str) -> QueueSweep:
+    """Stop a bulk operation without undoing its completed steps. Raises InvalidArgument."""
     require_actor(actor)
-    row = standing(op)
-    if carrying.stop(op, actor=actor):
+    row = get_bulk(op)
+    if runner.stop(op, actor=actor):
         logger.info("%s of queue %s stopped by %s", row.verb, row.queue, actor)
-    return standing(op)
+    return get_bulk(op)
 
 
-def standing(op: str) -> QueueSweep:
-    """How an order stands. Raises InvalidArgument when there is none."""
+def get_bulk(op: str) -> QueueSweep:
+    """Return the row of a bulk operation. Raises InvalidArgument if it does not exist."""
     using = conf.current().transactions.using
     row = QueueSweep.objects.using(using).filter(op=op).first()
     if row is None:
-        raise InvalidArgument(f"there is no order {short_repr(op)}.")
+        raise InvalidArgument(f"There is no bulk operation with the id {short_repr(op)}.")
     return row
 
 
-def _require_sense(wanted: Order) -> None:
-    """What can be told before anything is kept or sent."""
-    if not _OP.match(wanted.op):
+def _check_request(request: BulkRequest) -> None:
+    """Validate a request before it is saved or any message is changed."""
+    if not _OP_PATTERN.match(request.op):
         raise InvalidArgument(
-            f"op must be 8 to 64 letters and digits, not {short_repr(wanted.op)}."
+            "The operation id `op` must be 8 to 64 letters and digits, not "
+            f"{short_repr(request.op)}."
         )
-    count(wanted.at_most, what="at_most")
-    found = wanted.place.queue
-    if wanted.verb is Verb.MOVE:
-        found.require(Capability.MOVE)
-        if wanted.to == wanted.place.name:
-            raise InvalidArgument(f"queue {wanted.to!r} is where the messages are already.")
-        queue(wanted.to, using=wanted.place.store)
-    elif wanted.verb is Verb.REDRIVE and found.declared.dead_letter is None:
-        raise InvalidArgument(f"queue {wanted.place.name!r} has no dead letters.")
+    check_count(request.at_most, what="at_most")
+    source = request.place.queue
+    if request.verb is BulkAction.MOVE:
+        source.require(Capability.MOVE)
+        if request.to == request.place.name:
+            raise InvalidArgument(
+                f"Cannot move messages from queue {request.to!r} to itself. Name another queue."
+            )
+        queue(request.to, using=request.place.store)
+    elif request.verb is BulkAction.REDRIVE and source.declared.dead_letter is None:
+        raise InvalidArgument(
+            f"Queue {request.place.name!r} has no dead-letter queue to redrive from."
+        )
 
 
-# One message
+# Single messages
 
 
-def discard(place: Place, message: str, *, actor: str, reason: str) -> bool:
-    """Throw one message away; False when it is not there any more, or somebody has taken it.
+def discard(ref: QueueRef, message: str, *, actor: str, reason: str) -> bool:
+    """Delete one message. Return False if it is gone or in flight.
 
-    Raises NotSupportedByStore, StoreUnavailable (nothing was done), OutcomeUnknown,
-    InvalidArgument without a reason.
+    Raises InvalidArgument without a reason, NotSupportedByStore, StoreUnavailable (nothing was
+    changed) or OutcomeUnknown.
     """
-    _require(actor, reason)
-    done = place.queue.purge(only=message, actor=actor, reason=reason)
-    return _told("thrown away", place, message, done, actor)
+    _require_metadata(actor, reason)
+    done = ref.queue.purge(only=message, actor=actor, reason=reason)
+    return _log_if_done("deleted", ref, message, done, actor)
 
 
-def requeue(place: Place, message: str, *, actor: str, reason: str) -> bool:
-    """Give one dead letter of this queue another chance. As `discard`."""
-    _require(actor, reason)
-    done = place.queue.redrive(only=message, actor=actor, reason=reason)
-    return _told("given another chance", place, message, done, actor)
+def requeue(ref: QueueRef, message: str, *, actor: str, reason: str) -> bool:
+    """Move one dead letter back into this queue. Return False if it is gone or in flight. Raises
+    the same errors as `discard`.
+    """
+    _require_metadata(actor, reason)
+    done = ref.queue.redrive(only=message, actor=actor, reason=reason)
+    return _log_if_done("redriven", ref, message, done, actor)
 
 
-def move(place: Place, message: str, *, to: str, actor: str, reason: str) -> bool:
-    """Move one message to another queue of the store. As `discard`, and QueueFull."""
-    _require(actor, reason)
-    done = place.queue.move(to, only=message, actor=actor, reason=reason)
-    return _told(f"moved to {to}", place, message, done, actor)
+def move(ref: QueueRef, message: str, *, to: str, actor: str, reason: str) -> bool:
+    """Move one message to another queue of the same store. Return False if it is gone or in flight.
+    Raises QueueFull, and the same errors as `discard`.
+    """
+    _require_metadata(actor, reason)
+    done = ref.queue.move(to, only=message, actor=actor, reason=reason)
+    return _log_if_done(f"moved to {to}", ref, message, done, actor)
 
 
-def _require(actor: str, reason: Any) -> None:
+def _require_metadata(actor: str, reason: Any) -> None:
     require_actor(actor)
     require_reason(reason)
 
 
-def _told(what: str, place: Place, message: str, done: int, actor: str) -> bool:
+def _log_if_done(action: str, ref: QueueRef, message: str, done: int, actor: str) -> bool:
     if done:
-        logger.info("message %s of queue %s %s by %s", message, place.name, what, actor)
+        logger.info("message %s of queue %s %s by %s", message, ref.name, action, actor)
     return bool(done)

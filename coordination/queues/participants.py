@@ -1,7 +1,8 @@
-"""`concord.queue.publish`: publications as a branch of a transaction.
+"""The built-in participant `concord.queue.publish`, which implements `tx.publish()`.
 
-In PostgreSQL they are part of the prepared branch. Elsewhere prepare holds room for them, so that
-the commit, which publishes them, meets neither a bound nor a pause; an abort lets go of it.
+On PostgreSQL the messages are part of the prepared branch. On other stores, prepare reserves
+capacity (a hold), so that neither `max_length` nor a pause can block the commit. Commit publishes
+the messages, and abort releases the hold.
 """
 
 import hashlib
@@ -10,177 +11,211 @@ from datetime import datetime
 from typing import Any
 
 from coordination import conf, registry
-from coordination.connections.database import ConnectionLost
+from coordination.connections.django_db.database import ConnectionLost
 from coordination.exceptions import InvalidArgument, QueueFull, QueuePaused, StoreUnavailable
 from coordination.failpoints import hit
-from coordination.kernel.nearest import unknown_message
 from coordination.kernel.reprs import short_repr
-from coordination.kernel.settings import DATABASE
-from coordination.queues import declared as declarations
-from coordination.queues import declaring, options, publication_log
+from coordination.kernel.settings.values import DATABASE
+from coordination.kernel.suggestions import unknown_message
 from coordination.queues.api import Queue
 from coordination.queues.api import queue as queue_of
-from coordination.queues.holding import QueueHolds
-from coordination.queues.message import checked, message
-from coordination.queues.stores import queue_store
-from coordination.queues.stores.holds import queue_holds
-from coordination.queues.stores.postgresql import PostgresQueues
-from coordination.queues.traces import traced
-from coordination.queues.types import BATCH_MAX, KEPT_MS, Declaration, Outgoing
-from coordination.transactions.branches.holds import (
+from coordination.queues.client.message import build_message, encode_message
+from coordination.queues.client.tracing import with_trace_context
+from coordination.queues.core import declarations as queue_declarations
+from coordination.queues.core.types import BATCH_MAX, RESULT_TTL_MS, Declaration, OutgoingMessage
+from coordination.queues.stores import declaration_cache as declarations
+from coordination.queues.stores import defaults, published_in_tests
+from coordination.queues.stores.backends import queue_holds, queue_store
+from coordination.queues.stores.postgresql.store import PostgreSQLQueues
+from coordination.queues.stores.protocol import QueueHolds
+from coordination.transactions.core.types import Mode
+from coordination.transactions.participants.capacity_holds import (
     remaining_ms,
     require_applied,
     require_cancelled,
     require_held,
 )
-from coordination.transactions.context import Context
-from coordination.transactions.participants import Participant, Place, register
-from coordination.transactions.types import Mode
+from coordination.transactions.participants.context import Context
+from coordination.transactions.participants.registry import Participant, ParticipantRoute, register
 
 NAME = "concord.queue.publish"
 OPTIONS = ("queue", "messages", "using", "declared")
 
 
-def place(args: Mapping[str, Any]) -> Place:
-    """Where the messages are published, each checked as `publish` does; nothing is sent.
+def route(args: Mapping[str, Any]) -> ParticipantRoute:
+    """Validate the messages as `publish` does, and return the database and mode (XA or TCC) that
+    the transaction branch will use. Does no I/O.
 
-    `messages` are dicts of `body` and the options of `publish`, `declared` the options of `queue`.
+    In `args`, `messages` is a list of dicts with `body` and the options of `publish`, and
+    `declared` holds the options of `queue`.
 
-    Raises InvalidName, InvalidArgument, NotSupportedByStore.
+    Raises InvalidName, InvalidArgument or NotSupportedByStore.
     """
     for option in args:
         if option not in OPTIONS:
             raise InvalidArgument(unknown_message("option", option, OPTIONS), name=NAME)
-    written = args.get("messages")
-    if "queue" not in args or not isinstance(written, list) or not written:
-        raise InvalidArgument(f"participant {NAME!r} needs a queue and messages.", name=NAME)
-    if len(written) > BATCH_MAX:
-        raise InvalidArgument(f"at most {BATCH_MAX} messages at once, not {len(written)}.")
-    found = queue_of(args["queue"], using=args.get("using"), **args.get("declared", {}))
-    alias = found.store.alias
-    return Place(
+    raw = args.get("messages")
+    if "queue" not in args or not isinstance(raw, list) or not raw:
+        raise InvalidArgument(
+            f"Participant {NAME!r} requires a queue and a non-empty list of messages.", name=NAME
+        )
+    if len(raw) > BATCH_MAX:
+        raise InvalidArgument(
+            f"A transaction can publish at most {BATCH_MAX} messages to one queue, not {len(raw)}."
+        )
+    target = queue_of(args["queue"], using=args.get("using"), **args.get("declared", {}))
+    alias = target.store.alias
+    return ParticipantRoute(
         using=registry.settings_of(alias).using
         if registry.settings_of(alias).backend == DATABASE
         else conf.current().transactions.using,
         mode=Mode.XA if queue_holds(alias) is None else Mode.TCC,
-        subject=f"{found.name}@{alias}",
+        subject=f"{target.name}@{alias}",
         args={
-            "queue": found.name,
+            "queue": target.name,
             "store": alias,
-            "declared": dict(found.given),
-            "messages": [_told(each, found) for each in written],
+            "declared": dict(target.given),
+            "messages": [_encode(each, target) for each in raw],
         },
     )
 
 
 def message_id(gid: str, *, queue: str, store: str, number: int) -> str:
-    """Of a transaction's message for a queue, the same with every attempt; `number` from 0."""
-    whole = f"{gid} {store} {queue} {number}"
-    return hashlib.blake2b(whole.encode(), digest_size=12).hexdigest()
+    """Return the id of a transaction's `number`th message (from 0), which is stable across
+    retries.
+    """
+    identity = f"{gid} {store} {queue} {number}"
+    return hashlib.blake2b(identity.encode(), digest_size=12).hexdigest()
 
 
 def reserve(
     ctx: Context, queue: str, store: str, declared: dict[str, Any], messages: list[dict[str, Any]]
 ) -> None:
-    """Publish within the branch, or hold room. Votes no where the queue refuses."""
-    batch, holds = _batch(ctx, queue, store, messages), queue_holds(store)
+    """Run the prepare phase of `tx.publish()`. On PostgreSQL, publish inside the branch's database
+    transaction; on other stores, reserve queue capacity. Vote no if the queue rejects the messages.
+    """
+    batch, holds = _decode_batch(ctx, queue, store, messages), queue_holds(store)
     try:
-        known = _known(store, queue, declared)
+        declaration = _declaration(store, queue, declared)
         if holds is None:
-            _publish(ctx, store, known, batch)
+            _publish_in_branch(ctx, store, declaration, batch)
             return
-        held = holds.hold(known, batch, branch=ctx.branch, remaining_ms=lambda: remaining_ms(ctx))
+        state = holds.hold(
+            declaration, batch, branch=ctx.branch, remaining_ms=lambda: remaining_ms(ctx)
+        )
     except (QueueFull, QueuePaused, InvalidArgument) as error:
         ctx.vote_no(str(error))
     hit("effect.held")
-    require_held(ctx, held)
+    require_held(ctx, state)
 
 
 def confirm(
     ctx: Context, queue: str, store: str, declared: dict[str, Any], messages: list[dict[str, Any]]
 ) -> None:
-    """Publish what room was held for."""
-    batch = _batch(ctx, queue, store, messages)
-    state = _holds(store).apply(_known(store, queue), traced(batch), branch=ctx.branch)
+    """After the transaction commits, publish the messages that `reserve` reserved capacity for."""
+    batch = _decode_batch(ctx, queue, store, messages)
+    state = _holds(store).apply(
+        _declaration(store, queue), with_trace_context(batch), branch=ctx.branch
+    )
     hit("effect.applied")
     require_applied(state, what=f"queue {queue!r} on {store!r}")
-    publication_log.record(store, queue, batch)
+    published_in_tests.record(store, queue, batch)
 
 
 def cancel(
     ctx: Context, queue: str, store: str, declared: dict[str, Any], messages: list[dict[str, Any]]
 ) -> None:
-    """Let go of it."""
-    batch = _batch(ctx, queue, store, messages)
-    # By its name alone: what the store says it is may be why the branch voted no.
-    state = _holds(store).cancel(_first(queue, declared), batch, branch=ctx.branch)
+    """After the transaction aborts, release the queue capacity that `reserve` reserved."""
+    batch = _decode_batch(ctx, queue, store, messages)
+    # Do not fetch the declaration: a conflict with it may be the reason that the branch voted no.
+    state = _holds(store).cancel(_initial_declaration(queue, declared), batch, branch=ctx.branch)
     hit("effect.cancelled")
     require_cancelled(state, what=f"queue {queue!r} on {store!r}")
 
 
-def ended(
+def on_finished(
     ctx: Context, queue: str, store: str, declared: dict[str, Any], messages: list[dict[str, Any]]
 ) -> None:
-    """The barrier remembers it now."""
-    _holds(store).forget(_first(queue, declared), branch=ctx.branch)
+    """Let the store discard its record of the capacity reservation, because the branch's outcome is
+    now saved in the database.
+    """
+    _holds(store).forget(_initial_declaration(queue, declared), branch=ctx.branch)
 
 
-def seen(queue: str, store: str, declared: dict[str, Any], messages: list[dict[str, Any]]) -> None:
-    """Wake those who wait: no NOTIFY goes with what is prepared."""
-    found = queue_store(store)
-    assert isinstance(found, PostgresQueues)
-    found.wake(queue, len(messages))
+def on_committed(
+    queue: str, store: str, declared: dict[str, Any], messages: list[dict[str, Any]]
+) -> None:
+    """Wake the consumers of a PostgreSQL queue after the branch that published to it has committed.
+
+    The branch could not notify them itself, because a prepared transaction cannot send NOTIFY.
+    """
+    target = queue_store(store)
+    assert isinstance(target, PostgreSQLQueues)
+    target.wake(queue, len(messages))
 
 
-def _told(written: object, found: Queue) -> dict[str, Any]:
-    """A message, checked, as the store will be told of it; without what is as by default."""
-    if not isinstance(written, Mapping) or "body" not in written:
-        raise InvalidArgument(f"a message is a dict with a body, not {short_repr(written)}.")
-    said = {word: written[word] for word in written if word != "body"}
-    if isinstance(said.get("eta"), str):
-        said["eta"] = _moment(said["eta"])
-    able, alias = found.store.capabilities, found.store.alias
-    one = message(written["body"], said)
-    fields = checked(one, "", queue=found.name, store=alias, able=able)._asdict()
-    plain = Outgoing(id="", body="", headers="{}")._asdict()
-    return {word: value for word, value in fields.items() if value != plain[word]}
+def _encode(raw: object, target: Queue) -> dict[str, Any]:
+    """Validate a message and return its `OutgoingMessage` fields, without the default values."""
+    if not isinstance(raw, Mapping) or "body" not in raw:
+        raise InvalidArgument(
+            f'Each message must be a dict with a "body" key, not {short_repr(raw)}.'
+        )
+    given = {key: raw[key] for key in raw if key != "body"}
+    if isinstance(given.get("eta"), str):
+        given["eta"] = _parse_eta(given["eta"])
+    capabilities, alias = target.store.capabilities, target.store.alias
+    parsed = build_message(raw["body"], given)
+    fields = encode_message(
+        parsed, "", queue=target.name, store=alias, capabilities=capabilities
+    )._asdict()
+    default_fields = OutgoingMessage(id="", body="", headers="{}")._asdict()
+    return {key: value for key, value in fields.items() if value != default_fields[key]}
 
 
-def _moment(eta: str) -> datetime:
+def _parse_eta(eta: str) -> datetime:
     try:
         return datetime.fromisoformat(eta)
     except ValueError:
         raise InvalidArgument(
-            f"eta must be a time as ISO 8601 has it, not {short_repr(eta)}."
+            f"eta must be a time in ISO 8601 format, not {short_repr(eta)}."
         ) from None
 
 
-def _batch(
+def _decode_batch(
     ctx: Context, name: str, store: str, messages: Sequence[Mapping[str, Any]]
-) -> list[Outgoing]:
-    plain = {"headers": "{}"}
+) -> list[OutgoingMessage]:
+    default_fields = {"headers": "{}"}
     return [
-        Outgoing(
-            id=message_id(ctx.gid, queue=name, store=store, number=number), **{**plain, **each}
+        OutgoingMessage(
+            id=message_id(ctx.gid, queue=name, store=store, number=number),
+            **{**default_fields, **each},
         )
         for number, each in enumerate(messages)
     ]
 
 
-def _known(store: str, name: str, given: Mapping[str, Any] | None = None) -> Declaration:
-    return declarations.declared(queue_store(store), name, given or {})
+def _declaration(store: str, name: str, given: Mapping[str, Any] | None = None) -> Declaration:
+    return declarations.get_declaration(queue_store(store), name, given or {})
 
 
-def _first(name: str, given: Mapping[str, Any]) -> Declaration:
-    """What it would be if nobody had used it."""
-    return declaring.first(name, given, defaults=options.defaults())
+def _initial_declaration(name: str, given: Mapping[str, Any]) -> Declaration:
+    """Return the options that the queue would be created with: `given` plus the defaults."""
+    return queue_declarations.initial(name, given, defaults=defaults.default_fields())
 
 
-def _publish(ctx: Context, store: str, known: Declaration, batch: Sequence[Outgoing]) -> None:
-    """In the branch's own transaction: its witness makes it once."""
+def _publish_in_branch(
+    ctx: Context, store: str, declaration: Declaration, batch: Sequence[OutgoingMessage]
+) -> None:
+    """Publish inside the branch's PostgreSQL transaction. A retry cannot publish twice, because
+    that transaction also inserts the branch's witness row.
+    """
     try:
-        publication_log.publish(
-            queue_store(store), known, traced(batch), op=batch[0].id, kept_ms=KEPT_MS
+        published_in_tests.publish(
+            queue_store(store),
+            declaration,
+            with_trace_context(batch),
+            op=batch[0].id,
+            result_ttl_ms=RESULT_TTL_MS,
         )
     except StoreUnavailable as error:
         if isinstance(error.__cause__, ConnectionLost):
@@ -191,7 +226,10 @@ def _publish(ctx: Context, store: str, known: Declaration, batch: Sequence[Outgo
 def _holds(store: str) -> QueueHolds:
     holds = queue_holds(store)
     if holds is None:
-        raise InvalidArgument(f"Store {store!r} had holds when this transaction began.")
+        raise InvalidArgument(
+            f"Store {store!r} supported holds (queue capacity reserved for a transaction) when "
+            "this transaction began, but no longer does. Check whether its BACKEND was changed."
+        )
     return holds
 
 
@@ -203,9 +241,9 @@ register(
         body=reserve,
         confirm=confirm,
         cancel=cancel,
-        place=place,
-        elsewhere=True,
-        ended=ended,
-        seen=seen,
+        route=route,
+        external_store=True,
+        on_finished=on_finished,
+        on_committed=on_committed,
     )
 )

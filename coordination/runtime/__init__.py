@@ -1,4 +1,7 @@
-"""Keeps Concord's per-process state valid in servers that fork or use gevent. See README.md."""
+"""Process-level services: the clock, background threads, retries, shutdown, forks and gevent.
+
+README.md explains how Concord's state stays valid in servers that fork or use gevent.
+"""
 
 from coordination.runtime import greenlets, uwsgi
 from coordination.runtime.hooks import check_fork, register

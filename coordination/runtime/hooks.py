@@ -13,53 +13,68 @@ from typing import Literal
 logger = logging.getLogger(__name__)
 
 Callback = Callable[[], object]
-Event = Literal[
+HookEvent = Literal[
     "before_fork",
     "after_fork_in_parent",
     "after_fork",
+    "before_patch",
     "after_patch",
     "pause",
     "resume",
     "holds_leases",
 ]
 
-_callbacks: dict[int, tuple[Event, Callable[[], Callback | None]]] = {}
+_callbacks: dict[int, tuple[HookEvent, Callable[[], Callback | None]]] = {}
 _keys = count()
 _pid = os.getpid()
-"""The process that the registered state belongs to."""
+"""The id of the process for which the fork callbacks last ran, or that imported this module. If the
+current pid differs, the process was forked.
+"""
 _reset_locks: dict[int, threading.RLock] = {}
-"""By pid, because a lock inherited from the parent may be held forever."""
+"""The locks that serialize the reset after a fork. They are keyed by pid, because a lock inherited
+from the parent may be held forever.
+"""
 _resetting_pid = 0
 
 
-def register(
+def register(  # noqa: PLR0913 - one keyword for each event
     *,
     reset: Callback | None = None,
     before_fork: Callback | None = None,
     after_fork_in_parent: Callback | None = None,
     after_fork: Callback | None = None,
+    before_patch: Callback | None = None,
     after_patch: Callback | None = None,
     pause: Callback | None = None,
     resume: Callback | None = None,
     holds_leases: Callback | None = None,
 ) -> None:
-    """Register callbacks. A bound method does not keep its object alive.
+    """Register callbacks to run around a fork and around gevent's monkey-patching.
+
+    A bound method is referenced weakly, so registering it does not keep its object alive.
 
     Args:
-        reset: shorthand for the same `after_fork` and `after_patch`.
-        before_fork: runs in the parent, unless C code other than uWSGI forks.
+        reset: shorthand for passing one callback as `after_fork` and `after_patch`.
+        before_fork: runs in the parent. It does not run if C code other than uWSGI
+            does the fork.
         after_fork_in_parent: undoes `before_fork`.
         after_fork: drops the parent's state in the child, without any I/O or waiting.
-        after_patch: replaces the locks, queues and sockets created before gevent patched them.
-        pause: makes background threads end. Runs before patching and before uWSGI forks.
-        resume: restarts the threads that cannot wait for the next call.
-        holds_leases: returns whether this process holds a lock or is a member of a ring.
+        before_patch: runs when gevent's `patch_all()` starts.
+        after_patch: replaces the locks, queues and sockets that were created before
+            gevent patched them.
+        pause: makes background threads end. Runs before patching and before uWSGI
+            forks.
+        resume: restarts, after `pause`, the threads that cannot wait to be started
+            by Concord's next call.
+        holds_leases: returns whether this process holds a lock or is a member of a
+            hash ring (see `coordination.membership`).
     """
     check_fork()  # or a later check would reset state that the child created
-    given: dict[Event, Callback | None] = {
+    given: dict[HookEvent, Callback | None] = {
         "before_fork": before_fork,
         "after_fork_in_parent": after_fork_in_parent,
         "after_fork": after_fork or reset,
+        "before_patch": before_patch,
         "after_patch": after_patch or reset,
         "pause": pause,
         "resume": resume,
@@ -70,7 +85,7 @@ def register(
             _add(event, callback)
 
 
-def _add(event: Event, callback: Callback) -> None:
+def _add(event: HookEvent, callback: Callback) -> None:
     key, remove = next(_keys), _callbacks.pop
     if not ismethod(callback):
         _callbacks[key] = event, lambda: callback
@@ -85,8 +100,11 @@ def _add(event: Event, callback: Callback) -> None:
     _callbacks[key] = event, bound
 
 
-def run(event: Event) -> list[object]:
-    """Run the callbacks of an event in the order of registration, and return their results."""
+def run(event: HookEvent) -> list[object]:
+    """Run the callbacks registered for `event`, in order, and return their results.
+
+    A callback that raises is logged and contributes no result.
+    """
     results = []
     for registered_for, reference in _callbacks.copy().values():
         if registered_for == event and (callback := reference()) is not None:

@@ -11,20 +11,19 @@ from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 
-from coordination import clock
-from coordination.runtime import hooks
+from coordination.runtime import clock, hooks
 
 logger = logging.getLogger(__name__)
 
 PAUSE_TIMEOUT_S = 3.0
-"""How long a pause waits for the threads to end. Idle ones notice it within a second."""
+"""How long `paused()` waits for background threads to end. Idle ones end within a second."""
 
 
 class _InheritedThread(BaseException):
-    """Unwinds a greenlet of the parent in a forked child."""
+    """Raised in a forked child to end a background greenlet that it inherited from the parent."""
 
 
-class _Threads:
+class _BackgroundThreads:
     """The background threads of this process."""
 
     def __init__(self) -> None:
@@ -32,21 +31,29 @@ class _Threads:
         self.keeps_sessions = False
         self.joined: weakref.WeakSet[threading.Thread] = weakref.WeakSet()
         self.greenlets: dict[threading.Thread, Any] = {}
+        self.inherited: set[Any] = set()
+        """The parent's background greenlets that have not ended yet in this forked child."""
         self.local = threading.local()
 
     def reset_after_fork(self) -> None:
         # Unlike threads, greenlets survive a fork, and would go on with the parent's sessions.
         for greenlet in self.greenlets.values():
             if greenlet is not sys.modules["gevent"].getcurrent():
-                greenlet.kill(_InheritedThread, block=False)
+                self.inherited.add(greenlet)
+                greenlet.parent.loop.run_callback(self._end_inherited, greenlet)
         self.pausing = self.keeps_sessions = False
         self.joined, self.greenlets = weakref.WeakSet(), {}
+
+    def _end_inherited(self, greenlet: Any) -> None:
+        self.inherited.discard(greenlet)
+        if not greenlet.dead:
+            greenlet.throw(_InheritedThread)
 
     def reset_after_patch(self) -> None:
         self.local = threading.local()
 
 
-_threads = _Threads()
+_threads = _BackgroundThreads()
 _greenlet_numbers = count(1)
 hooks.register(after_fork=_threads.reset_after_fork, after_patch=_threads.reset_after_patch)
 
@@ -89,7 +96,7 @@ def _check_not_partly_patched() -> None:
 def start_thread(
     target: Callable[[], object], name: str, *, joined: bool = True
 ) -> threading.Thread:
-    """Start a daemon thread. A pause waits for its end, unless `joined` is False.
+    """Start a daemon thread. Unless `joined` is False, `paused()` waits for the thread to end.
 
     Raises:
         ImproperlyConfigured: uWSGI runs with threads disabled.
@@ -124,11 +131,19 @@ def _run(target: Callable[[], object]) -> None:
 
 def pausing() -> bool:
     """Return whether background threads must end now instead of waiting for more work."""
+    # A greenlet that was woken just before a fork runs in the child before it can be ended there.
+    # It must not go on, because the child has replaced the state and the locks that it uses.
+    if _threads.inherited and sys.modules["gevent"].getcurrent() in _threads.inherited:
+        raise _InheritedThread
     return _threads.pausing
 
 
 def keeps_sessions() -> bool:
-    """Return whether this pause must leave sessions open, because leases depend on them."""
+    """Return whether ZooKeeper sessions must stay open while background threads are stopped.
+
+    That is the case when uWSGI's master forks while it holds a lock or a hash ring membership,
+    which closing a session could release.
+    """
     return _threads.keeps_sessions
 
 

@@ -15,7 +15,10 @@ from typing import Any
 from coordination.runtime import hooks, threads
 
 SETTLE_S = 0.05
-"""How long threads that cannot be paused get to go back to sleep."""
+"""How long to wait before a fork, so that threads that cannot be stopped can go back to sleep.
+
+This applies only while the process holds leases, when its ZooKeeper sessions stay open.
+"""
 
 
 class _Master:

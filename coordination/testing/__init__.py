@@ -1,19 +1,20 @@
-"""Help for a project's own tests.
+"""Tools for testing a project that uses Concord.
 
-`ConcordTestMixin` and the pytest fixture `concord` isolate each test; see `docs/testing.md`.
-`participant_contract` tests a participant and needs pytest; see `docs/testing-participants.md`.
+`ConcordTestMixin` and the pytest fixture `concord` isolate each test; see `docs/guides/testing.md`.
+`participant_contract` tests a participant and needs pytest; see
+`docs/guides/testing-participants.md`.
 
 Names are loaded on first use, so that a project without pytest can import the mixin.
 """
 
-from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
+
+from coordination.kernel.exports import lazy_exports
 
 if TYPE_CHECKING:
-    from coordination.testing.contract import ParticipantContract
-    from coordination.testing.making import participant_contract
+    from coordination.testing.contract import ParticipantContract, participant_contract
     from coordination.testing.mixin import ConcordTestMixin
-    from coordination.testing.sandbox import PublishedMessage, Sandbox
+    from coordination.testing.queue_sandbox import PublishedMessage, Sandbox
 
 __all__ = [
     "ConcordTestMixin",
@@ -26,16 +27,11 @@ __all__ = [
 _MODULES = {
     "ConcordTestMixin": "mixin",
     "ParticipantContract": "contract",
-    "PublishedMessage": "sandbox",
-    "Sandbox": "sandbox",
-    "participant_contract": "making",
+    "PublishedMessage": "queue_sandbox",
+    "Sandbox": "queue_sandbox",
+    "participant_contract": "contract",
 }
-
-
-def __getattr__(name: str) -> Any:
-    if name not in _MODULES:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f"{__name__}.{_MODULES[name]}"), name)
+__getattr__ = lazy_exports(__name__, _MODULES)
 
 
 def __dir__() -> list[str]:

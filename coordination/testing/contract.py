@@ -1,7 +1,7 @@
-"""What every participant has to keep, one test each, whatever its mode.
+"""The rules that every transaction participant must follow, with one test for each rule.
 
-Each test makes branches of its own and asks the code of Concord for their steps: the same that a
-worker runs. What it reports is what `observe` sees.
+Each test creates its own branches and runs their steps with the same code that a worker runs. It
+checks the results through `observe`.
 """
 
 import functools
@@ -14,377 +14,495 @@ import pytest
 from django.db import connections
 
 from coordination.exceptions import CoordinationError
-from coordination.testing import children, services
-from coordination.testing.driving import Branch, Driver
-from coordination.testing.effects import change, is_nothing
-from coordination.transactions import participants
-from coordination.transactions.types import Actual, Ballot, Mode, Vote
+from coordination.kernel import typed_values
+from coordination.testing import child_processes, forged_requests
+from coordination.testing.branch_driver import BranchDriver, DrivenBranch
+from coordination.testing.state_diff import diff, is_zero
+from coordination.transactions.core.types import ActualOutcome, BranchBallot, Mode, Vote
+from coordination.transactions.participants import registry
 
 Step = Callable[..., Any]
 
+SELF_COMMIT_REASONS = ("by itself", "transaction itself")
+"""Phrases in a no vote's reason which show that the participant's code ran its own COMMIT or
+ROLLBACK.
+"""
 
-def _check(holds: object, message: str) -> None:
+
+def _check(condition: object, message: str) -> None:
     """Fail the test, also under `python -O`, which removes asserts."""
     __tracebackhide__ = True
-    if not holds:
+    if not condition:
         raise AssertionError(message)
 
 
 class ParticipantContract:
-    """Subclass it with `participant`, `args` and `observe`, and pytest runs the checks."""
+    """Subclass this with `participant`, `args` and `observe`, and pytest runs the checks."""
 
     participant: ClassVar[str]
-    """The name that is enlisted."""
+    """The participant's name, as passed to `enlist`."""
 
     patience: ClassVar[float] = 20
-    """Seconds that a step may fail or be busy before that counts as a refusal: nothing is lost by
-    asking again, and workers do so for ever."""
+    """Seconds for which a failing or busy step is retried before the test fails. Workers retry
+    forever. A subclass can set this as `retry_timeout` instead.
+    """
 
     def args(self) -> Mapping[str, Any]:
-        """Arguments for one branch, which change what `observe` returns when it commits."""
+        """Return the arguments for one branch. Its commit must change what `observe` returns."""
         raise NotImplementedError
 
     def observe(self) -> Any:
-        """What its work changes: a number, or numbers in a dict or a list, read afresh."""
+        """Read the state that the participant changes: a number, or a dict or list of numbers."""
         raise NotImplementedError
 
     def effect(self, before: Any) -> Any:
-        """What `observe` returns after one commit, from what it returned before."""
+        """Return what `observe` should return after one commit, given what it returned before."""
         return NotImplemented
 
     def refused_args(self) -> Mapping[str, Any] | None:
-        """Arguments to which it votes no; None: there are none to be tested."""
+        """Return arguments for which the participant votes no, or None to skip that check."""
         return None
 
     def disturb(self) -> None:
-        """Change, between prepare and its end, what a commit could stumble over."""
+        """Change the data that the participant uses, to check that commit and cancel still succeed.
+
+        Called between prepare and commit or cancel. By default, this does nothing.
+        """
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
         cls.is_participant_contract = hasattr(cls, "participant")
+        if "retry_timeout" in vars(cls):
+            cls.patience = vars(cls)["retry_timeout"]
 
     is_participant_contract: ClassVar[bool] = False
 
     @pytest.fixture(autouse=True)
-    def _branches(self) -> Iterator[None]:
-        """Leaves no branch open behind a test."""
-        self.driver = Driver(self.participant, self.patience)
-        self._require_usable()
+    def _driver_fixture(self, request: pytest.FixtureRequest) -> Iterator[None]:
+        """Create the `BranchDriver`, and afterwards cancel the branches that the test left
+        unfinished.
+        """
+        self.driver = BranchDriver(self.participant, self.patience)
+        # `args` may need the subclass's fixtures, which pytest would set up after this one.
+        for name in [each for each in request.fixturenames if each != request.fixturename]:
+            request.getfixturevalue(name)
+        self._require_autocommit()
         yield
         self.driver.clean_up()
 
-    # What it does
+    # Basic behaviour
 
     def test_a_commit_takes_effect(self) -> None:
         before = self.observe()
-        self._committed(self._prepared())
+        self._commit(self._prepared_branch())
 
-        _check(self._changed(before), "observe() sees nothing of a commit: give args that show")
+        _check(
+            self._has_changed(before),
+            "a commit did not change observe(): return args() that have a visible effect",
+        )
 
     def test_a_cancel_leaves_nothing(self) -> None:
         self._require_undoable()
         before = self.observe()
-        self._cancelled(self._prepared())
+        self._cancel(self._prepared_branch())
 
         self._assert_unchanged(before, "a branch that was prepared and cancelled")
 
     def test_a_no_leaves_nothing(self) -> None:
         args = self.refused_args()
         if args is None:
-            pytest.skip("no refused_args")
+            pytest.skip("refused_args is not defined")
         before, branch = self.observe(), self.driver.branch(args)
         ballot = branch.prepare()
-        _check(ballot.vote is Vote.NO, f"it voted {ballot.vote} to refused_args")
-        self._cancelled(branch)
+        _check(
+            ballot.vote is Vote.NO,
+            f"the participant voted {ballot.vote} for refused_args(), but should have voted no",
+        )
+        self._cancel(branch)
 
-        self._assert_unchanged(before, "a branch to which it voted no")
+        self._assert_unchanged(before, "a branch that voted no")
 
     def test_its_arguments_are_json(self) -> None:
         given = dict(self.args())
         try:
             self.driver.enlisted(given)
-            taken = json.loads(json.dumps(given, allow_nan=False))
+            received = typed_values.unwrap(
+                json.loads(json.dumps(typed_values.wrap(given), allow_nan=False))
+            )
         except (CoordinationError, TypeError, ValueError) as error:
-            raise AssertionError(f"args() cannot be sent: {error}") from error
-        _check(taken == given, f"args() {given!r} arrive as {taken!r}")
+            raise AssertionError(f"args() cannot be sent as JSON: {error}") from error
+        _check(
+            received == given,
+            f"args() returned {given!r}, but the participant would receive {received!r}",
+        )
 
-    # Twice
+    # Idempotency
 
     def test_a_prepare_that_comes_twice_is_done_once(self) -> None:
-        once = self._effect_of_one()
-        before, branch = self.observe(), self._prepared()
+        single_change = self._change_of_one_commit()
+        before, branch = self.observe(), self._prepared_branch()
         prepared = self.observe()
-        self._require_yes(branch.prepare(), "asked again, it")
+        self._require_yes(branch.prepare(), "on a repeated prepare, the participant")
         self._assert_equal(self.observe(), prepared, "a second prepare")
-        self._committed(branch)
+        self._commit(branch)
 
-        self._assert_effect(once, before, "prepared twice and committed")
+        self._assert_effect(single_change, before, "prepared twice and committed")
 
     def test_a_commit_that_comes_twice_is_done_once(self) -> None:
-        once = self._effect_of_one()
-        before, branch = self.observe(), self._prepared()
-        self._committed(branch)
-        self._committed(branch)
+        single_change = self._change_of_one_commit()
+        before, branch = self.observe(), self._prepared_branch()
+        self._commit(branch)
+        self._commit(branch)
 
-        self._assert_effect(once, before, "committed twice")
+        self._assert_effect(single_change, before, "committed twice")
 
     def test_a_cancel_that_comes_twice_is_done_once(self) -> None:
         self._require_undoable()
-        before, branch = self.observe(), self._prepared()
-        self._cancelled(branch)
-        self._cancelled(branch)
+        before, branch = self.observe(), self._prepared_branch()
+        self._cancel(branch)
+        self._cancel(branch)
 
         self._assert_unchanged(before, "a branch that was cancelled twice")
 
     def test_two_prepares_at_the_same_time_are_done_once(self) -> None:
-        self._require_reachable()
-        once = self._effect_of_one()
-        before, branch = self.observe(), self._branch()
+        self._require_shared_database()
+        single_change = self._change_of_one_commit()
+        before, branch = self.observe(), self._new_branch()
         branch.open = True
-        both = children.start_at_once(lambda: branch.prepare().vote, number=2)
-        votes = [child.told() for child in both]
-        _check(votes == [Vote.YES] * 2, f"asked twice at once, it voted {votes}")
-        self._committed(branch)
+        both = child_processes.start_concurrently(lambda: branch.prepare().vote, number=2)
+        votes = [child.result() for child in both]
+        _check(
+            votes == [Vote.YES] * 2,
+            f"two concurrent prepares voted {votes}, but both should have voted yes",
+        )
+        self._commit(branch)
 
-        self._assert_effect(once, before, "prepared twice at once and committed")
+        self._assert_effect(single_change, before, "prepared twice concurrently and committed")
 
-    # Out of order
+    # Out-of-order requests
 
     def test_a_cancel_of_what_was_never_prepared_changes_nothing(self) -> None:
         before = self.observe()
-        self._cancelled(self._branch())
+        self._cancel(self._new_branch())
 
         self._assert_unchanged(before, "a cancel without a prepare")
 
     def test_a_prepare_that_comes_after_its_cancel_is_refused(self) -> None:
         self._require_undoable()
-        before, never, undone = self.observe(), self._branch(), self._prepared()
-        self._cancelled(never)
-        self._cancelled(undone)
-        for branch, what in ((never, "a prepare that was overtaken"), (undone, "a second prepare")):
+        before, never, undone = self.observe(), self._new_branch(), self._prepared_branch()
+        self._cancel(never)
+        self._cancel(undone)
+        for branch, scenario in ((never, "a late first prepare"), (undone, "a second prepare")):
             vote = branch.prepare().vote
-            _check(vote is Vote.NO, f"{what} by its cancel got {vote}: nobody will end it again")
+            _check(
+                vote is Vote.NO,
+                f"{scenario} after the cancel voted {vote}, so the branch would never be finished",
+            )
 
         self._assert_unchanged(before, "a prepare after its cancel")
 
     def test_a_commit_of_what_was_never_prepared_is_not_told_as_done(self) -> None:
         before = self.observe()
-        result = self._branch().commit()
+        result = self._new_branch().commit()
         _check(
-            result.actual is Actual.HEURISTIC_ROLLBACK,
-            f"a commit of an unknown branch was answered with {result.actual}",
+            result.actual is ActualOutcome.HEURISTIC_ROLLBACK,
+            f"a commit of an unknown branch returned {result.actual}, but should have been "
+            "rejected",
         )
 
         self._assert_unchanged(before, "a commit without a prepare")
 
     def test_a_cancel_after_its_commit_is_not_told_as_done(self) -> None:
-        once = self._effect_of_one()
-        before, branch = self.observe(), self._prepared()
-        self._committed(branch)
+        enlisted = self.driver.enlisted(dict(self.args()))
+        if enlisted.mode is Mode.SAGA and enlisted.undoable:
+            pytest.skip("a saga step has no commit of its own, so it can always be compensated")
+        single_change = self._change_of_one_commit()
+        before, branch = self.observe(), self._prepared_branch()
+        self._commit(branch)
         actual = branch.cancel().actual
         _check(
-            actual is Actual.HEURISTIC_COMMIT,
-            f"a cancel of a committed branch was answered with {actual}",
+            actual is ActualOutcome.HEURISTIC_COMMIT,
+            f"a cancel of a committed branch returned {actual}, but should have been rejected",
         )
 
-        self._assert_effect(once, before, "committed, then cancelled in vain")
+        self._assert_effect(single_change, before, "committed, then sent a cancel")
 
     def test_after_the_deadline_it_does_nothing(self) -> None:
-        before, branch = self.observe(), self._branch()
+        before, branch = self.observe(), self._new_branch()
         vote = branch.prepare(remaining_ms=0).vote
-        _check(vote is Vote.NO, f"asked after the deadline, it voted {vote}")
-        self._cancelled(branch)
+        _check(
+            vote is Vote.NO, f"a prepare after the deadline voted {vote}, but should have voted no"
+        )
+        self._cancel(branch)
 
         self._assert_unchanged(before, "a prepare after the deadline")
 
-    # Its own rules
+    # Rules for the participant's own code
 
     def test_its_body_does_not_commit_by_itself(self) -> None:
-        ballot = self._branch().prepare()
-        itself = ballot.actual is Actual.HEURISTIC_COMMIT or "by itself" in ballot.reason
-        _check(not itself, f"{ballot.reason}: a cancel could not undo it")
+        ballot = self._new_branch().prepare()
+        commits_itself = ballot.actual is ActualOutcome.HEURISTIC_COMMIT or any(
+            words in ballot.reason for words in SELF_COMMIT_REASONS
+        )
+        _check(not commits_itself, f"{ballot.reason}: a cancel could not undo this work")
 
     def test_neither_commit_nor_cancel_refuses(self) -> None:
         self._require_undoable()
-        for end in (self._committed, self._cancelled):
-            # One after the other: two branches of the same arguments may want the same lock.
-            branch = self._prepared()
+        for finish in (self._commit, self._cancel):
+            # Run them in sequence, because two branches with the same arguments may need the same
+            # lock.
+            branch = self._prepared_branch()
             self.disturb()
-            end(branch)
+            finish(branch)
 
-    # Killed
+    # Crashes
 
     def test_killed_in_its_prepare_it_can_be_asked_again(self) -> None:
-        self._require_reachable()
-        once = self._effect_of_one()
-        before, branch = self.observe(), self._branch()
+        self._require_shared_database()
+        single_change = self._change_of_one_commit()
+        before, branch = self.observe(), self._new_branch()
         branch.open = True
-        children.start(lambda: self._die_in(branch, "body", branch.prepare)).killed()
-        if self._is_here(branch):
-            self._assert_unchanged(before, "a prepare whose process was killed before its vote")
-        self._require_yes(branch.prepare(), "after a process was killed in its prepare, it")
-        self._committed(branch)
+        child_processes.start(
+            lambda: self._crash_during(branch, "body", branch.prepare)
+        ).wait_until_killed()
+        if self._runs_locally(branch):
+            self._assert_unchanged(before, "a prepare whose process was killed before it voted")
+        self._require_yes(branch.prepare(), "after a crash during prepare, the participant")
+        self._commit(branch)
 
-        self._assert_effect(once, before, "killed in its prepare, asked again and committed")
+        self._assert_effect(
+            single_change, before, "killed during prepare, prepared again and committed"
+        )
 
     def test_killed_in_its_prepare_it_can_be_cancelled(self) -> None:
-        self._require_reachable()
-        before, branch = self.observe(), self._branch()
+        self._require_shared_database()
+        before, branch = self.observe(), self._new_branch()
         branch.open = True
-        children.start(lambda: self._die_in(branch, "body", branch.prepare)).killed()
-        self._cancelled(branch)
+        child_processes.start(
+            lambda: self._crash_during(branch, "body", branch.prepare)
+        ).wait_until_killed()
+        self._cancel(branch)
 
-        self._assert_unchanged(before, "a branch that was killed in its prepare and cancelled")
+        self._assert_unchanged(before, "a branch that was killed during prepare and then cancelled")
 
     def test_what_a_killed_process_prepared_is_committed_by_another(self) -> None:
-        self._require_reachable()
-        once = self._effect_of_one()
-        before, branch = self.observe(), self._branch()
+        self._require_shared_database()
+        single_change = self._change_of_one_commit()
+        before, branch = self.observe(), self._new_branch()
         branch.open = True
-        children.start(lambda: children.die(branch.prepare())).killed()
-        self._require_yes(branch.prepare(), "what a killed process prepared")
-        self._committed(branch)
+        child_processes.start(lambda: child_processes.die(branch.prepare())).wait_until_killed()
+        self._require_yes(
+            branch.prepare(), "for a branch that a killed process had prepared, the participant"
+        )
+        self._commit(branch)
 
-        self._assert_effect(once, before, "prepared by a process that was killed, and committed")
+        self._assert_effect(
+            single_change, before, "prepared by a process that was killed, and committed"
+        )
 
     def test_killed_in_its_commit_it_is_committed_by_another(self) -> None:
-        self._require_reachable()
-        once = self._effect_of_one()
-        before, branch = self.observe(), self._prepared()
-        children.start(lambda: self._die_in(branch, "confirm", branch.commit)).killed()
-        self._committed(branch)
+        self._require_shared_database()
+        single_change = self._change_of_one_commit()
+        before, branch = self.observe(), self._prepared_branch()
+        child_processes.start(
+            lambda: self._crash_during(branch, "confirm", branch.commit)
+        ).wait_until_killed()
+        self._commit(branch)
 
-        self._assert_effect(once, before, "killed in its commit, and committed again")
+        self._assert_effect(single_change, before, "killed during commit, then committed again")
 
     def test_killed_in_its_cancel_it_is_cancelled_by_another(self) -> None:
         self._require_undoable()
-        self._require_reachable()
-        before, branch = self.observe(), self._prepared()
-        children.start(lambda: self._die_in(branch, "cancel", branch.cancel)).killed()
-        self._cancelled(branch)
+        self._require_shared_database()
+        before, branch = self.observe(), self._prepared_branch()
+        child_processes.start(
+            lambda: self._crash_during(branch, "cancel", branch.cancel)
+        ).wait_until_killed()
+        self._cancel(branch)
 
-        self._assert_unchanged(before, "a branch that was killed in its cancel and cancelled")
+        self._assert_unchanged(
+            before, "a branch that was killed during cancel and then cancelled again"
+        )
 
-    # Services
+    # HTTP services
 
     def test_a_service_does_nothing_that_is_not_signed(self) -> None:
-        branch = self._branch()
+        branch = self._new_branch()
         if branch.work.mode is not Mode.HTTP:
-            pytest.skip("not called by HTTP")
+            pytest.skip("the participant is not an HTTP service")
         before = self.observe()
         branch.open = True
-        for what, status in services.forged(branch.work):
-            _check(status not in (200, 409, 425), f"{what} got {status}")
-            self._assert_unchanged(before, what)
+        for scenario, status in forged_requests.send_forged_requests(branch.work):
+            _check(
+                status not in (200, 409, 425),
+                f"{scenario} got status {status}, but should have been rejected",
+            )
+            self._assert_unchanged(before, scenario)
 
-    # Inside
+    # Internal methods
 
-    def _branch(self) -> Branch:
+    def _new_branch(self) -> DrivenBranch:
         return self.driver.branch(dict(self.args()))
 
-    def _prepared(self) -> Branch:
-        branch = self._branch()
-        self._require_yes(branch.prepare(), "it")
+    def _prepared_branch(self) -> DrivenBranch:
+        branch = self._new_branch()
+        self._require_yes(branch.prepare(), "the participant")
         return branch
 
-    def _require_yes(self, ballot: Ballot, who: str) -> None:
+    def _require_yes(self, ballot: BranchBallot, subject: str) -> None:
         _check(
             ballot.vote is not Vote.READ_ONLY,
-            f"{who} voted read_only: give args that change something",
+            f"{subject} voted read_only: return args() that change something",
         )
-        _check(ballot.vote is Vote.YES, f"{who} voted no to args(): {ballot.reason}")
+        _check(ballot.vote is Vote.YES, f"{subject} voted no for args(): {ballot.reason}")
 
-    def _committed(self, branch: Branch) -> None:
+    def _commit(self, branch: DrivenBranch) -> None:
         result = branch.commit()
         _check(
-            result.actual is Actual.COMMITTED,
-            f"asked to commit what it had prepared, it ended as {result.actual}: {result.reason}",
+            result.actual is ActualOutcome.COMMITTED,
+            f"the commit of a prepared branch returned {result.actual}: {result.reason}",
         )
 
-    def _cancelled(self, branch: Branch) -> None:
+    def _cancel(self, branch: DrivenBranch) -> None:
         result = branch.cancel()
         _check(
-            result.actual is Actual.ABORTED,
-            f"asked to cancel, it ended as {result.actual}: {result.reason}",
+            result.actual is ActualOutcome.ABORTED,
+            f"the cancel returned {result.actual}: {result.reason}",
         )
 
-    def _effect_of_one(self) -> Any:
-        """What one branch that is prepared and committed once changes."""
+    def _change_of_one_commit(self) -> Any:
+        """Commit one branch, and return the resulting change in the value of `observe()`.
+
+        If the test class defines `effect`, commit nothing and return None.
+        """
         before = self.observe()
         if self.effect(before) is not NotImplemented:
             return None
-        self._committed(self._prepared())
-        return change(before, self.observe())
+        self._commit(self._prepared_branch())
+        return diff(before, self.observe())
 
-    def _assert_effect(self, once: Any, before: Any, what: str) -> None:
+    def _assert_effect(self, single_change: Any, before: Any, scenario: str) -> None:
         after = self.observe()
         expected = self.effect(before)
         if expected is not NotImplemented:
-            self._assert_equal(after, expected, what)
+            self._assert_equal(after, expected, scenario)
             return
-        found = change(before, after)
-        _check(found == once, f"{what}: it changed by {found!r}, one commit changes by {once!r}")
+        actual = diff(before, after)
+        _check(
+            actual == single_change,
+            f"{scenario}: observe() changed by {actual!r}, "
+            f"but one commit changes it by {single_change!r}",
+        )
 
-    def _changed(self, before: Any) -> bool:
+    def _has_changed(self, before: Any) -> bool:
         after, expected = self.observe(), self.effect(before)
         if expected is not NotImplemented:
             self._assert_equal(after, expected, "a commit")
             return True
-        return not is_nothing(change(before, after))
+        return not is_zero(diff(before, after))
 
-    def _assert_unchanged(self, before: Any, what: str) -> None:
+    def _assert_unchanged(self, before: Any, scenario: str) -> None:
         after = self.observe()
-        _check(after == before, f"{what} left its traces: {before!r} became {after!r}")
+        _check(after == before, f"{scenario} changed observe() from {before!r} to {after!r}")
 
-    def _assert_equal(self, found: Any, expected: Any, what: str) -> None:
-        _check(found == expected, f"{what}: {found!r} instead of {expected!r}")
+    def _assert_equal(self, actual: Any, expected: Any, scenario: str) -> None:
+        _check(
+            actual == expected, f"{scenario}: observe() returned {actual!r} instead of {expected!r}"
+        )
 
-    def _is_here(self, branch: Branch) -> bool:
-        """Whether its steps run in this process's databases, so that they can be killed inside."""
-        found = participants.find(branch.work.participant)
-        return bool(branch.work.using) and found is not None and not found.elsewhere
+    def _runs_locally(self, branch: DrivenBranch) -> bool:
+        """Return whether the participant's steps run in this process, on a database alone.
 
-    def _die_in(self, branch: Branch, step: str, ask: Callable[[], Any]) -> None:
-        """In a child: be killed at the end of the participant's step, before it is durable.
-
-        Where that step is none of this process's code, be killed when it is done.
+        Only such a step can be killed before its work is durable. A remote service, or a
+        participant that writes to an external store, does not qualify.
         """
-        found = participants.find(branch.work.participant)
-        code: Step | None = getattr(found, step) if found is not None else None
-        if found is not None and code is not None and self._is_here(branch):
-            killing: dict[str, Any] = {step: _killing(code)}
-            participants.register(replace(found, **killing))
-        ask()
-        children.die()
+        registered = registry.find(branch.work.participant)
+        return bool(branch.work.using) and registered is not None and not registered.external_store
+
+    def _crash_during(self, branch: DrivenBranch, step: str, run_step: Callable[[], Any]) -> None:
+        """Run a participant's step and kill the current process, which must be a forked child.
+
+        The crash comes after the participant's function returns and before its work is durable. If
+        the step runs remotely or writes to an external store, the crash comes after the whole step
+        has completed.
+        """
+        registered = registry.find(branch.work.participant)
+        code: Step | None = getattr(registered, step) if registered is not None else None
+        if registered is not None and code is not None and self._runs_locally(branch):
+            replacement: dict[str, Any] = {step: _crash_after(code)}
+            registry.register(replace(registered, **replacement))
+        run_step()
+        child_processes.die()
 
     def _require_undoable(self) -> None:
         if not self.driver.enlisted(dict(self.args())).undoable:
-            pytest.skip("a last resource has committed when it votes: nobody cancels it then")
+            pytest.skip(
+                "a last resource commits when it votes, so it is never cancelled afterwards"
+            )
 
-    def _require_reachable(self) -> None:
+    def _require_shared_database(self) -> None:
         using = self.driver.enlisted(dict(self.args())).using
-        if not children.reaches(using):
-            pytest.skip(f"{using!r} is in memory: no other process reaches it")
+        if not child_processes.is_shared_database(using):
+            pytest.skip(f"{using!r} is an in-memory database, which other processes cannot open")
 
-    def _require_usable(self) -> None:
+    def _require_autocommit(self) -> None:
         try:
             using = self.driver.enlisted(dict(self.args())).using
         except CoordinationError:
-            return  # each check tells of it
+            return  # each check reports this error itself
         if using and connections[using].in_atomic_block:
             pytest.fail(
-                f"{using!r} is inside atomic(): a contract commits for real. With pytest-django "
-                "use @pytest.mark.django_db(transaction=True), with unittest TransactionTestCase.",
+                f"{using!r} is inside atomic(), but the contract tests need real commits. Use "
+                "@pytest.mark.django_db(transaction=True) with pytest-django, or "
+                "TransactionTestCase with unittest.",
                 pytrace=False,
             )
 
 
-def _killing(code: Step) -> Step:
-    """The step, and then a crash. It keeps the name, by which it is registered."""
+def _crash_after(code: Step) -> Step:
+    """Wrap a participant's function so that the process crashes after the function returns.
+
+    The wrapper keeps the name under which the function was registered.
+    """
 
     @functools.wraps(code)
     def run(*args: Any, **kwargs: Any) -> None:
         code(*args, **kwargs)
-        children.die()
+        child_processes.die()
 
     return run
+
+
+def participant_contract(
+    participant: str,
+    *,
+    args: Callable[[], Mapping[str, Any]],
+    observe: Callable[[], Any],
+    effect: Callable[[Any], Any] | None = None,
+    refused_args: Callable[[], Mapping[str, Any]] | None = None,
+    disturb: Callable[[], None] | None = None,
+) -> type[ParticipantContract]:
+    """Return a test class for a registered participant. Assign it to a name in the test module.
+
+    Args:
+        participant: The participant's name, as passed to `enlist`.
+        args: Returns the arguments for one branch.
+        observe: Reads the current value of the state that the participant changes.
+        effect: Maps the observed value before a commit to the value after it. Without it,
+            `observe` must return numbers, or dicts and lists of numbers.
+        refused_args: Returns arguments for which the participant votes no.
+        disturb: Changes state that a commit could depend on. Called between prepare and commit
+            or cancel.
+    """
+    attributes: dict[str, Any] = {
+        "participant": participant,
+        "args": lambda _self: args(),
+        "observe": lambda _self: observe(),
+    }
+    if effect is not None:
+        attributes["effect"] = lambda _self, before: effect(before)
+    if refused_args is not None:
+        attributes["refused_args"] = lambda _self: refused_args()
+    if disturb is not None:
+        attributes["disturb"] = lambda _self: disturb()
+    return type("ParticipantContract", (ParticipantContract,), attributes)

@@ -1,4 +1,4 @@
-"""Gives a test its own data on every store, and deletes that data afterwards."""
+"""Give each test its own data on every store, and delete that data afterwards."""
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -10,15 +10,15 @@ from django.db import connections
 from django.utils.text import format_lazy
 
 from coordination import conf, registry
-from coordination.connections import namespace
-from coordination.connections.namespace import Namespace
-from coordination.connections.postgresql_pool import Pool
-from coordination.connections.redis import RedisStore
-from coordination.kernel.settings import DATABASE, StoreSettings
-from coordination.locks.stores.sqlite_sidecar import sidecar_of
+from coordination.connections import per_test_namespace
+from coordination.connections.per_test_namespace import Namespace
+from coordination.connections.postgresql.pool import PostgreSQLPool
+from coordination.connections.redis.store import RedisStore
+from coordination.kernel.settings.values import DATABASE, StoreSettings
+from coordination.locks.stores.sqlite.sidecar import sidecar_of
 
 if TYPE_CHECKING:
-    from coordination.connections.zookeeper import ZooKeeperStore
+    from coordination.connections.zookeeper.store import ZooKeeperStore
 
 DEADLINE_MS = 30_000
 DELETE_LOCKS = """
@@ -29,20 +29,33 @@ UPDATE concord_lock SET sole = '' WHERE sole IS DISTINCT FROM ''
 
 @contextmanager
 def isolated_servers() -> Iterator[Namespace]:
-    """Use a new namespace on Redis, ZooKeeper and RabbitMQ, and a new prefix in every cache."""
-    outer, test = namespace.current, Namespace()
+    """Give the block its own namespace on Redis, ZooKeeper and RabbitMQ, and its own cache prefix.
+
+    Yield the namespace, and delete its data when the block exits.
+    """
+    outer, test = per_test_namespace.current, Namespace()
     with ExitStack() as cleanup:
         cleanup.callback(_delete_data, test)
-        cleanup.callback(namespace.switch, outer)
-        namespace.switch(test)
+        cleanup.callback(per_test_namespace.switch, outer)
+        cleanup.callback(_end_zookeeper_sessions, test)
+        per_test_namespace.switch(test)
         cleanup.enter_context(_extended_cache_prefixes(test.name))
         yield test
 
 
+def _end_zookeeper_sessions(test: Namespace) -> None:
+    """Close the test's ZooKeeper sessions, which releases the locks that it still holds.
+
+    Renewing those locks would otherwise create nodes outside the test's namespace.
+    """
+    for store in list(test.zookeeper_stores):
+        store.close()
+
+
 @contextmanager
 def _extended_cache_prefixes(suffix: str) -> Iterator[None]:
-    # Not `override_settings`, whose blocks must nest: pytest-django's fixture `settings` may end
-    # its own later, and would bring this one back for all following tests.
+    # Avoid `override_settings`, whose blocks must nest. pytest-django's `settings` fixture may exit
+    # later, which would restore this override for all following tests.
     entries: list[dict[str, Any]] = list(settings.CACHES.values())
     prefixes = [entry.get("KEY_PREFIX", "") for entry in entries]
 
@@ -59,13 +72,19 @@ def _extended_cache_prefixes(suffix: str) -> Iterator[None]:
 
 
 def _extended(prefix: object, suffix: str) -> object:
-    """A prefix that is no str may depend on the current tenant, so it stays lazy."""
+    """Append a suffix to a cache's KEY_PREFIX.
+
+    A prefix that is not a str may depend on the current tenant, so the result stays lazy.
+    """
     return prefix + suffix if type(prefix) is str else format_lazy("{}{}", prefix, suffix)
 
 
 @contextmanager
 def isolated_databases() -> Iterator[None]:
-    """Free the locks of database stores afterwards. Django resets their counters and queues."""
+    """Release all locks in the database stores when the block exits.
+
+    Counters and queues need no cleanup, because Django's test classes reset their tables.
+    """
     stores = [store for store in conf.current().stores.values() if store.backend == DATABASE]
     for store in stores:
         # Django raises its own error here if the test may not use this database. Concord's
@@ -79,9 +98,12 @@ def isolated_databases() -> Iterator[None]:
 
 
 def _free_locks(store: StoreSettings) -> None:
-    """Locks are outside the test's transaction, so its rollback does not free them."""
+    """Release all locks in one database store.
+
+    Locks are written outside the test's transaction, so its rollback does not release them.
+    """
     if registry.vendor_of(store) == "postgresql":
-        pool = Pool(store.using, store=store.alias)
+        pool = PostgreSQLPool(store.using, store=store.alias)
         try:
             pool.run(DELETE_LOCKS, (), deadline_ms=DEADLINE_MS)
         finally:
@@ -95,7 +117,7 @@ def _free_locks(store: StoreSettings) -> None:
 
 
 def _delete_data(test: Namespace) -> None:
-    with ExitStack() as steps:  # one server that is down does not keep the others from cleanup
+    with ExitStack() as steps:  # one unreachable server must not stop the other cleanups
         for redis in list(test.redis_stores):
             steps.callback(_delete_keys, redis, test)
         for zookeeper in list(test.zookeeper_stores):
@@ -110,26 +132,26 @@ def _delete_keys(store: RedisStore, test: Namespace) -> None:
 
 
 def _delete_tree(store: "ZooKeeperStore", top: str) -> None:
-    from coordination.connections.zookeeper_requests import Children, Commit, Delete
+    from coordination.connections.zookeeper.requests import Delete, GetChildren, Multi
 
     paths: list[str] = []
     level = [top]
     while level:
         paths += level
-        replies = store.ask(*map(Children, level), deadline_ms=DEADLINE_MS)
+        replies = store.execute(*map(GetChildren, level), deadline_ms=DEADLINE_MS)
         level = [
             f"{parent}/{child}"
             for parent, reply in zip(level, replies, strict=True)
             if not isinstance(reply, Exception)  # a container node can vanish at any time
             for child in reply[0]
         ]
-    store.ask(*(Commit([Delete(path)]) for path in reversed(paths)), deadline_ms=DEADLINE_MS)
+    store.execute(*(Multi([Delete(path)]) for path in reversed(paths)), deadline_ms=DEADLINE_MS)
 
 
 def _delete_queues(alias: str, test: Namespace) -> None:
-    from coordination.connections import namespace_rabbitmq
+    from coordination.connections.rabbitmq import namespace_cleanup
 
-    namespace_rabbitmq.delete(
+    namespace_cleanup.delete(
         registry.rabbitmq_store(alias),
         queues=[name for store, name in test.rabbitmq_queues if store == alias],
         exchanges=[name for store, name in test.rabbitmq_exchanges if store == alias],

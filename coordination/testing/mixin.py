@@ -1,10 +1,10 @@
-"""The mixin for Django's test classes."""
+"""The isolation mixin for Django's test classes."""
 
 from typing import TYPE_CHECKING, Any
 from unittest import TestCase
 
 from coordination.testing.isolation import isolated_servers
-from coordination.testing.sandbox import Sandbox, sandbox
+from coordination.testing.queue_sandbox import Sandbox, sandbox
 
 if TYPE_CHECKING:
     _Base = TestCase
@@ -16,7 +16,9 @@ class ConcordTestMixin(_Base):
     """Give each test its own locks, counters, queues and caches. List it before `TestCase`."""
 
     concord: Sandbox
-    """Shows what the test has published, and runs handlers."""
+    """The test's `Sandbox`, which lists the messages that the test has published and runs queue
+    handlers.
+    """
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         """Reject an order of base classes in which the mixin would have no effect."""
@@ -29,7 +31,9 @@ class ConcordTestMixin(_Base):
 
     @classmethod
     def setUpClass(cls) -> None:
-        """Keep `setUpTestData` away from the development data on shared servers."""
+        """Give the test class its own namespace, so that `setUpTestData` cannot touch development
+        data.
+        """
         cls.enterClassContext(isolated_servers())
         super().setUpClass()
 

@@ -1,33 +1,120 @@
-"""Transactions in Django's admin: to be read, and to be acted on through `operations` alone."""
+"""Django admin for transactions. Rows are read-only, and every action calls `operations`."""
 
 from typing import TYPE_CHECKING, Any
 
 from django.contrib import admin, messages
 from django.db.models import QuerySet
 from django.http import HttpRequest
+from django.utils.text import format_lazy
+from django.utils.translation import gettext_lazy as _
+from django.utils.translation import ngettext_lazy
 
-from coordination.intervening.actors import display_name
-from coordination.intervening.admin import (
-    Answer,
+from coordination.admin_base.actors import display_name
+from coordination.admin_base.columns import AdminColumns
+from coordination.admin_base.model_admins import (
+    ActionResult,
     InterventionAdmin,
     ReadOnlyAdmin,
-    StandingFilter,
-    deed,
+    StatusFilter,
+    confirmed_action,
 )
 from coordination.transactions import operations
-from coordination.transactions.coordinator import store
-from coordination.transactions.tables import Branch, Transaction
-from coordination.transactions.types import Outcome
+from coordination.transactions.core.types import Outcome
+from coordination.transactions.stores.backends import store
+from coordination.transactions.stores.tables import Branch, Transaction
 
 if TYPE_CHECKING:
     BranchTable = admin.TabularInline[Branch, Transaction]
-else:  # Django's own class takes no type arguments
+else:  # Django's class is not generic at runtime
     BranchTable = admin.TabularInline
+
+TRANSACTION = AdminColumns(
+    {
+        "gid": _("transaction id"),
+        "name": _("name"),
+        "key": _("idempotency key"),
+        "protocol": _("protocol"),
+        "node": _("node"),
+        "register": _("register"),
+        "outcome": _("outcome"),
+        "reason": _("reason"),
+        "decided_by": _("decided by"),
+        "heuristic": _("heuristic outcome"),
+        "pending": _("votes missing"),
+        "unfinished": _("branches unfinished"),
+        "attempts": _("attempts"),
+        "created_at": _("started at"),
+        "deadline_at": _("deadline"),
+        "decided_at": _("decided at"),
+        "ended_at": _("finished at"),
+        "audited_at": _("audited at"),
+        "next_at": _("next retry at"),
+        "then_signature": _("callback"),
+        "continued_at": _("callback sent at"),
+    },
+    labels={
+        "outcome": {
+            "committed": _("committed"),
+            "aborted": _("aborted"),
+        },
+        "heuristic": {
+            "commit": _("heuristic commit"),
+            "rollback": _("heuristic rollback"),
+            "mixed": _("mixed outcome"),
+            "hazard": _("heuristic hazard"),
+        },
+    },
+)
+BRANCH = AdminColumns(
+    {
+        "transaction_id": _("transaction id"),
+        "seq": _("branch number"),
+        "participant": _("participant"),
+        "node": _("node"),
+        "using": _("database"),
+        "mode": _("mode"),
+        "form": _("commit method"),
+        "args": _("arguments"),
+        "after": _("runs after"),
+        "parent": _("parent branch"),
+        "vote": _("vote"),
+        "reason": _("reason"),
+        "actual": _("actual outcome"),
+        "attempts": _("attempts"),
+        "last_error": _("last error"),
+        "voted_at": _("voted at"),
+        "precommitted_at": _("precommitted at"),
+        "finished_at": _("finished at"),
+        "next_at": _("next retry at"),
+    },
+    labels={
+        "form": {
+            "prepare": _("two-phase"),
+            "last": _("last resource"),
+            "one_phase": _("one-phase"),
+            "pivot": _("saga pivot"),
+            "forward": _("after the pivot"),
+        },
+        "vote": {
+            "yes": _("yes"),
+            "no": _("no"),
+            "read_only": _("read-only"),
+        },
+        "actual": {
+            "committed": _("committed"),
+            "aborted": _("aborted"),
+            "read_only": _("read-only"),
+            "heuristic_commit": _("heuristic commit"),
+            "heuristic_rollback": _("heuristic rollback"),
+            "heuristic_hazard": _("heuristic hazard"),
+        },
+    },
+)
 
 
 class BranchInline(BranchTable):
     model = Branch
-    fields = (
+    fields = BRANCH.pick(
         *("seq", "participant", "using", "mode", "form", "vote", "actual"),
         *("attempts", "reason", "last_error"),
     )
@@ -37,7 +124,7 @@ class BranchInline(BranchTable):
     can_delete = False
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Branch]:
-        """Read the coordinator's database, where a router may choose a replica."""
+        """Read from the coordinator's database, because a router might choose a replica."""
         return super().get_queryset(request).using(store().using)
 
     def has_add_permission(self, request: HttpRequest, obj: Any = None) -> bool:
@@ -47,82 +134,139 @@ class BranchInline(BranchTable):
         return False
 
 
-class OutcomeFilter(StandingFilter):
-    """Undecided, unfinished, ended or heuristic."""
+class OutcomeFilter(StatusFilter):
+    """Filter transactions by state: undecided, unfinished, ended or heuristic."""
 
     CHOICES = {
-        "undecided": {"outcome__isnull": True},
-        "unfinished": {"outcome__isnull": False, "ended_at__isnull": True},
-        "ended": {"ended_at__isnull": False},
-        "heuristic": {"heuristic__gt": ""},
+        "undecided": (_("undecided"), {"outcome__isnull": True}),
+        "unfinished": (_("unfinished"), {"outcome__isnull": False, "ended_at__isnull": True}),
+        "ended": (_("finished"), {"ended_at__isnull": False}),
+        "heuristic": (_("heuristic"), {"heuristic__gt": ""}),
     }
 
 
-def _retry(request: HttpRequest, row: Transaction, reason: str) -> Answer:
+def _retry(request: HttpRequest, row: Transaction, reason: str) -> ActionResult:
     count = operations.retry_now([row.gid], actor=display_name(request.user), reason=reason)
-    return Answer(text="sent again." if count else "has ended: nothing to send.")
+    if count:
+        return ActionResult(text=_("The pending messages were sent again."))
+    return ActionResult(text=_("The transaction has already finished, so nothing was sent."))
 
 
-def _acknowledge(request: HttpRequest, row: Transaction, reason: str) -> Answer:
+def _acknowledge(request: HttpRequest, row: Transaction, reason: str) -> ActionResult:
     count = operations.acknowledge(row.gid, actor=display_name(request.user), reason=reason)
-    return Answer(text=f"acknowledged: {count}.")
+    text = ngettext_lazy(
+        "{count} violation was acknowledged.", "{count} violations were acknowledged.", count
+    )
+    return ActionResult(text=format_lazy(text, count=count))
 
 
-def _abort(request: HttpRequest, row: Transaction, reason: str) -> Answer:
+def _abort(request: HttpRequest, row: Transaction, reason: str) -> ActionResult:
     return _resolve(request, row, Outcome.ABORTED, reason)
 
 
-def _commit(request: HttpRequest, row: Transaction, reason: str) -> Answer:
+def _commit(request: HttpRequest, row: Transaction, reason: str) -> ActionResult:
     return _resolve(request, row, Outcome.COMMITTED, reason)
 
 
-def _resolve(request: HttpRequest, row: Transaction, outcome: Outcome, reason: str) -> Answer:
-    found = operations.resolve(
+def _resolve(request: HttpRequest, row: Transaction, outcome: Outcome, reason: str) -> ActionResult:
+    resolution = operations.resolve(
         row.gid, outcome=outcome, actor=display_name(request.user), reason=reason
     )
-    word = "is now" if found.changed else "was already"
-    level = messages.SUCCESS if found.outcome is outcome else messages.WARNING
-    return Answer(text=f"{word} {found.outcome}.", level=level)
+    text = {
+        (Outcome.COMMITTED, True): _("The transaction is now committed."),
+        (Outcome.COMMITTED, False): _("The transaction was already committed."),
+        (Outcome.ABORTED, True): _("The transaction is now aborted."),
+        (Outcome.ABORTED, False): _("The transaction was already aborted."),
+    }[resolution.outcome, resolution.changed]
+    level = messages.SUCCESS if resolution.outcome is outcome else messages.WARNING
+    return ActionResult(text=text, level=level)
 
 
 @admin.register(Transaction)
 class TransactionAdmin(InterventionAdmin):
-    thing = "transaction"
-    confirmation = "admin/coordination/confirm_transactions.html"
-    list_display = (
+    count_format = ngettext_lazy("{count} transaction", "{count} transactions", "count")
+    confirmation_template = "admin/coordination/confirm_transactions.html"
+    list_display = TRANSACTION.pick(
         *("gid", "name", "outcome", "heuristic", "pending", "unfinished"),
         *("created_at", "decided_at", "ended_at", "reason"),
     )
-    list_filter = (OutcomeFilter, "outcome", "protocol", "node")
+    list_filter = (OutcomeFilter, *map(TRANSACTION.filter, ("outcome", "protocol", "node")))
+    fieldsets = (
+        TRANSACTION.fieldset(None, "gid", "name", "key", "node", "protocol", "register"),
+        TRANSACTION.fieldset(
+            _("Outcome"), "outcome", "reason", "decided_by", "heuristic", "pending", "unfinished"
+        ),
+        TRANSACTION.fieldset(
+            _("Times"), "created_at", "deadline_at", "decided_at", "ended_at", "audited_at"
+        ),
+        TRANSACTION.fieldset(
+            _("Recovery and callback"),
+            "attempts",
+            "next_at",
+            "then_signature",
+            "continued_at",
+            collapsed=True,
+        ),
+    )
     search_fields = ("gid", "name", "key")
     ordering = ("-created_at",)
     date_hierarchy = "created_at"
     inlines = (BranchInline,)
     actions = (
-        deed("retry_now", "Retry now", _retry, right="resolve"),
-        deed("abort_in_doubt", "Resolve in doubt: abort", _abort, right="resolve", verb="Abort"),
-        deed(
-            "commit_in_doubt", "Resolve in doubt: commit", _commit, right="resolve", verb="Commit"
+        confirmed_action(
+            "retry_now",
+            _("Retry now"),
+            _retry,
+            permission="resolve",
+            applies=lambda row: row.ended_at is None,
         ),
-        deed(
+        confirmed_action(
+            "abort_in_doubt",
+            _("Resolve in doubt: abort"),
+            _abort,
+            permission="resolve",
+            button_label=_("Abort"),
+            applies=lambda row: row.outcome is None,
+        ),
+        confirmed_action(
+            "commit_in_doubt",
+            _("Resolve in doubt: commit"),
+            _commit,
+            permission="resolve",
+            button_label=_("Commit"),
+            applies=lambda row: row.outcome is None and not row.pending,
+        ),
+        confirmed_action(
             "acknowledge",
-            "Acknowledge a heuristic outcome",
+            _("Acknowledge a heuristic outcome"),
             _acknowledge,
-            right="resolve",
-            verb="Acknowledge",
+            permission="resolve",
+            button_label=_("Acknowledge"),
+            applies=lambda row: row.heuristic and row.ended_at,
         ),
     )
 
     def has_resolve_permission(self, request: HttpRequest) -> bool:
         return bool(request.user.has_perm("coordination.resolve_transaction"))
 
+    def confirmation_rows(self, rows: list[Any]) -> list[dict[str, Any]]:
+        return [{"record": row, "outcome": TRANSACTION.text(row, "outcome")} for row in rows]
+
 
 @admin.register(Branch)
 class BranchAdmin(ReadOnlyAdmin):
-    list_display = (
+    list_display = BRANCH.pick(
         *("transaction_id", "seq", "participant", "using", "mode", "form"),
         *("vote", "actual", "attempts", "last_error"),
     )
-    list_filter = ("vote", "actual", "mode", "form")
+    list_filter = tuple(map(BRANCH.filter, ("vote", "actual", "mode", "form")))
+    fieldsets = (
+        BRANCH.fieldset(
+            None, "transaction_id", "seq", "participant", "node", "using", "mode", "form"
+        ),
+        BRANCH.fieldset(_("Outcome"), "vote", "reason", "actual", "attempts", "last_error"),
+        BRANCH.fieldset(_("Times"), "voted_at", "precommitted_at", "finished_at", "next_at"),
+        BRANCH.fieldset(_("Input"), "args", "after", "parent"),
+    )
     search_fields = ("transaction__gid", "participant")
     ordering = ("-id",)

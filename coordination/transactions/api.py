@@ -1,84 +1,102 @@
-"""`distributed_transaction`: what users call to begin, follow and cancel a transaction."""
+"""The public API: `distributed_transaction` builds, submits, waits for and cancels a
+transaction.
+"""
 
 import secrets
-from collections.abc import Iterable
-from datetime import timedelta
+from collections.abc import Collection, Iterable
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, Self
+from typing import Any, Literal, Never, NoReturn, Self
 
 from celery import Signature, Task
 
-from coordination import clock, conf
-from coordination.connections import blocks
-from coordination.connections.database import StatementRefused
+from coordination import conf
+from coordination.connections.django_db import atomic_blocks
+from coordination.connections.django_db.database import StatementError
+from coordination.connections.thread_pools import require_no_event_loop
 from coordination.exceptions import InvalidArgument
-from coordination.kernel import durations, gids, names
-from coordination.kernel.texts import note_text
-from coordination.threads import refuse_in_event_loop
-from coordination.transactions import context, gathering, inline, plan, runner, traces
-from coordination.transactions.coordinator import identity, store
-from coordination.transactions.effects import Effects
-from coordination.transactions.enlisting import BRANCHES_MAX
-from coordination.transactions.following import Following, due_after
-from coordination.transactions.mailbox import process_mailbox
-from coordination.transactions.options import (
-    check_names,
-    key_of,
-    protocol_of,
-    refuse_atomic,
-    refuse_waiting_worker,
-    register_of,
-    then_payload,
-    wait_of,
-    waiting_of,
+from coordination.kernel import durations, names, transaction_ids
+from coordination.kernel.durations import Seconds
+from coordination.kernel.names import Name
+from coordination.kernel.text_sanitizer import note_text
+from coordination.runtime import clock
+from coordination.transactions import spans
+from coordination.transactions.branches.nested_enlistment import BRANCHES_MAX
+from coordination.transactions.client import group_commit, submission
+from coordination.transactions.client.aio import in_thread
+from coordination.transactions.client.options import (
+    check_not_in_worker,
+    check_option_names,
+    check_outside_atomic,
+    parse_protocol,
+    parse_until,
+    resolve_register,
+    serialize_continuation,
+    validate_key,
+    validate_wait,
 )
-from coordination.transactions.ordering import Order, Rank, Step, with_last
-from coordination.transactions.plan import Enlisted
-from coordination.transactions.threads import in_thread
-from coordination.transactions.types import ROW, NewTransaction, Protocol, Standing
+from coordination.transactions.client.outcome_waiter import OutcomeWaiter, wait_deadline
+from coordination.transactions.core.saga_order import Rank, SagaOrder, Step, last_resource_ranks
+from coordination.transactions.core.types import (
+    ROW_REGISTER,
+    NewTransaction,
+    Protocol,
+    TransactionStatus,
+)
+from coordination.transactions.execution import action_runner
+from coordination.transactions.messaging.outcome_mailbox import process_mailbox
+from coordination.transactions.participants import branch_plan, context
+from coordination.transactions.participants.branch_plan import Enlistment
+from coordination.transactions.participants.context import Context
+from coordination.transactions.participants.effect_providers import (
+    COUNTER,
+    QUEUE,
+    CounterLike,
+    QueueLike,
+    StagedEffects,
+    provider_of,
+)
+from coordination.transactions.stores.backends import identity, store
+from coordination.transactions.stores.pending_begin import PendingBegin
 
-if TYPE_CHECKING:
-    from coordination.counters.api import Counter
-    from coordination.queues.api import Queue
-
-Seconds = float | timedelta
 Until = Literal["decided", "applied"]
 
 
 class DistributedTransaction:
-    """A transaction being built, then followed. Made by `distributed_transaction`."""
+    """A transaction that is being built, or has been submitted. Use `distributed_transaction`."""
 
     def __init__(
         self,
-        name: str,
+        name: Name,
         *,
         protocol: str = "2pc",
         deadline: Seconds,
-        key: str | None = None,
+        key: Name | None = None,
         wait: bool = True,
         then: "Signature[Any] | Task[..., Any] | None" = None,
         register: str | None = None,
     ) -> None:
         settings = conf.current()
         self.name = names.validate_name(name, what="transaction name")
-        self._protocol = protocol_of(protocol)
+        self._protocol = parse_protocol(protocol)
         self._deadline_ms = durations.to_ms(deadline, what="deadline")
-        self._key = key_of(key)
-        self._wait = wait_of(wait)
-        self._then = then_payload(then)
-        self._register = register_of(register, self._protocol)
+        self._key = validate_key(key)
+        self._wait = validate_wait(wait)
+        self._then = serialize_continuation(then)
+        self._register = resolve_register(register, self._protocol)
         self._node = settings.node
-        self._enlisted: list[Enlisted] = []
+        self._enlisted: list[Enlistment] = []
         self._open = True
         self._sent = False
         self.gid = (
-            gids.make_gid(self._node, clock.time_ns() // 1_000_000_000, secrets.token_bytes(8))
+            transaction_ids.make_gid(
+                self._node, clock.time_ns() // 1_000_000_000, secrets.token_bytes(8)
+            )
             if self._key is None
-            else gids.keyed_gid(self._node, self.name, self._key)
+            else transaction_ids.keyed_gid(self._node, self.name, self._key)
         )
-        self._following = Following(gid=self.gid, name=self.name)
-        self._effects = Effects(self.gid, check=self._check_effect)
-        self._order = Order(self.gid) if self._protocol is Protocol.SAGA else None
+        self._waiter = OutcomeWaiter(gid=self.gid, name=self.name)
+        self._effects = StagedEffects(self.gid, check=self._check_effect)
+        self._order = SagaOrder(self.gid) if self._protocol is Protocol.SAGA else None
 
     def __repr__(self) -> str:
         return f"<Transaction {self.name} {self.gid}>"
@@ -94,101 +112,111 @@ class DistributedTransaction:
         pivot: bool = False,
         **args: Any,
     ) -> Step:
-        """Add a branch: `participant` is to be run with `args` (JSON, at most 64 KiB).
+        """Add a branch that runs `participant` with `args` (at most 64 KiB as JSON).
 
-        In a saga it is a step. `after`: the steps it comes after, as `enlist` returned them; as a
-        rule the one before, with `[]` none. `pivot`: the point of no return: asked when all is done
-        that does not come after it; its yes commits, and what comes after it is done until it
-        succeeds.
+        Besides JSON values, `args` may hold UUID, Decimal, datetime, date and time values. Every
+        step receives them with their types, but an HTTP participant receives strings.
 
-        Raises InvalidArgument, UnknownParticipant before anything is sent.
+        In a saga the branch is a step. `after` lists the steps that it depends on, as returned by
+        `enlist`: by default the previous step, and none with `[]`. `pivot` marks the point of no
+        return. The pivot runs when every step that does not depend on it is done, its yes vote
+        commits the saga, and the steps after it are retried until they succeed.
+
+        Raises InvalidArgument or UnknownParticipant before anything is sent.
         """
         self._require_open()
-        enlisted = plan.enlisted(participant, args)
-        place = plan.step(enlisted, self._order, after, pivot=pivot)
+        enlistment = branch_plan.make_enlistment(participant, args)
+        predecessors = branch_plan.predecessors(enlistment, self._order, after, pivot=pivot)
         if self._order is None:
-            self._require_seat(enlisted)
-        if enlisted in self._enlisted:
+            self._check_last_resource(enlistment)
+        if enlistment in self._enlisted:
             raise InvalidArgument(
-                f"participant {participant!r} is enlisted already with these arguments.",
+                f"participant {participant!r} is already enlisted with these arguments.",
                 name=participant,
             )
-        self._require_room(1)
-        if self._wait and not enlisted.inline:
-            refuse_waiting_worker(participant)
-        self._refuse_atomic(enlisted.using, f"participant {participant!r}")
-        self._enlisted.append(enlisted)
+        self._check_branch_limit(1)
+        if self._wait and not enlistment.inline:
+            check_not_in_worker(participant)
+        self._check_outside_atomic(enlistment.using, f"participant {participant!r}")
+        self._enlisted.append(enlistment)
         if self._order is not None:
-            return self._order.add(place, pivot=pivot)
+            return self._order.add(predecessors, pivot=pivot)
         return Step(self.gid, len(self._enlisted))
 
     def publish(
-        self, queue: "str | Queue", body: Any, *, using: str | None = None, **options: Any
+        self, queue: Name | QueueLike, body: Any, *, using: str | None = None, **options: Any
     ) -> str:
-        """Publish a message if and only if this transaction commits; returns its id.
+        """Publish a message if and only if this transaction commits, and return the message's id.
 
-        `options` are those of `queue.publish`: `headers`, `priority`, `delay`, `eta`, `group`,
-        `dedup_id`, `expires`; delays and lives begin with the commit. A queue that is full or
-        paused when the branch prepares aborts the transaction; what was prepared is published.
+        `options` are those of `Queue.publish`: `headers`, `priority`, `delay`, `eta`, `group`,
+        `dedup_id` and `expires`. Delays and expiry count from the commit. If the queue is full or
+        paused when the branch prepares, the transaction aborts; once prepared, the message is
+        published.
 
-        Raises as `queue` and its `publish` for bad input; nothing is sent before `submit`.
+        Raises the same errors as `Queue.publish` for bad input. Nothing is sent before `submit`.
         """
         self._require_open()
-        return self._effects.publish(queue, body, using=using, options=options)
+        options["using"] = using
+        message_id: str = provider_of(QUEUE).stage(self._effects, queue, body, options)
+        return message_id
 
-    def add(self, counter: "str | Counter", amount: int = 1, **options: Any) -> None:
-        """Add to a counter if and only if this transaction commits; several make one sum.
+    def add(self, counter: Name | CounterLike, amount: int = 1, **options: Any) -> None:
+        """Add to a counter if and only if this transaction commits. Repeated calls are summed.
 
-        `options` are those of `counter`. An addition that might cross a bound, with what other
-        open transactions may add, aborts the transaction; one that was prepared is made.
+        `options` are those of `counter`. The transaction aborts if the amount, together with those
+        of other open transactions, could cross a bound. Once prepared, the amount is added.
 
-        Raises as `counter` and its `add` for bad input; nothing is sent before `submit`.
+        Raises the same errors as `Counter.add` for bad input. Nothing is sent before `submit`.
         """
         self._require_open()
-        self._effects.add(counter, amount, options=options)
+        provider_of(COUNTER).stage(self._effects, counter, amount, options)
 
     def submit(self) -> str:
-        """Make the transaction durable and start it; return its gid. Does not wait for others.
+        """Store and start the transaction, and return its gid without waiting for workers.
 
-        Branches that live in this process are run before it returns. After an error that says
-        *unknown*, a transaction with a `key` may be submitted again.
+        Inline branches run before this returns. After OutcomeUnknown, a transaction with a `key`
+        can safely be submitted again.
 
-        Raises InvalidArgument when it is empty, closed, inside `atomic()`, or its key was used with
-        other arguments; StoreUnavailable or OutcomeUnknown from the coordinator's database.
+        Raises InvalidArgument if it is empty, closed or inside `atomic()`, or if its key was used
+        with other arguments. Raises StoreUnavailable or OutcomeUnknown if the coordinator's
+        database fails.
         """
         self._submit()
         return self.gid
 
     def cancel(self, reason: str = "cancelled by its caller") -> str | None:
-        """Abort unless it is decided already. Returns the outcome that holds.
+        """Abort the transaction unless it is already decided, and return its outcome.
 
-        None if it was not submitted, and where only a participant can decide by now: the single one
-        that a transaction has, a last resource, or the pivot of a saga. Then ask `result`.
+        Return None if the transaction was not submitted, or if the outcome now depends on a
+        participant that may already have committed: the only participant, a last resource, or a
+        saga's pivot. Call `result` in that case.
         """
         reason = note_text(reason, what="reason")
         self._open = False
         if not self._sent:
             return None
-        standing = runner.cancel(self.gid, reason=reason)
-        return standing.outcome if standing is not None else None
+        status = action_runner.cancel(self.gid, reason=reason)
+        return status.outcome if status is not None else None
 
     def result(self, until: Until = "decided", wait: Seconds = 10) -> str:
-        """Wait until it is decided (or applied everywhere) and return "committed" or "aborted".
+        """Wait for the outcome and return "committed" or "aborted".
 
-        Raises OutcomeUnknown after `wait` seconds, or when its rows are gone; InvalidArgument when
-        it was not submitted.
+        With `until="applied"`, also wait until every branch has committed or rolled back.
+
+        Raises OutcomeUnknown after `wait` seconds or if the transaction's rows have been pruned,
+        and InvalidArgument if the transaction was not submitted.
         """
-        refuse_in_event_loop("result()", "await aresult()")
-        due = self._due(until, wait)
-        # The snapshot of the caller's transaction may never show the decision.
-        with blocks.outside_transaction(store().using):
-            return self._following.result(until, due)
+        require_no_event_loop("result()", "await aresult()")
+        until, due = parse_until(until), self._wait_deadline(wait)
+        # The snapshot of the caller's own database transaction might never show the decision.
+        with atomic_blocks.outside_transaction(store().using):
+            return self._waiter.result(until, due)
 
     # Context managers
 
     def __enter__(self) -> Self:
         self._require_open()
-        self._refuse_atomic_coordinator()
+        self._check_coordinator_outside_atomic()
         return self
 
     def __exit__(
@@ -200,13 +228,13 @@ class DistributedTransaction:
         if kind is not None:
             self._open = False
         elif self._open and self._wait:
-            with traces.calling(self.gid, self.name, self._protocol, waits=True):
+            with spans.caller_span(self.gid, self.name, self._protocol, waits=True):
                 self._submit_and_wait()
         elif self._open:
             self._submit()
-        elif self._sent and self._wait:  # by submit(), in the block
-            decision = self._following.decided(due_after(self._deadline_ms))
-            self._following.require_committed(decision or self._following.press())
+        elif self._sent and self._wait:  # submit() was called inside the block
+            decision = self._waiter.wait_decided(wait_deadline(self._deadline_ms))
+            self._waiter.require_committed(decision or self._waiter.advance_and_poll())
 
     async def __aenter__(self) -> Self:
         return self.__enter__()
@@ -220,191 +248,331 @@ class DistributedTransaction:
         if kind is not None or not self._wait:
             await in_thread(self.__exit__, kind, error, trace)
         elif self._open:
-            with traces.calling(self.gid, self.name, self._protocol, waits=True):
+            with spans.caller_span(self.gid, self.name, self._protocol, waits=True):
                 await self._asubmit_and_wait()
-        elif self._sent:  # by asubmit(), in the block
-            decision = await self._following.adecided(due_after(self._deadline_ms))
-            self._following.require_committed(decision or await in_thread(self._following.press))
+        elif self._sent:  # asubmit() was called inside the block
+            decision = await self._waiter.await_decided(wait_deadline(self._deadline_ms))
+            self._waiter.require_committed(
+                decision or await in_thread(self._waiter.advance_and_poll)
+            )
 
     async def asubmit(self) -> str:
-        """Async twin of `submit`; inline branches run in one thread of their own."""
+        """Submit the transaction from async code, and return its gid. See `submit`.
+
+        The whole call, including any branches that run inline in this process, uses one thread of a
+        thread pool.
+        """
         return await in_thread(self.submit)
 
     async def aresult(self, until: Until = "decided", wait: Seconds = 10) -> str:
-        """Async twin of `result`. Any number may wait."""
-        return await self._following.aresult(until, self._due(until, wait))
+        """Async version of `result`. It does not occupy a thread while it waits."""
+        return await self._waiter.aresult(parse_until(until), self._wait_deadline(wait))
 
-    # Inside
+    # Internals
 
-    def _due(self, until: Until, wait: Seconds) -> float:
-        """When a wait for the result ends, in monotonic seconds. Raises InvalidArgument."""
-        wait_s = waiting_of(until, wait)
+    def _wait_deadline(self, wait: Seconds) -> float:
+        """Return the monotonic time at which a wait for the result ends. Raises InvalidArgument."""
+        wait_s = durations.to_ms(wait, what="wait", zero=True) / 1000
         if not self._sent and self._key is None:
-            raise self._following.not_begun()
+            raise self._waiter.not_submitted_error()
         return clock.monotonic() + wait_s
 
     def _submit_and_wait(self) -> None:
-        due, following = due_after(self._deadline_ms), self._following
-        if all(part.inline for part in self._parts):
+        due, waiter = wait_deadline(self._deadline_ms), self._waiter
+        if all(enlistment.inline for enlistment in self._enlistments):
             self._send()
-            decision = following.decided(due)
+            decision = waiter.wait_decided(due)
         else:
-            decision = following.answered(self._send, due)
-        following.require_committed(decision or following.press())
+            decision = waiter.submit_and_wait(self._send, due)
+        waiter.require_committed(decision or waiter.advance_and_poll())
 
     async def _asubmit_and_wait(self) -> None:
-        """Async twin of `_submit_and_wait`, which holds no thread while it waits."""
-        due, following = due_after(self._deadline_ms), self._following
-        if all(part.inline for part in self._parts):
+        """Async version of `_submit_and_wait`. It does not occupy a thread while it waits."""
+        due, waiter = wait_deadline(self._deadline_ms), self._waiter
+        if all(enlistment.inline for enlistment in self._enlistments):
             await in_thread(self._send)
-            decision = await following.adecided(due)
+            decision = await waiter.await_decided(due)
         else:
-            decision = await following.aanswered(self._send, due)
-        following.require_committed(decision or await in_thread(following.press))
+            decision = await waiter.asubmit_and_wait(self._send, due)
+        waiter.require_committed(decision or await in_thread(waiter.advance_and_poll))
 
     def _submit(self) -> None:
-        with traces.calling(self.gid, self.name, self._protocol):
+        with spans.caller_span(self.gid, self.name, self._protocol):
             self._send()
 
     def _send(self) -> None:
-        refuse_in_event_loop("submit()", "`async with`, or await asubmit(),")
+        require_no_event_loop("submit()", "`async with`, or await asubmit(),")
         self._require_open()
-        self._refuse_atomic_coordinator()
-        if not self._parts:
+        self._check_coordinator_outside_atomic()
+        if not self._enlistments:
             raise InvalidArgument(f"transaction {self.name!r} is empty: enlist participants first.")
         try:
             self._begin(self._new())
-        except StatementRefused as error:
-            raise runner.refused_by(store().using, f"begin {self.name!r}", error) from error
+        except StatementError as error:
+            raise action_runner.as_store_unavailable(
+                store().using, f"begin {self.name!r}", error
+            ) from error
 
     def _begin(self, new: NewTransaction) -> None:
         self._sent = True
-        if gathering.may_gather(new):
-            gathering.begin(new)
+        if group_commit.is_eligible(new):
+            group_commit.begin(new)
             self._open = False
             return
-        beginning = inline.Beginning(new)
-        if new.key is not None and not self._begins(beginning):
+        begin = PendingBegin(new)
+        if new.key is not None and not self._begin_keyed(begin):
             return
         try:
-            self._following.standing = inline.begin(beginning)
-            self._following.refusal = beginning.refusal
+            self._waiter.status, self._waiter.abort_reason = submission.submit(begin)
         finally:
-            self._open = beginning.begun is None
+            self._open = begin.result is None
 
-    def _begins(self, beginning: inline.Beginning) -> bool:
-        """Whether this call is the one that begins what the key names."""
-        new, begun = beginning.new, beginning.confirm()
-        self._open, self._following.addressed = False, begun.created
-        if not begun.created:
-            if begun.digest != new.digest:
+    def _begin_keyed(self, begin: PendingBegin) -> bool:
+        """Wait until a transaction with an idempotency key is stored. Return whether it is new.
+
+        Raises InvalidArgument if the key was already used with other branches or arguments.
+        """
+        new, result = begin.new, begin.wait()
+        self._open, self._waiter.notified_by_mailbox = False, result.created
+        if not result.created:
+            if result.digest != new.digest:
                 raise InvalidArgument(
-                    f"key {self._key!r} of transaction {self.name!r} was used with other branches "
-                    "or arguments; a key names one piece of work.",
+                    f"key {self._key!r} of transaction {self.name!r} was used with other "
+                    "branches or arguments; use a different key for different work.",
                     name=self.name,
                 )
-            self._following.standing = Standing(outcome=begun.outcome, reason=begun.reason)
-        return begun.created
+            self._waiter.status = TransactionStatus(outcome=result.outcome, reason=result.reason)
+        return result.created
 
     def _new(self) -> NewTransaction:
         using = conf.current().transactions.using
-        # A commit that decides by itself decides in the row, and after the votes.
-        whole = self._register != ROW or self._protocol is Protocol.THREE_PHASE
-        branches = plan.branches(self._parts, coordinator=using, ranks=self._ranks, whole=whole)
+        # The shortcuts in which a branch's own commit decides the outcome work only if the outcome
+        # is stored in the transaction's row, and they skip the pre-commit phase of 3PC.
+        all_phases = self._register != ROW_REGISTER or self._protocol is Protocol.THREE_PHASE
+        branches = branch_plan.build_branches(
+            self._enlistments, coordinator=using, ranks=self._ranks, all_phases=all_phases
+        )
         inline_only = all(branch.inline for branch in branches)
         protocol = self._protocol
         new = NewTransaction(
             gid=self.gid,
             name=self.name,
-            protocol=protocol if self._last is None else Protocol.LAST_RESOURCE,
+            protocol=protocol if self._last_resource_index is None else Protocol.LAST_RESOURCE,
             node=self._node,
             key=self._key,
-            digest="" if self._key is None else plan.digest(protocol, self._parts, self._ranks),
+            digest=""
+            if self._key is None
+            else branch_plan.digest(protocol, self._enlistments, self._ranks),
             deadline_ms=self._deadline_ms,
-            patience_ms=conf.current().transactions.patience_ms,
+            resend_after_ms=conf.current().transactions.resend_after_ms,
             mailbox="" if inline_only else process_mailbox().address,
             then_signature=self._then,
             branches=branches,
             by=identity(),
             register=self._register,
-            period=None if self._register == ROW else store().today(),
+            period=None if self._register == ROW_REGISTER else store().today(),
         )
-        self._following.electorate = new.electorate
+        self._waiter.quorum = new.quorum
         return new
 
-    def _require_seat(self, part: Enlisted) -> None:
+    def _check_last_resource(self, enlistment: Enlistment) -> None:
         protocol, register = self._protocol, self._register
-        plan.require_seat(part, self._enlisted, protocol=protocol, register=register)
+        branch_plan.check_last_resource(
+            enlistment, self._enlisted, protocol=protocol, register=register
+        )
 
-    def _check_effect(self, enlisted: Enlisted, more: int) -> None:
-        self._require_room(more)
-        self._refuse_atomic(enlisted.using, enlisted.participant)
+    def _check_effect(self, enlistment: Enlistment, added: int) -> None:
+        self._check_branch_limit(added)
+        self._check_outside_atomic(enlistment.using, enlistment.participant)
 
-    def _require_room(self, number: int) -> None:
+    def _check_branch_limit(self, number: int) -> None:
         if len(self._enlisted) + len(self._effects) + number > BRANCHES_MAX:
             raise InvalidArgument(f"a transaction has at most {BRANCHES_MAX} branches.")
 
     @property
-    def _parts(self) -> list[Enlisted]:
+    def _enlistments(self) -> list[Enlistment]:
         # An async caller's tenant is known only in the thread that submits.
-        return [*map(plan.in_current_tenant, self._enlisted), *self._effects.branches]
+        return [*map(branch_plan.in_current_tenant, self._enlisted), *self._effects.branches]
 
     @property
-    def _last(self) -> int | None:
-        """The index of a last resource. A saga has its pivot."""
+    def _last_resource_index(self) -> int | None:
+        """Return the index of the branch that an abort cannot undo (the last resource), or None.
+
+        Always return None for a saga, where the pivot step is the point of no return instead.
+        """
         if self._order is not None:
             return None
-        return next((at for at, part in enumerate(self._enlisted) if not part.undoable), None)
+        return next(
+            (index for index, enlistment in enumerate(self._enlisted) if not enlistment.undoable),
+            None,
+        )
 
     @property
     def _ranks(self) -> list[Rank] | None:
         if self._order is not None:
             return self._order.ranks(len(self._effects))
-        return None if self._last is None else with_last(len(self._parts), self._last)
+        return (
+            None
+            if self._last_resource_index is None
+            else last_resource_ranks(len(self._enlistments), self._last_resource_index)
+        )
 
     def _require_open(self) -> None:
         if not self._open:
             raise InvalidArgument(
-                f"transaction {self.name!r} ({self.gid}) is closed: it was submitted or left.",
+                f"transaction {self.name!r} ({self.gid}) is closed: it was submitted or "
+                "cancelled, or its `with` block has ended. Start a new transaction.",
                 name=self.name,
             )
 
-    def _refuse_atomic_coordinator(self) -> None:
-        self._refuse_atomic(conf.current().transactions.using, f"transaction {self.name!r}")
+    def _check_coordinator_outside_atomic(self) -> None:
+        self._check_outside_atomic(conf.current().transactions.using, f"transaction {self.name!r}")
 
-    def _refuse_atomic(self, using: str, what: str) -> None:
-        refuse_atomic(using, what)
+    def _check_outside_atomic(self, using: str, what: str) -> None:
+        check_outside_atomic(using, what)
 
 
-def distributed_transaction(name: str, **options: Any) -> DistributedTransaction:
-    """Begin building a transaction; use it in `with`, or `enlist` and `submit`.
+class NestedTransaction(DistributedTransaction):
+    """A transaction created inside a participant's code, which joins the outer transaction.
+
+    Its branches run after the participant has returned, so leaving its `with` block commits
+    nothing. It shares the outer transaction's `gid` and outcome.
+    """
+
+    def __init__(self, name: Name, outer: Context, options: Collection[str]) -> None:
+        """Create a nested transaction that joins the transaction of the participant context
+        `outer`.
+
+        `options` names the options that the caller passed. Raises InvalidArgument if there are any,
+        because the outer transaction's options apply, or if the outer transaction is already
+        decided.
+        """
+        super().__init__(name, deadline=1, wait=False)
+        self.gid = outer.gid
+        self._outer = outer
+        if outer.remaining is None:
+            # A confirm or cancel cannot use ctx.after_commit().
+            sent = "by ctx.after_commit()" if outer.after_decision else "sent with delay()"
+            raise InvalidArgument(
+                f"transaction {self.name!r} cannot begin here: this step runs after transaction "
+                f"{self.gid} was decided, so no more participants can join. Begin it in a Celery "
+                f"task, {sent}.",
+                name=self.name,
+            )
+        rejected = sorted(options)
+        if rejected:
+            raise InvalidArgument(
+                f"transaction {self.name!r} is nested in a participant's function, so it joins the "
+                f"outer transaction {self.gid}, which has its own {' and '.join(rejected)}. "
+                "Leave that out of the nested call.",
+                name=self.name,
+            )
+
+    def cancel(self, reason: str = "cancelled by its caller") -> str | None:
+        """Discard this nested transaction's branches, without aborting the outer transaction.
+
+        After `submit`, the branches belong to the outer transaction and this call is rejected. Use
+        `ctx.vote_no` then, which aborts both transactions.
+        """
+        if not self._open:
+            self._reject("cancelled", "call ctx.vote_no() to abort both")
+        self._open = False
+        return None
+
+    def _wait_deadline(self, wait: Seconds) -> float:
+        """Raise InvalidArgument: there is no outcome until the enclosing participant has
+        returned.
+        """
+        self._reject(
+            "waited for", "wait for the outer transaction, outside the participant's function"
+        )
+
+    def _reject(self, verb: str, advice: str) -> NoReturn:
+        raise InvalidArgument(
+            f"transaction {self.name!r} is nested in transaction {self.gid}, so it cannot be "
+            f"{verb} inside the participant's function that began it: {advice}.",
+            name=self.name,
+        )
+
+    def _submit(self) -> None:
+        """Add the enlisted branches to the outer transaction. A nested transaction may be empty."""
+        self._require_open()
+        self._open = False
+        self._outer.enlisted += self._enlistments
+
+    def _check_last_resource(self, enlistment: Enlistment) -> None:
+        if not enlistment.undoable:
+            raise InvalidArgument(
+                f"participant {enlistment.participant!r} commits at once and can be neither "
+                "prepared nor undone, so it cannot join a nested transaction. Enlist it in the "
+                "outer transaction instead.",
+                name=enlistment.participant,
+            )
+
+    def _check_outside_atomic(self, using: str, what: str) -> None:
+        """Skip the check, because the enclosing participant always runs inside `atomic()`.
+
+        The nested branches start only after that participant has been prepared.
+        """
+
+
+class _Default:
+    """Marks an option that the caller did not pass."""
+
+    def __repr__(self) -> str:
+        return "<default>"
+
+
+_DEFAULT: Any = _Default()
+
+
+def distributed_transaction(
+    name: Name,
+    *,
+    protocol: str = _DEFAULT,
+    deadline: Seconds = _DEFAULT,
+    key: Name | None = _DEFAULT,
+    wait: bool = True,
+    then: "Signature[Any] | Task[..., Any] | None" = _DEFAULT,
+    register: str | None = _DEFAULT,
+    **unknown: Never,
+) -> DistributedTransaction:
+    """Create a transaction. Use it in a `with` block, or call `enlist` and then `submit`.
 
     Args:
-        name: what it is for; groups it in pages and metrics.
-        protocol: "2pc"; "saga": steps in an order, each seen at once, and compensated after an
-            abort; "3pc", which tells all participants of the votes before the outcome; or "paxos":
-            each vote lasts in the quorum of COORDINATION["CONSENSUS"], so that no single server
-            can hold up the end.
-        deadline: seconds until it aborts unless every participant has voted; 10, or what
-            TRANSACTIONS["DEADLINE"] says.
-        key: makes it idempotent: the same key and arguments are the same transaction, for as long
-            as it is remembered (TRANSACTIONS["RETENTION"] after its end).
+        name: the kind of transaction, used to group it in the dashboard and in metrics.
+        protocol: "2pc" (the default); "saga", for ordered steps that commit immediately and
+            are compensated after an abort; "3pc", which adds a pre-commit phase; or "paxos",
+            which stores each vote in the quorum of COORDINATION["CONSENSUS"], so that no
+            single server can block the outcome.
+        deadline: seconds until it aborts unless every participant has voted. The default is
+            TRANSACTIONS["DEADLINE"] (10).
+        key: an idempotency key: a str, an int, a UUID or a path. The same key and arguments
+            refer to the same transaction until TRANSACTIONS["RETENTION"] after it has ended.
         wait: whether leaving the `with` block waits for the decision.
-        then: a Celery signature to be sent after the decision with
-            `{"ok", "gid", "code", "reason"}`, at least once.
-        register: where the outcome is decided: "database", the coordinator's row; "paxos", the
-            quorum; or the alias of a ZooKeeper or PostgreSQL store. By default what
-            TRANSACTIONS["REGISTER"] says.
+        then: a Celery signature that is sent at least once after the decision, with the
+            argument `{"ok", "gid", "code", "reason"}`.
+        register: where the outcome is decided: "database" (the coordinator's row), "paxos"
+            (the quorum), or the alias of a ZooKeeper or PostgreSQL store. The default is
+            TRANSACTIONS["REGISTER"].
 
-    In the body of a participant it is a part of the transaction that the body works for, takes no
-    option but `wait`, and has that one's outcome.
+    Inside a participant's body, the new transaction joins the outer one, shares its outcome and
+    accepts no option except `wait`.
 
-    Raises InvalidArgument, InvalidName.
+    Raises InvalidArgument (also for an unknown option) or InvalidName.
     """
-    check_names(options)
+    check_option_names(unknown)
+    passed = {
+        "protocol": protocol,
+        "deadline": deadline,
+        "key": key,
+        "then": then,
+        "register": register,
+    }
+    options: dict[str, Any] = {
+        option: value for option, value in passed.items() if value is not _DEFAULT
+    }
     if (outer := context.current()) is not None:
-        from coordination.transactions.nested import NestedTransaction
-
         return NestedTransaction(name, outer, options)
     options.setdefault("deadline", conf.current().transactions.deadline_ms / 1000)
-    return DistributedTransaction(name, **options)
+    return DistributedTransaction(name, wait=wait, **options)

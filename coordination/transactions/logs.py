@@ -1,20 +1,21 @@
-"""Tells logs which transaction a participant's code worked for."""
+"""A logging filter that adds the current transaction to a participant's log records."""
 
 import logging
 
-from coordination.transactions.context import current
+from coordination.transactions.participants.context import current
 
 
 class TransactionFilter(logging.Filter):
-    """Gives records `gid` and `branch`, so that formatters know them; empty outside of any body.
+    """Add `gid` and `branch` to every log record. Both are empty outside a participant.
 
-    For `LOGGING["filters"]`, on handlers: those of a logger see only what is logged by it.
+    Configure it in `LOGGING["filters"]` and attach it to handlers: a filter on a logger sees only
+    that logger's own records.
     """
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Let everything pass."""
+        """Add the attributes and accept the record."""
         context = current()
         for name in ("gid", "branch"):
-            # What a caller gave as `extra` is his.
+            # Keep values that the caller passed in `extra`.
             record.__dict__.setdefault(name, getattr(context, name, ""))
         return True

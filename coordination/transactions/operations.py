@@ -1,26 +1,31 @@
-"""What operators may do to transactions, always through the register and always recorded."""
+"""Operator actions on transactions, such as retry and resolve. Actions are recorded.
+
+An operator's decision is proposed to the register, the write-once value that holds the outcome.
+"""
 
 import logging
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from coordination.connections import blocks, database
-from coordination.connections.database import Statement
+from coordination.admin_base.reasons import require_actor, require_reason
+from coordination.connections.django_db import atomic_blocks, database
+from coordination.connections.django_db.database import Statement
 from coordination.exceptions import CoordinationError, InvalidArgument, StoreUnavailable
-from coordination.intervening.reasons import require_actor, require_reason
-from coordination.kernel.gids import is_gid
 from coordination.kernel.reprs import short_repr
-from coordination.transactions import breakers, kept, orphans, remains, runner
-from coordination.transactions.branches.answer import InDoubt
-from coordination.transactions.coordinator import store
-from coordination.transactions.registers import alone
-from coordination.transactions.types import Outcome
+from coordination.kernel.transaction_ids import is_gid
+from coordination.transactions.core.types import Outcome
+from coordination.transactions.errors import InDoubt
+from coordination.transactions.execution import action_runner
+from coordination.transactions.participants import breakers
+from coordination.transactions.recovery import lost_transactions, open_holds, orphans
+from coordination.transactions.registers import quorum_recovery
+from coordination.transactions.stores.backends import store
 
 logger = logging.getLogger(__name__)
 
 
-RETRIED_AT_ONCE = 200
+RETRY_BATCH_SIZE = 200
 
 MAKE_DUE = """
 WITH t AS (
@@ -31,7 +36,7 @@ UPDATE concord_branch b SET next_at = NULL FROM t
 WHERE b.transaction_id = t.gid AND b.actual IS NULL"""
 
 
-# The auditor has seldom not found it yet; its finding is then the same row, and acknowledged.
+# The auditor may not have recorded the violation yet. If so, insert it as already acknowledged.
 ACKNOWLEDGE_BRANCHES = """
 INSERT INTO concord_violation AS v (verdict, gid, branch_seq, kind, sentence, evidence, found_at,
     acknowledged_at, acknowledged_by, acknowledged_reason)
@@ -51,7 +56,10 @@ WHERE verdict = 'atomicity' AND gid = %s AND acknowledged_at IS NULL RETURNING i
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Resolution:
-    """What came of an operator's wish. The register may have held another outcome already."""
+    """The result of an operator's request to commit or abort a transaction with `resolve`.
+
+    `outcome` is the outcome that holds. `changed` is False if the transaction was already decided.
+    """
 
     gid: str
     outcome: Outcome
@@ -59,215 +67,260 @@ class Resolution:
 
 
 def retry_now(gids: Sequence[str], *, actor: str, reason: str) -> int:
-    """Send what unfinished transactions wait for, now; returns how many there were.
+    """Resend the pending requests of the transactions `gids` without waiting for the sweeper.
 
-    Raises InvalidArgument without a reason of at least ten characters.
+    Return how many of the transactions were unfinished. Raises InvalidArgument unless `reason` has
+    at least ten characters.
     """
     require_reason(reason)
-    with blocks.outside_transaction(store().using):
-        known = [snapshot for snapshot in store().snapshots(gids) if not snapshot.ended]
-        for snapshot in known:
+    with atomic_blocks.outside_transaction(store().using):
+        unfinished = [snapshot for snapshot in store().snapshots(gids) if not snapshot.ended]
+        for snapshot in unfinished:
             database.run(store().using, Statement(MAKE_DUE, (snapshot.gid,)))
-            _record(snapshot.gid, "retry", actor=actor, reason=reason)
+            _record_action(snapshot.gid, "retry", actor=actor, reason=reason)
             try:
-                runner.advance(snapshot.gid, resend=True)
-            except InDoubt as error:  # its register does not answer; others may go on
-                logger.warning("transaction %s is not brought forward: %s", snapshot.gid, error)
-    return len(known)
+                action_runner.advance(snapshot.gid, resend=True)
+            except InDoubt as error:  # its register is unreachable; continue with the others
+                logger.warning("Could not advance transaction %s: %s", snapshot.gid, error)
+    return len(unfinished)
 
 
 def retry_all_now(*, actor: str, reason: str) -> int:
-    """After an outage: let every process try its participants again, and send all that waits.
+    """Reset every process's circuit breakers and resend all pending requests, e.g. after an outage.
 
-    Returns how many transactions waited. Raises as `retry_now`.
+    Return the number of unfinished transactions. Raises the same errors as `retry_now`.
     """
     require_reason(reason)
     breakers.reset_all(store().using)
     done, after = 0, ""
-    while gids := store().unfinished(after=after, limit=RETRIED_AT_ONCE):
+    while gids := store().unfinished(after=after, limit=RETRY_BATCH_SIZE):
         done += retry_now(gids, actor=actor, reason=reason)
         after = gids[-1]
     return done
 
 
 def resolve(gid: str, *, outcome: str, actor: str, reason: str) -> Resolution:
-    """Decide a transaction in doubt by an operator's word.
+    """Commit or abort a transaction that is in doubt.
 
-    It asks the register like everybody else, so it can never contradict a decision that was made
-    meanwhile; the answer tells which outcome holds. A commit needs every vote.
+    The outcome is proposed to the register, so it can never contradict a concurrent decision. The
+    result contains the outcome that holds. A commit requires every vote.
 
-    Raises InvalidArgument for an unknown transaction or outcome, a missing reason, or a commit
-    without all votes.
+    Raises InvalidArgument for an unknown transaction or outcome, a missing reason, or a commit with
+    missing votes.
     """
     require_reason(reason)
-    wish = _outcome(outcome)
+    requested = _parse_outcome(outcome)
     # Branches are finished on this decision, so a request that fails later must not roll it back.
-    with blocks.outside_transaction(store().using):
-        return _resolve(gid, wish, actor=actor, reason=reason)
+    with atomic_blocks.outside_transaction(store().using):
+        return _resolve(gid, requested, actor=actor, reason=reason)
 
 
-def _resolve(gid: str, wish: Outcome, *, actor: str, reason: str) -> Resolution:
-    words = f"resolved by {actor}: {reason}"
-    standing = runner.decide(gid, wish, reason=words, force=True, by=actor) if is_gid(gid) else None
-    if standing is None:
+def _resolve(gid: str, requested: Outcome, *, actor: str, reason: str) -> Resolution:
+    full_reason = f"resolved by {actor}: {reason}"
+    status = (
+        action_runner.decide(gid, requested, reason=full_reason, force=True, by=actor)
+        if is_gid(gid)
+        else None
+    )
+    if status is None:
         raise InvalidArgument(
-            f"no transaction {short_repr(gid)} is known: never begun, or forgotten."
+            f"transaction {short_repr(gid)} is unknown: it was never begun, or was deleted after "
+            "its retention period."
         )
-    if standing.outcome is None:
+    if status.outcome is None:
+        missing = "1 vote is" if status.pending == 1 else f"{status.pending} votes are"
         raise InvalidArgument(
-            f"{gid} cannot be committed: {standing.pending} votes are missing. It can be aborted.",
+            f"{gid} cannot be committed: {missing} missing. Wait for the votes, or abort it.",
             name=gid,
         )
-    _record(gid, "commit" if wish is Outcome.COMMITTED else "abort", actor=actor, reason=reason)
-    runner.advance(gid, resend=True)
-    return Resolution(gid=gid, outcome=standing.outcome, changed=standing.decided_now)
+    _record_action(
+        gid, "commit" if requested is Outcome.COMMITTED else "abort", actor=actor, reason=reason
+    )
+    action_runner.advance(gid, resend=True)
+    return Resolution(gid=gid, outcome=status.outcome, changed=status.decided_now)
 
 
 def acknowledge(gid: str, *, actor: str, reason: str) -> int:
-    """Say that a person has put right what ended otherwise than decided; returns what was open.
+    """Mark a transaction's violations as repaired, and return how many were open.
 
-    Until then the transaction shows as stuck, its violations are open, and it is not forgotten.
+    Until then the transaction is shown as stuck and is not pruned.
 
     Raises InvalidArgument without a reason, for a transaction that is unknown or has not ended, and
     for one that has nothing to acknowledge.
     """
     require_actor(actor)
     require_reason(reason)
-    standing = store().standing(gid) if is_gid(gid) else None
-    if standing is None or not standing.ended:
-        raise InvalidArgument(f"{short_repr(gid)} is no transaction that has ended here.")
-    told, marked = database.run(
+    status = store().status(gid) if is_gid(gid) else None
+    if status is None or not status.ended:
+        raise InvalidArgument(
+            f"{short_repr(gid)} cannot be acknowledged: the transaction is unknown or has not "
+            "ended."
+        )
+    branches, others = database.run(
         store().using,
         Statement(ACKNOWLEDGE_BRANCHES, (actor, reason, gid)),
         Statement(ACKNOWLEDGE_OTHERS, (actor, reason, gid)),
     )
-    open_before = len(told.rows) + len(marked.rows)
+    open_before = len(branches.rows) + len(others.rows)
     if not open_before:
-        raise InvalidArgument(f"{gid} has nothing that nobody has acknowledged.", name=gid)
-    _record(gid, "acknowledge", actor=actor, reason=reason)
+        raise InvalidArgument(
+            f"transaction {gid} has no unacknowledged violation of atomicity.", name=gid
+        )
+    _record_action(gid, "acknowledge", actor=actor, reason=reason)
     return open_before
 
 
 def resolve_orphan(gid: str, *, outcome: str, actor: str, reason: str) -> int:
-    """End what is prepared or held for a transaction that has no row any more; returns how many.
+    """Finish the prepared branches and holds of a transaction whose row is lost; return how many.
 
-    Nothing but a person can decide these: without a row there is no outcome to be read. What is
-    held can only be let go, since the messages and amounts were in the rows.
+    Only an operator can decide, because there is no outcome to read. Holds (capacity reserved in a
+    counter or queue) can only be released, since their messages and amounts were stored in the lost
+    rows.
 
-    Raises InvalidArgument when the transaction has a row, without a reason, or for a commit of one
-    that holds room in stores.
+    Raises InvalidArgument if the transaction has a row, without a reason, or for a commit of a
+    transaction that has holds.
     """
     require_reason(reason)
-    wish = _outcome(outcome)
-    if store().standing(gid) is not None:
-        raise InvalidArgument(f"{gid} has a row; resolve it through its register.", name=gid)
-    return _end(gid, wish, _left(), actor=actor, reason=reason)
-
-
-class _Left(NamedTuple):
-    """What is prepared and held for transactions of this node, whichever they are."""
-
-    branches: Sequence[orphans.Prepared]
-    holds: Sequence[kept.Held]
-
-
-def _left() -> _Left:
-    """To see what is held takes a look at every key of every store."""
-    branches = [branch for using in orphans.aliases() for branch in orphans.prepared(using)]
-    held, unseen = kept.holds()
-    for using, why in unseen:
-        logger.warning("what store %r holds for lost transactions is not seen: %s", using, why)
-    return _Left(branches, held)
-
-
-def _settle(gid: str, wish: Outcome, branches: Sequence[orphans.Prepared]) -> None:
-    """Let its quorum, if it has one, say the same to whoever asks later, or else refuse the wish.
-
-    Raises InvalidArgument, StoreUnavailable, OutcomeUnknown.
-    """
-    voters = [each.electorate for each in branches if each.gid == gid and each.electorate]
-    if not voters:
-        return
-    decided = (
-        alone.settled(gid, voters[0], precommitted=False)
-        if wish is Outcome.ABORTED
-        else alone.outcome(gid, voters[0])
-    )
-    if decided is not wish:
-        said = "has not decided, so it can only be aborted" if decided is None else f"{decided} it"
-        raise InvalidArgument(f"{gid}: its quorum {said}.", name=gid)
-
-
-def _end(gid: str, wish: Outcome, left: _Left, *, actor: str, reason: str) -> int:
-    """End what is left of one. Raises InvalidArgument where that may not be, and as `_settle`."""
-    held = [hold for hold in left.holds if hold.gid == gid]
-    if held and wish is Outcome.COMMITTED:
+    requested = _parse_outcome(outcome)
+    if store().status(gid) is not None:
         raise InvalidArgument(
-            f"{gid} holds room in {held[0].kind} {held[0].name!r} on {held[0].store!r}, and what "
-            "it was to do there went with its row: it can only be aborted.",
+            f"transaction {gid} still has its row in the coordinator's database, so it is not an "
+            "orphan; use resolve(), or leave out --orphan.",
             name=gid,
         )
-    _settle(gid, wish, left.branches)
-    logger.warning("orphan %s: %s by %s, %s", gid, wish, actor, reason)
-    ended = sum(orphans.finish(branch, wish) for branch in left.branches if branch.gid == gid)
-    return ended + sum(kept.let_go(hold) for hold in held)
+    return _finish_orphan(gid, requested, _list_open_work(), actor=actor, reason=reason)
+
+
+class _OpenWork(NamedTuple):
+    """The prepared branches and counter or queue reservations of this node's transactions."""
+
+    branches: Sequence[orphans.PreparedBranch]
+    holds: Sequence[open_holds.OpenHold]
+
+
+def _list_open_work() -> _OpenWork:
+    """List all prepared branches and counter or queue reservations. Scans every key of every
+    store.
+    """
+    branches = [branch for using in orphans.aliases() for branch in orphans.prepared(using)]
+    held, unreachable = open_holds.list_holds()
+    for using, error in unreachable:
+        logger.warning("Cannot list the holds of lost transactions in store %r: %s", using, error)
+    return _OpenWork(branches, held)
+
+
+def _agree_with_quorum(
+    gid: str, requested: Outcome, branches: Sequence[orphans.PreparedBranch]
+) -> None:
+    """Check the requested outcome against the transaction's Paxos quorum, if it has one.
+
+    An abort is written to an undecided quorum; a commit must already be there. Raises
+    InvalidArgument if the quorum disagrees, and StoreUnavailable or OutcomeUnknown if it does not
+    respond.
+    """
+    quorums = [each.quorum for each in branches if each.gid == gid and each.quorum]
+    if not quorums:
+        return
+    decided = (
+        quorum_recovery.force_outcome(gid, quorums[0], precommitted=False)
+        if requested is Outcome.ABORTED
+        else quorum_recovery.read_outcome(gid, quorums[0])
+    )
+    if decided is not requested:
+        problem = (
+            "has not decided, so it can only be aborted" if decided is None else f"{decided} it"
+        )
+        raise InvalidArgument(f"transaction {gid}: its Paxos quorum {problem}.", name=gid)
+
+
+def _finish_orphan(
+    gid: str, requested: Outcome, open_work: _OpenWork, *, actor: str, reason: str
+) -> int:
+    """Finish the branches and reservations of one transaction whose row is lost; return how many.
+
+    Raises InvalidArgument for a commit with reservations, and the errors of `_agree_with_quorum`.
+    """
+    held = [hold for hold in open_work.holds if hold.gid == gid]
+    if held and requested is Outcome.COMMITTED:
+        raise InvalidArgument(
+            f"Transaction {gid} cannot be committed: it reserved capacity on {held[0].kind} "
+            f"{held[0].name!r} in store {held[0].store!r}, but its database row, which held the "
+            "change to apply, is lost. Abort the transaction instead.",
+            name=gid,
+        )
+    _agree_with_quorum(gid, requested, open_work.branches)
+    logger.warning("Orphaned transaction %s is being %s by %s: %s", gid, requested, actor, reason)
+    ended = sum(
+        orphans.finish(branch, requested) for branch in open_work.branches if branch.gid == gid
+    )
+    return ended + sum(open_holds.release(hold) for hold in held)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Ended:
-    """What was done about one transaction without a row, and what told how."""
+class OrphanResolution:
+    """What was done with one transaction that has no row. The fields are the CLI's JSON keys."""
 
     gid: str
     outcome: Outcome | None
-    """None: it was left to a person."""
+    """None if the transaction was left for an operator to decide."""
     ended: int
     because: str
 
 
-def resolve_orphans(*, actor: str, reason: str) -> list[Ended]:
-    """After rows were lost: end what is left of each transaction as its quorum has decided.
+def resolve_orphans(*, actor: str, reason: str) -> list[OrphanResolution]:
+    """Finish the leftover branches of every transaction whose coordinator rows were lost.
 
-    Without one, as the rest of it has ended; of which nothing has, that is aborted.
+    The outcome is the decision of the transaction's Paxos quorum if there is one, and otherwise the
+    result of the branches that have already finished. A transaction with no finished branch is
+    aborted.
 
-    Raises InvalidArgument without a reason, and StoreUnavailable where the coordinator's database
-    is a standby, which may lack rows.
+    Raises InvalidArgument without a reason, and StoreUnavailable if the coordinator's database is a
+    standby, which may be missing rows.
     """
     require_reason(reason)
     ((is_standby,),) = database.run(store().using, Statement("SELECT pg_is_in_recovery()"))[0].rows
     if is_standby:
         raise StoreUnavailable(
-            f"database {store().using!r} is a standby: it may not have all rows.",
+            f"database {store().using!r} is a standby and may be missing rows; connect to the "
+            "primary.",
             store=store().using,
         )
-    left = _left()
-    found = {hold.gid: hold.branch for hold in left.holds}
-    old = [branch for branch in left.branches if branch.age_s >= orphans.MIN_AGE_S]
-    found |= {branch.gid: branch.branch_gid for branch in old}
+    open_work = _list_open_work()
+    branch_by_gid = {hold.gid: hold.branch for hold in open_work.holds}
+    old = [branch for branch in open_work.branches if branch.age_s >= orphans.MIN_AGE_S]
+    branch_by_gid |= {branch.gid: branch.branch_gid for branch in old}
     return [
-        _end_as_the_rest(gid, remains.read(branch), left, actor=actor, reason=reason)
-        for gid, branch in sorted(found.items())
-        if store().standing(gid) is None
+        _finish_from_evidence(
+            gid, lost_transactions.gather_evidence(branch), open_work, actor=actor, reason=reason
+        )
+        for gid, branch in sorted(branch_by_gid.items())
+        if store().status(gid) is None
     ]
 
 
-def _end_as_the_rest(
-    gid: str, told: remains.Remains, left: _Left, *, actor: str, reason: str
-) -> Ended:
-    outcome, because, ended = told.outcome, told.sentence, 0
+def _finish_from_evidence(
+    gid: str,
+    evidence: lost_transactions.OutcomeEvidence,
+    open_work: _OpenWork,
+    *,
+    actor: str,
+    reason: str,
+) -> OrphanResolution:
+    outcome, because, ended = evidence.outcome, evidence.sentence, 0
     if outcome is not None:
         try:
-            ended = _end(gid, outcome, left, actor=actor, reason=reason)
+            ended = _finish_orphan(gid, outcome, open_work, actor=actor, reason=reason)
         except CoordinationError as error:
             outcome, because = None, str(error)
-    return Ended(gid=gid, outcome=outcome, ended=ended, because=because)
+    return OrphanResolution(gid=gid, outcome=outcome, ended=ended, because=because)
 
 
-def _record(gid: str, action: str, *, actor: str, reason: str) -> None:
+def _record_action(gid: str, action: str, *, actor: str, reason: str) -> None:
     data = {"action": action, "reason": reason, "actor": actor}
-    store().note(gid, "transaction.resolved", data=data, by=actor)
+    store().append_event(gid, "transaction.resolved", data=data, by=actor)
 
 
-def _outcome(value: object) -> Outcome:
+def _parse_outcome(value: object) -> Outcome:
     try:
         return Outcome(value if isinstance(value, str) else "")
     except ValueError:

@@ -1,18 +1,23 @@
-"""Celery tasks of transactions, by stable names. JSON in, JSON out; each is safe to run twice."""
+"""The Celery tasks of transactions. They have stable names, use JSON and are idempotent."""
 
 from collections.abc import Sequence
 from typing import Any
 
 from celery import shared_task
 
-from coordination.answers import DURABLE, answered, asked
-from coordination.transactions import remote, requests, traces, worker
-from coordination.transactions.dispatch import TASKS, VOTE_TASK
-from coordination.transactions.types import Phase
+from coordination.celery_support.json_tasks import (
+    DURABLE_TASK_OPTIONS,
+    call_for_response,
+    json_task,
+)
+from coordination.transactions import spans, task_handlers
+from coordination.transactions.core.types import Phase
+from coordination.transactions.execution import peer_reports, worker
+from coordination.transactions.messaging.dispatch import TASKS, VOTE_TASK
 
 
 def _branch_task(phase: Phase) -> Any:
-    @shared_task(name=TASKS[phase], bind=True, ignore_result=True, **DURABLE)
+    @shared_task(name=TASKS[phase], bind=True, ignore_result=True, **DURABLE_TASK_OPTIONS)
     def branches(
         self: Any,
         gid: str = "",
@@ -21,15 +26,16 @@ def _branch_task(phase: Phase) -> Any:
         sealed: dict[str, str] | None = None,
         **_: Any,
     ) -> str:
-        """Do a phase for branches of a transaction, and of more; `sealed`: as a peer asks.
+        """Run one phase for the branches `seqs` of `gid`, and for those in `more`.
 
-        What a newer version says besides is passed over: the rows tell what there is to do.
+        `sealed` is a peer's signed request. Extra arguments from a newer version are ignored,
+        because the rows define the work.
         """
         if sealed is not None:
-            return worker.asked(phase, sealed)
-        traces.hear((self.request.headers or {}).get(traces.MESSAGE_HEADER))
-        again = bool((self.request.delivery_info or {}).get("redelivered"))
-        return worker.do(phase, gid, seqs, more, again=again)
+            return worker.handle_peer_message(phase, sealed)
+        spans.remember((self.request.headers or {}).get(spans.MESSAGE_HEADER))
+        redelivered = bool((self.request.delivery_info or {}).get("redelivered"))
+        return worker.handle_message(phase, gid, seqs, more, redelivered=redelivered)
 
     return branches
 
@@ -39,12 +45,12 @@ precommit_branches = _branch_task(Phase.PRECOMMIT)
 finish_branches = _branch_task(Phase.FINISH)
 
 
-begin = asked("coordination.transaction.begin", requests.begin)
-status = asked("coordination.transaction.status", requests.status)
-cancel = asked("coordination.transaction.cancel", requests.cancel)
+begin = json_task("coordination.transaction.begin", task_handlers.begin_transaction)
+status = json_task("coordination.transaction.status", task_handlers.transaction_status)
+cancel = json_task("coordination.transaction.cancel", task_handlers.cancel_transaction)
 
 
-@shared_task(name=VOTE_TASK, ignore_result=True, **DURABLE)
+@shared_task(name=VOTE_TASK, ignore_result=True, **DURABLE_TASK_OPTIONS)
 def vote(sealed: dict[str, str]) -> dict[str, Any]:
-    """A vote or a result of a branch of a peer, whose workers cannot reach our tables."""
-    return answered(remote.receive, sealed)
+    """Record a vote or a result from a peer, whose workers cannot reach our tables."""
+    return call_for_response(peer_reports.receive, sealed)

@@ -1,1 +1,1 @@
-"""Checkers that replay recorded histories and name the first violation. Pure."""
+"""Pure verification tools: a linearizability checker with its models, and a protocol simulator."""

@@ -1,21 +1,25 @@
-"""What a counter, which is a compare-and-set register too, does when called by one at a time."""
+"""The sequential specification of a counter, for the linearizability checker."""
 
 from dataclasses import dataclass
 
-from coordination.kernel.arguments import INTEGER_MAX
-from coordination.verification.linearizability import Call
+from coordination.kernel.json_values import INTEGER_MAX
+from coordination.verification.linearizability import RecordedCall
 
 UNSEEN = "?"
-"""The answer of a call whose end nobody saw."""
+"""The result of a call whose response never arrived."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CounterModel:
-    """A whole number with bounds.
+    """An integer with bounds.
 
-    Calls: ``add`` (token: the amount; answer: the new value, or "exceeded"), ``set`` (token: the
-    value; answers as add), ``get`` (answer: the value), ``compare_and_set 3`` (behind it what was
-    expected; token: the new value; answer "written", "mismatch" or "exceeded").
+    Operations:
+
+    - ``add``: `token` is the amount. The result is the new value or "exceeded".
+    - ``set``: `token` is the value. The result is as for ``add``.
+    - ``get``: the result is the value.
+    - ``compare_and_set 3``: the number is the expected value and `token` is the new one. The result
+      is "written", "mismatch" or "exceeded".
     """
 
     value: int = 0
@@ -23,26 +27,29 @@ class CounterModel:
     highest: int = INTEGER_MAX
 
     def initial(self) -> int:
-        """The value that nobody wrote."""
+        """Return the value before any write."""
         return self.value
 
-    def apply(self, state: int, call: Call) -> int | None:
-        """The value after `call`, or None when it could not have answered so."""
-        what, _, expected = call.what.partition(" ")
-        if what == "get":
+    def apply(self, state: int, call: RecordedCall) -> int | None:
+        """Return the counter's value after `call`, given the value `state` before it.
+
+        Return None if a correct counter could not have given the call's recorded result.
+        """
+        operation, _, expected = call.what.partition(" ")
+        if operation == "get":
             return state if call.answer in (str(state), UNSEEN) else None
         number = call.token or 0
-        match what:
+        match operation:
             case "add":
-                new, said = state + number, str(state + number)
+                new, result = state + number, str(state + number)
             case "set":
-                new, said = number, str(number)
+                new, result = number, str(number)
             case "compare_and_set" if state == int(expected):
-                new, said = number, "written"
+                new, result = number, "written"
             case "compare_and_set":
                 return state if call.answer in ("mismatch", UNSEEN) else None
             case _:
-                raise ValueError(f"a counter knows no {call.what}")
+                raise ValueError(f"the counter model has no operation {call.what}")
         if not self.lowest <= new <= self.highest:
-            new, said = state, "exceeded"
-        return new if call.answer in (said, UNSEEN) else None
+            new, result = state, "exceeded"
+        return new if call.answer in (result, UNSEEN) else None

@@ -1,14 +1,18 @@
-"""What a lock with tokens does when it is called by one at a time, and what it guards."""
+"""The sequential specification of a lock with fencing tokens and of the resource that it guards."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from coordination.verification.linearizability import Call
+from coordination.verification.linearizability import RecordedCall
 
 
 @dataclass(frozen=True, slots=True)
-class LockState:
-    """Who holds it, the last token given, and the greatest token that has written."""
+class LockModelState:
+    """The state of the modelled lock, as three fencing tokens.
+
+    They are the current holder's token, the last token issued, and the highest token with which the
+    guarded resource was written.
+    """
 
     holder: int | None = None
     last: int = 0
@@ -16,23 +20,25 @@ class LockState:
 
 
 class LockModel:
-    """An exclusive lock by lease, and a resource that compares tokens.
+    """An exclusive lock with a lease, and a resource that checks fencing tokens.
 
-    Calls: ``acquire`` (token: what was granted; answer "busy": nothing), ``release`` (token;
-    answer "lost": it was not held any more), ``expire`` (token; nobody calls it: it is put into a
-    history for every grant, from when its lease could end), ``write`` (token; answer "stale": it
-    was refused).
+    Operations:
+
+    - ``acquire``: `token` is the granted token. The result "busy" means that nothing was granted.
+    - ``release``: the result "lost" means that `token` no longer held the lock.
+    - ``expire``: not a real call. `with_expiries` adds one for each grant.
+    - ``write``: the result "stale" means that the resource rejected `token`.
     """
 
-    def initial(self) -> LockState:
-        """Free, and never held."""
-        return LockState()
+    def initial(self) -> LockModelState:
+        """Return the state of a lock that has never been held."""
+        return LockModelState()
 
-    def apply(self, state: LockState, call: Call) -> LockState | None:
-        """The state after `call`, or None when it could not have answered so."""
+    def apply(self, state: LockModelState, call: RecordedCall) -> LockModelState | None:
+        """Return the state after `call`, or None if its result is impossible in this state."""
         match call.what, call.answer:
             case "acquire", "ok":
-                return _granted(state, call.token)
+                return _after_acquire(state, call.token)
             case "acquire", "busy":
                 return None if state.holder is None else state
             case (("release" | "expire"), "ok"):
@@ -40,30 +46,32 @@ class LockModel:
             case "release", "lost":
                 return None if state.holder == call.token else state
             case "write", answer:
-                return _written(state, call.token or 0, accepted=answer == "ok")
-        raise ValueError(f"a lock knows no {call.what} that answers {call.answer}")
+                return _after_write(state, call.token or 0, accepted=answer == "ok")
+        raise ValueError(
+            f"the lock model has no operation {call.what} with the result {call.answer}"
+        )
 
 
-def _granted(state: LockState, token: int | None) -> LockState | None:
+def _after_acquire(state: LockModelState, token: int | None) -> LockModelState | None:
     if state.holder is not None or token is None or token <= state.last:
         return None
     return replace(state, holder=token, last=token)
 
 
-def _written(state: LockState, token: int, *, accepted: bool) -> LockState | None:
+def _after_write(state: LockModelState, token: int, *, accepted: bool) -> LockModelState | None:
     if accepted != (token >= state.written):
         return None
     return replace(state, written=max(state.written, token))
 
 
-def with_expiries(history: Sequence[Call], ends: Mapping[int, float]) -> list[Call]:
-    """The history, with an end of its lease for each grant that has one.
+def with_expiries(history: Sequence[RecordedCall], ends: Mapping[int, float]) -> list[RecordedCall]:
+    """Return the history with an ``expire`` call for each grant that has a lease.
 
-    `ends` tells by token from when on the lease may have ended; renewals put it off further. An end
-    that never came explains nothing, so it does no harm.
+    `ends` maps each token to the earliest time at which its lease could expire; renewals move that
+    time. An expiry has no response, so the checker is free to leave it out.
     """
     expiries = [
-        Call(process="lease", what="expire", token=call.token, began=ends[call.token])
+        RecordedCall(process="lease", what="expire", token=call.token, began=ends[call.token])
         for call in history
         if call.what == "acquire" and call.token is not None and call.token in ends
     ]

@@ -1,24 +1,24 @@
-"""What a register that is written once does when called by one at a time."""
+"""The sequential specification of a write-once register, for the linearizability checker."""
 
-from coordination.verification.linearizability import Call
+from coordination.verification.linearizability import RecordedCall
 
-UNSEEN = "?"
-"""The answer of a call whose end nobody saw."""
-NOTHING = ""
-"""The answer of a read of a register that nobody wrote, and that state."""
+NO_RESPONSE = "?"
+"""The result of a call whose response never arrived."""
+EMPTY = ""
+"""The state of an empty register, and the result of reading it."""
 
 
 class RegisterModel:
-    """Calls: ``decide yes`` (answer: the value that holds), ``read`` (answer: it, or NOTHING)."""
+    """A register with the operations ``decide VALUE`` and ``read``. Both return its value."""
 
     def initial(self) -> str:
-        """Nobody wrote."""
-        return NOTHING
+        """Return the state before any write."""
+        return EMPTY
 
-    def apply(self, state: str, call: Call) -> str | None:
-        """The value after `call`, or None when it could not have answered so."""
-        what, _, value = call.what.partition(" ")
-        if what not in ("decide", "read"):
-            raise ValueError(f"a register knows no {call.what}")
+    def apply(self, state: str, call: RecordedCall) -> str | None:
+        """Return the value after `call`, or None if its result is impossible in this state."""
+        operation, _, value = call.what.partition(" ")
+        if operation not in ("decide", "read"):
+            raise ValueError(f"the register model has no operation {call.what}")
         after = state or value
-        return after if call.answer in (after, UNSEEN) else None
+        return after if call.answer in (after, NO_RESPONSE) else None

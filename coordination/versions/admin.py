@@ -1,7 +1,7 @@
-"""Versioned rows in Django's admin: a page that was opened before somebody else saved says so.
+"""Versioned rows in the Django admin: saving an outdated page shows a conflict error.
 
-The form carries the version that was shown, signed, as a hidden field. Saving compares it, first
-with the row as it stands and then in the UPDATE itself.
+The form carries the displayed version in a signed hidden field. A save compares it twice: with the
+current row during validation, and in the UPDATE itself.
 """
 
 from datetime import UTC, datetime
@@ -15,47 +15,59 @@ from django.core import checks
 from django.db.models import Model
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.utils import timezone
+from django.utils.translation import gettext
 
 from coordination.exceptions import ConflictError
-from coordination.guards.forms import extend_fieldsets, extend_form
-from coordination.versions.forms import SHOWN, VersionedFormMixin
+from coordination.guards.displayed_state_field import extend_fieldsets, extend_form
+from coordination.versions.forms import VERSION_FIELD, VersionedFormMixin
 
 
 class _AdminFormMixin(VersionedFormMixin):
     def conflict_message(self, opened_at: datetime) -> str:
-        """Name the user who saved the row, and the fields that differ."""
-        return _meanwhile(self, opened_at)
+        """Return an error message that names the row's last editor and the fields that differ."""
+        return _describe_conflict(self, opened_at)
 
 
 class VersionedForm(_AdminFormMixin, forms.ModelForm):  # type: ignore[type-arg]
-    """The admin's form. Elsewhere use `VersionedFormMixin`, which names no other user."""
+    """The admin's versioned form, whose conflict error names the other editor.
+
+    Outside the admin, use `VersionedFormMixin`, which does not reveal user names.
+    """
 
 
 class VersionedAdmin:
-    """Put it in front of `ModelAdmin` of a versioned model.
+    """A `ModelAdmin` mixin for a versioned model. List it first.
 
-    A save over somebody else's is refused with what they changed, and who, as far as the row and
-    the admin's log tell. The changed row has to be opened again.
+    A save that would overwrite another user's change is rejected. The error names that user and the
+    differing fields, as far as the row and the admin's log show them. The user must reload the
+    page.
     """
 
     def get_form(
         self, request: HttpRequest, obj: Model | None = None, change: bool = False, **kwargs: Any
     ) -> type[forms.ModelForm]:  # type: ignore[type-arg]
-        """The admin's form with the hidden field."""
+        """Return the admin's form, with the hidden version field."""
         own: Any = super()
         form = kwargs.pop("form", None) or self.form  # type: ignore[attr-defined]
         made: type[forms.ModelForm] = own.get_form(  # type: ignore[type-arg]
-            request, obj, change=change, form=extend_form(form, _AdminFormMixin, SHOWN), **kwargs
+            request,
+            obj,
+            change=change,
+            form=extend_form(form, _AdminFormMixin, VERSION_FIELD),
+            **kwargs,
         )
         return made
 
     def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> list[Any]:
-        """The admin's fieldsets; the last one has the hidden field."""
+        """Return the admin's fieldsets, with the hidden field in the last one."""
         own: Any = super()
-        return extend_fieldsets(own.get_fieldsets(request, obj), SHOWN)
+        return extend_fieldsets(own.get_fieldsets(request, obj), VERSION_FIELD)
 
     def changeform_view(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
-        """The page; a conflict that is found only by the UPDATE is found by the form next time."""
+        """Handle the change page.
+
+        If the save conflicts, run the view again to render the form error.
+        """
         own: Any = super()
         try:
             page: HttpResponse = own.changeform_view(request, *args, **kwargs)
@@ -64,7 +76,7 @@ class VersionedAdmin:
         return page
 
     def delete_view(self, request: HttpRequest, object_id: str, *args: Any, **kwargs: Any) -> Any:
-        """The page that deletes; a row that moves on at that moment stays."""
+        """Handle the delete page. A row that is changed concurrently is not deleted."""
         own: Any = super()
         try:
             return own.delete_view(request, object_id, *args, **kwargs)
@@ -73,11 +85,11 @@ class VersionedAdmin:
             return HttpResponseRedirect(request.get_full_path())
 
     def check(self, **kwargs: Any) -> list[checks.CheckMessage]:
-        """Also: no editing in the list, which shows no versions."""
+        """Run Django's checks, and reject `list_editable`: the change list carries no versions."""
         own: Any = super()
-        found: list[checks.CheckMessage] = own.check(**kwargs)
+        errors: list[checks.CheckMessage] = own.check(**kwargs)
         if getattr(self, "list_editable", ()):
-            found.append(
+            errors.append(
                 checks.Error(
                     f"list_editable of {type(self).__name__} would overwrite what others save.",
                     hint="Edit versioned rows on their own pages: remove list_editable.",
@@ -85,18 +97,23 @@ class VersionedAdmin:
                     id="concord.E032",
                 )
             )
-        return found
+        return errors
 
 
 class VersionedInline:
-    """Put it before `TabularInline` or `StackedInline` of a versioned model."""
+    """An admin inline mixin for a versioned model.
+
+    List it before `TabularInline` or `StackedInline`.
+    """
 
     def get_formset(self, request: HttpRequest, obj: Any = None, **kwargs: Any) -> Any:
         """Return the inline's formset, in which each form carries the version of its row."""
         own: Any = super()
         inline: Any = self
         if inline.has_change_permission(request, obj):  # read-only rows render no inputs
-            kwargs["form"] = extend_form(kwargs.get("form", inline.form), _AdminFormMixin, SHOWN)
+            kwargs["form"] = extend_form(
+                kwargs.get("form", inline.form), _AdminFormMixin, VERSION_FIELD
+            )
         return own.get_formset(request, obj, **kwargs)
 
     def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:
@@ -105,26 +122,33 @@ class VersionedInline:
         inline: Any = self
         fieldsets = own.get_fieldsets(request, obj)
         if inline.has_change_permission(request, obj):
-            return extend_fieldsets(fieldsets, SHOWN)
+            return extend_fieldsets(fieldsets, VERSION_FIELD)
         return fieldsets
 
 
-def _meanwhile(form: Any, opened_at: datetime) -> str:
-    # The ORM's kind of time: without USE_TZ it is naive, and SQLite takes no other.
+def _describe_conflict(form: Any, opened_at: datetime) -> str:
+    # Use the ORM's kind of datetime. Without USE_TZ it is naive, and SQLite accepts no other.
     passed = datetime.now(UTC) - opened_at
-    who = _who(form.instance, timezone.now() - passed)
-    told = f"Nothing was saved: since this page was opened, {who} saved it"
+    editor = _last_editor(form.instance, timezone.now() - passed)
     differing = [
-        f"{form.fields[name].label or name} is now {form.initial.get(name)!r}"
+        gettext("{field} is now {value}").format(
+            field=form.fields[name].label or name, value=repr(form.initial.get(name))
+        )
         for name in form.changed_data
         if name in form.initial
     ]
     if differing:
-        told += f". Unlike here, {', '.join(differing)}"
-    return f"{told}. Open the page again to go on from there."
+        return gettext(
+            "Nothing was saved: {editor} saved this object after you opened the page. The saved "
+            "values differ from yours: {values}. Open the page again and repeat your changes."
+        ).format(editor=editor, values=", ".join(differing))
+    return gettext(
+        "Nothing was saved: {editor} saved this object after you opened the page. Open the page "
+        "again and repeat your changes."
+    ).format(editor=editor)
 
 
-def _who(row: Model, since: datetime) -> str:
+def _last_editor(row: Model, since: datetime) -> str:
     entry = (
         LogEntry.objects.filter(
             content_type=ContentType.objects.get_for_model(row, for_concrete_model=False),
@@ -135,4 +159,4 @@ def _who(row: Model, since: datetime) -> str:
         .order_by("-action_time")
         .first()
     )
-    return "somebody else" if entry is None else entry.user.get_username()
+    return gettext("another user") if entry is None else entry.user.get_username()

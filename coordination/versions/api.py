@@ -1,4 +1,4 @@
-"""`optimistic`: change a name without a lock, and again when somebody else changed it first."""
+"""`optimistic`: update a named value without a lock, and retry if another writer was first."""
 
 import time
 from collections.abc import Callable, Iterator
@@ -7,24 +7,27 @@ from typing import Any, TypeVar
 from asgiref.sync import async_to_sync, iscoroutinefunction, sync_to_async
 
 from coordination import registry
+from coordination.connections.thread_pools import require_no_event_loop
 from coordination.exceptions import InvalidArgument
 from coordination.kernel import names
-from coordination.kernel.callables import require_done, require_plain
+from coordination.kernel.callables import require_eager_result, require_sync_function
 from coordination.kernel.reprs import short_repr
-from coordination.pauses import pause_ms
-from coordination.threads import refuse_in_event_loop
-from coordination.versions.attempt import Attempt, Stage
-from coordination.versions.stores import version_store
+from coordination.runtime.retry import pause_ms
+from coordination.versions.client.attempt import Attempt, Stage
+from coordination.versions.stores.backends import version_store
 
 RETRIES_MAX = 10_000
 BASE_MS, CAP_MS = 4, 500
-"""The pause after a conflict, and how far it grows."""
+"""The initial and the maximum backoff, in milliseconds, before retrying after a write conflict."""
 
 T = TypeVar("T")
 
 
 class Attempts:
-    """`for attempt in …`: attempts, until one succeeds or the last meets a conflict too."""
+    """The iterable that `optimistic()` returns. It yields attempts until one succeeds.
+
+    If the last allowed attempt conflicts, ConflictError is raised.
+    """
 
     def __init__(self, name: str, *, retries: int, store: str) -> None:
         self.name = name
@@ -33,7 +36,7 @@ class Attempts:
         self._versions = version_store(store)
 
     def __iter__(self) -> Iterator[Attempt]:
-        refuse_in_event_loop("optimistic()", "optimistic.arun()")
+        require_no_event_loop("optimistic()", "optimistic.arun()")
         for number in range(1, self._retries + 2):
             if number > 1:
                 time.sleep(_pause_s(number - 1))
@@ -43,8 +46,8 @@ class Attempts:
                 yield attempt
                 if attempt.stage is Stage.NEW:
                     raise InvalidArgument(
-                        f"The loop over optimistic {self.name!r} did nothing with its attempt: "
-                        "write `with attempt as a:` in it.",
+                        f"The loop over optimistic({self.name!r}) did not enter its attempt. Put "
+                        "`with attempt as a:` in the loop's body.",
                         name=self.name,
                     )
             finally:
@@ -57,17 +60,18 @@ class Attempts:
 
 
 class OptimisticFunction:
-    """`optimistic(name, …)` for a loop, `run(fn, name, …)` for a function, `arun` from asyncio."""
+    """The type of `optimistic`. Call it for a loop, or use `run` or `arun` with a function."""
 
-    def __call__(self, name: str, *, retries: int = 3, using: str | None = None) -> Attempts:
-        r"""Attempts to change a name; nothing is sent before `with attempt`.
+    def __call__(self, name: names.Name, *, retries: int = 3, using: str | None = None) -> Attempts:
+        r"""Return the attempts to update the value `name`. Does no I/O before `with attempt`.
 
         Args:
-            name: 1 to 200 bytes, without spaces and `{}*?[]\`.
-            retries: how often to try again after a conflict; then ConflictError.
-            using: alias of its store, redis or a database; ROUTES by default.
+            name: a str, int, UUID or path. Its text is 1 to 200 bytes, without ``{}*\``.
+            retries: how many times to retry after a conflict, before ConflictError is raised.
+            using: the alias of a Redis or database store. The default comes from the ROUTES
+                setting.
 
-        Raises InvalidName, InvalidArgument, NotSupportedByStore.
+        Raises InvalidName, InvalidArgument or NotSupportedByStore.
         """
         name = names.validate_name(name, what="optimistic name")
         if isinstance(retries, bool) or not isinstance(retries, int):
@@ -82,32 +86,42 @@ class OptimisticFunction:
         return Attempts(name, retries=retries, store=store)
 
     def run(
-        self, fn: Callable[[Attempt], T], name: str, *, retries: int = 3, using: str | None = None
+        self,
+        fn: Callable[[Attempt], T],
+        name: names.Name,
+        *,
+        retries: int = 3,
+        using: str | None = None,
     ) -> T:
-        """Call `fn(attempt)` within each attempt; what the one that succeeded returned.
+        """Call `fn(attempt)` in each attempt, and return its result from the one that succeeds.
 
-        Raises as the loop does, and whatever `fn` raises.
+        Raises the same errors as the loop, and whatever `fn` raises.
         """
         if not callable(fn):
             raise InvalidArgument(f"optimistic.run takes a function first, not {short_repr(fn)}.")
         if iscoroutinefunction(fn):
             raise InvalidArgument(
-                f"an async function is for optimistic.arun, not for run: {short_repr(fn)}."
+                f"{short_repr(fn)} is an async function. Use optimistic.arun() instead of run()."
             )
-        require_plain(fn, what="fn")
+        require_sync_function(fn, what="fn")
         results: list[T] = []
         for attempt in self(name, retries=retries, using=using):
             with attempt:
-                results.append(require_done(fn(attempt), what="fn"))
+                results.append(require_eager_result(fn(attempt), what="fn"))
         return results[-1]
 
     async def arun(
-        self, fn: Callable[[Attempt], Any], name: str, *, retries: int = 3, using: str | None = None
+        self,
+        fn: Callable[[Attempt], Any],
+        name: names.Name,
+        *,
+        retries: int = 3,
+        using: str | None = None,
     ) -> Any:
-        """`run` from asyncio; `fn` may be a coroutine function.
+        """Async version of `run`. `fn` may be a coroutine function.
 
-        What the ORM's a-verbs do in it belongs to the attempt: they run in one thread, which does
-        nothing else meanwhile, so `fn` should not wait for long. Raises as `run`.
+        The ORM's async methods in `fn` are part of the attempt. They run in one thread, which is
+        blocked meanwhile, so `fn` should not wait for long.
         """
 
         def body(attempt: Attempt) -> Any:

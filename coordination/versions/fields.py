@@ -6,16 +6,20 @@ from django.db import models
 from django.db.models.query_utils import DeferredAttribute
 
 from coordination.exceptions import ConflictError
-from coordination.guards import baselines, snapshots
+from coordination.guards import column_snapshots, last_read_state
 
 
 class SubmittedVersion(int):
-    """A version that a client sent. A write compares it with the row's and never stores it."""
+    """A version number that a client submitted with its update.
+
+    A write compares this number with the row's current version to detect a conflict, and never
+    stores it.
+    """
 
     error: type[ConflictError] = ConflictError
 
     def require(self, model: type[models.Model], current: int) -> None:
-        """Raise `error` unless the row's current version is this one."""
+        """Raise `self.error` if the submitted version differs from the row's version, `current`."""
         if current != self:
             raise self.error(
                 f"The request is based on version {self}, but this {model._meta.verbose_name} is "
@@ -25,39 +29,47 @@ class SubmittedVersion(int):
 
 
 class VersionAttribute(DeferredAttribute):
-    """`instance.version`, which goes back when the save that advanced it is rolled back."""
+    """The descriptor of `instance.version`.
+
+    It restores the old version if a save is rolled back.
+    """
 
     def __get__(self, instance: Any, cls: Any = None) -> Any:
         if instance is None:
             return self
-        baselines.apply_outcomes(instance)
-        if baselines.VERSION in instance.__dict__:
-            return instance.__dict__[baselines.VERSION]
+        last_read_state.apply_outcomes(instance)
+        if last_read_state.VERSION in instance.__dict__:
+            return instance.__dict__[last_read_state.VERSION]
         # A version that is loaded later than the other fields may be newer than they are.
-        loaded_earlier = baselines.of(instance).snapshot or snapshots.of_instance(instance)
+        loaded_earlier = last_read_state.of(instance).snapshot or column_snapshots.of_instance(
+            instance
+        )
         version = super().__get__(instance, cls)
-        baselines.of(instance).unconfirmed = loaded_earlier
+        last_read_state.of(instance).unconfirmed = loaded_earlier
         return version
 
     def __set__(self, instance: models.Model, value: Any) -> None:
-        baselines.apply_outcomes(instance)
+        last_read_state.apply_outcomes(instance)
         if not isinstance(value, SubmittedVersion):
-            instance.__dict__[baselines.VERSION] = value
+            instance.__dict__[last_read_state.VERSION] = value
         elif instance._state.adding:
-            instance.__dict__[baselines.VERSION] = self.field.get_default()
+            instance.__dict__[last_read_state.VERSION] = self.field.get_default()
         else:
             value.require(type(instance), self.__get__(instance))
 
     def __delete__(self, instance: models.Model) -> None:
-        del instance.__dict__[baselines.VERSION]
+        del instance.__dict__[last_read_state.VERSION]
 
 
 class VersionField(models.PositiveBigIntegerField):  # type: ignore[type-arg]
-    """A PositiveBigIntegerField that REST framework can tell from other integers."""
+    """The version column.
+
+    It is a subclass so that REST framework can map it to its own serializer field.
+    """
 
     descriptor_class = VersionAttribute
 
     def deconstruct(self) -> Any:
-        """Describe it as the plain field, so that no model needs a migration for it."""
+        """Deconstruct as a plain PositiveBigIntegerField, so that models need no migration."""
         name, _, args, kwargs = super().deconstruct()
         return name, "django.db.models.PositiveBigIntegerField", args, kwargs

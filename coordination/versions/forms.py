@@ -1,4 +1,4 @@
-"""Forms that carry the version they showed, and refuse to save over a newer one."""
+"""Forms that remember the row's version at render time, and reject a save over a newer version."""
 
 from datetime import UTC, datetime
 from typing import Any
@@ -12,18 +12,26 @@ from django.forms.formsets import DELETION_FIELD_NAME
 from django.http import HttpResponse
 
 from coordination.exceptions import ConflictError
-from coordination.guards.baselines import is_versioned
-from coordination.guards.forms import CONFLICT, ShownStateField, conflict_message, extend_form
-from coordination.versions.comparing import FIELD
+from coordination.guards.displayed_state_field import (
+    CONFLICT,
+    DisplayedStateField,
+    conflict_message,
+    extend_form,
+)
+from coordination.guards.last_read_state import is_versioned
+from coordination.versions.client.version_check import FIELD
 
-SHOWN = "concord_version"
+VERSION_FIELD = "concord_version"
 """The name of the hidden field."""
+SHOWN = VERSION_FIELD
+"""An older name of `VERSION_FIELD`."""
 
 
 class VersionedFormMixin:
-    """Put it before `ModelForm`. A stale submission gets a non-field error with code "conflict".
+    """A `ModelForm` mixin that rejects a submission if the row changed after the form was rendered.
 
-    The template has to render the form's hidden fields.
+    List it before `ModelForm`. The error is a non-field error with the code "conflict". The
+    template must render the form's hidden fields.
     """
 
     instance: Any
@@ -48,13 +56,16 @@ class VersionedFormMixin:
                 "has no version. Make the model a subclass of VersionedModel, or remove the mixin."
             )
         self._pk = self.instance.pk  # validation changes an editable primary key
-        self.fields[SHOWN] = ShownStateField()
+        self.fields[VERSION_FIELD] = DisplayedStateField()
         if not self.instance._state.adding:
             shown = {"version": self.instance.version, "at": datetime.now(UTC).timestamp()}
-            self.initial[SHOWN] = signing.dumps(shown, salt=self._salt())
+            self.initial[VERSION_FIELD] = signing.dumps(shown, salt=self._salt())
 
     def full_clean(self) -> None:
-        """Validate the form, and compare the version that it showed with the row's."""
+        """Validate the form.
+
+        Add a conflict error if the row's version has changed since the form was rendered.
+        """
         form: Any = self
         own: Any = super()
         # Not in clean(): a subclass that overrides it without super() would lose the check.
@@ -63,14 +74,17 @@ class VersionedFormMixin:
             return
         if form.empty_permitted and not form.has_changed():
             return
-        shown = self._shown()
+        shown = self._displayed_state()
         if shown is None:
-            self._refuse("This page does not say which version it shows: open it again.")
+            self._add_conflict(
+                "The form does not include a valid version. Open the page again and repeat your "
+                "changes."
+            )
         elif not shown["version"] == self.instance.version == self._stored_version():
-            self._refuse(self.conflict_message(datetime.fromtimestamp(shown["at"], UTC)))
+            self._add_conflict(self.conflict_message(datetime.fromtimestamp(shown["at"], UTC)))
 
     def save(self, commit: bool = True) -> Any:
-        """As Django's. Raises ConflictError if the row was changed after the form was validated.
+        """Save the form. Raises ConflictError if the row was changed after the form was validated.
 
         The form then has the conflict among its errors, and can be rendered again.
         """
@@ -87,30 +101,30 @@ class VersionedFormMixin:
         """Add the conflict to the form's errors, unless it is there already."""
         form: Any = self
         if not form.has_error(NON_FIELD_ERRORS, CONFLICT):
-            self._refuse(self.conflict_message(datetime.now(UTC)))
+            self._add_conflict(self.conflict_message(datetime.now(UTC)))
 
     def conflict_message(self, opened_at: datetime) -> str:
         """Return the text of the error for a form that was rendered at `opened_at`."""
         return conflict_message(self.instance)
 
-    def _refuse(self, message: str) -> None:
+    def _add_conflict(self, message: str) -> None:
         form: Any = self
         form.add_error(None, forms.ValidationError(message, code=CONFLICT))
         # A formset ignores the errors of a form that is marked for deletion, and deletes the row.
         if DELETION_FIELD_NAME in self.cleaned_data:
             self.cleaned_data[DELETION_FIELD_NAME] = False
 
-    def _shown(self) -> dict[str, Any] | None:
+    def _displayed_state(self) -> dict[str, Any] | None:
         try:
             shown: dict[str, Any] = signing.loads(
-                self.cleaned_data.get(SHOWN) or "", salt=self._salt()
+                self.cleaned_data.get(VERSION_FIELD) or "", salt=self._salt()
             )
         except signing.BadSignature:
             return None
         return shown
 
     def _stored_version(self) -> int | None:
-        """Return the primary database's version: the instance may come from a lagging replica."""
+        """Return the row's version in the primary database, since a replica may lag."""
         using = router.db_for_write(type(self.instance), instance=self.instance)
         if using == self.instance._state.db:
             return int(self.instance.version)
@@ -122,12 +136,15 @@ class VersionedFormMixin:
 
 
 class VersionedUpdateMixin:
-    """Put it before `UpdateView`. The form carries the version, and a conflict is a form error."""
+    """An `UpdateView` mixin that shows a concurrent edit as a form error.
+
+    List it before `UpdateView`.
+    """
 
     def get_form_class(self) -> Any:
         """Return the view's form class with `VersionedFormMixin`."""
         own: Any = super()
-        return extend_form(own.get_form_class(), VersionedFormMixin, SHOWN)
+        return extend_form(own.get_form_class(), VersionedFormMixin, VERSION_FIELD)
 
     def form_valid(self, form: Any) -> HttpResponse:
         """Save the form, or render it again if the row was changed after it was validated."""

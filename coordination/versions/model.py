@@ -1,4 +1,4 @@
-"""`VersionedModel`: rows that refuse a writer who read an older version."""
+"""`VersionedModel`: rows that reject a write based on an older version."""
 
 from collections.abc import Sequence
 from importlib.util import find_spec
@@ -8,23 +8,28 @@ from django.core import checks
 from django.db import models, router
 from django.db.models.signals import class_prepared
 
-from coordination.connections.blocks import saving
-from coordination.connections.deadlines import writing
+from coordination.connections.django_db.atomic_blocks import guarded_save
+from coordination.connections.django_db.deadlines import atomic_with_deadline
 from coordination.exceptions import ConflictError
-from coordination.guarded_models import Assignment, keeps, unfiltered, unguarded_managers
-from coordination.guards import baselines, snapshots
+from coordination.guards import column_snapshots, last_read_state
 from coordination.guards.model import GuardedModel
+from coordination.guards.model_introspection import (
+    Assignment,
+    has_column,
+    unfiltered,
+    unguarded_managers,
+)
 from coordination.kernel.reprs import short_repr
-from coordination.versions import comparing, uncommitted
+from coordination.versions.client import uncommitted_versions, version_check
 from coordination.versions.fields import VersionField
 from coordination.versions.queryset import VersionedManager, VersionedQuerySet
 
 
 class VersionedModel(GuardedModel):
-    """A model whose rows count how often they were written. Nothing is locked.
+    """A model with optimistic locking: each write increments the row's version.
 
-    Of two who read the same version the first to save wins; the other gets ConflictError, reads
-    again and decides anew. Within `optimistic(…)` on a database store that happens by itself.
+    If two writers read the same version, the first to save wins. The other gets ConflictError and
+    must read the row again. Inside `optimistic(…)` on a database store, that retry is automatic.
     """
 
     version = VersionField(default=1, db_default=1, editable=False)
@@ -33,7 +38,7 @@ class VersionedModel(GuardedModel):
 
     _has_version = True
     _raw = False
-    """Whether `loaddata` is writing it right now."""
+    """Whether `loaddata` is saving the instance."""
 
     class Meta:
         abstract = True
@@ -41,13 +46,14 @@ class VersionedModel(GuardedModel):
         base_manager_name = "objects"
 
     def save(self, *args: Any, **kwargs: Any) -> None:
-        """As Django's, if the row still has the version this object was read with.
+        """Save the row if it still has the version that this instance was read with.
 
-        Raises ConflictError when it has moved on or is gone, InvalidArgument when this object was
-        read without its version. In both cases nothing was written, and the object is unchanged.
+        Raises ConflictError if the row was changed or deleted, and InvalidArgument if the instance
+        was read without its version. In both cases nothing is written and the instance is
+        unchanged.
         """
         using = kwargs.get("using") or router.db_for_write(type(self), instance=self)
-        with self._saving_to(using), saving(type(self), using, ConflictError):
+        with self._saving_to(using), guarded_save(type(self), using, ConflictError):
             super().save(*args, **kwargs)
 
     save.alters_data = True  # type: ignore[attr-defined]
@@ -55,14 +61,14 @@ class VersionedModel(GuardedModel):
     def delete(
         self, using: Any = None, keep_parents: bool = False, **kwargs: Any
     ) -> tuple[int, dict[str, int]]:
-        """As Django's, if the row still has the version this object was read with.
+        """Delete the row if it still has the version that this instance was read with.
 
-        Raises ConflictError when it has moved on or is gone.
+        Raises ConflictError if the row was changed or deleted.
         """
         using = using or router.db_for_write(type(self), instance=self)
-        with writing(using):
+        with atomic_with_deadline(using):
             if self.pk is not None:
-                comparing.bump(type(self), using, [self])
+                version_check.bump(type(self), using, [self])
             return super().delete(using=using, keep_parents=keep_parents, **kwargs)
 
     delete.alters_data = True  # type: ignore[attr-defined]
@@ -70,15 +76,19 @@ class VersionedModel(GuardedModel):
     def refresh_from_db(
         self, using: Any = None, fields: Any = None, from_queryset: Any = None
     ) -> None:
-        """As Django's. Reloading some fields never combines older values with a newer version."""
+        """Reload the instance.
+
+        Reloading only some `fields` does not advance the instance's version, because its other
+        fields may be stale.
+        """
         fields = None if fields is None else list(fields)
-        if not fields or comparing.FIELD in fields or comparing.FIELD not in self.__dict__:
+        if not fields or version_check.FIELD in fields or version_check.FIELD not in self.__dict__:
             super().refresh_from_db(using, fields, from_queryset)
-            if fields and comparing.FIELD in fields:
-                uncommitted.note_loaded(self)
+            if fields and version_check.FIELD in fields:
+                uncommitted_versions.note_loaded(self)
             return
         version = self.version
-        fields.append(comparing.FIELD)
+        fields.append(version_check.FIELD)
         super().refresh_from_db(using, fields, from_queryset)
         if self.version < version and using is None:  # the replica is lagging
             primary = router.db_for_write(type(self), instance=self)
@@ -88,26 +98,35 @@ class VersionedModel(GuardedModel):
 
     @classmethod
     def from_db(cls, db: Any, field_names: Any, values: Any, *args: Any, **kwargs: Any) -> Self:
-        """As Django's."""
+        """Create an instance from a database row, as Django does.
+
+        If the version field is deferred, or was written by a transaction that is still open, also
+        record the data that a later `save()` needs to detect a conflict.
+        """
         instance = super().from_db(db, field_names, values, *args, **kwargs)
-        if comparing.FIELD not in instance.__dict__:
+        if version_check.FIELD not in instance.__dict__:
             # If the version is loaded later, the next save checks that it belongs to these values.
-            baselines.of(instance).snapshot = snapshots.take(zip(field_names, values, strict=False))
-        uncommitted.note_loaded(instance)
+            last_read_state.of(instance).snapshot = column_snapshots.take(
+                zip(field_names, values, strict=False)
+            )
+        uncommitted_versions.note_loaded(instance)
         return instance
 
     @classmethod
     def check(cls, **kwargs: Any) -> list[checks.CheckMessage]:
-        """Also: no manager of it writes without moving the version."""
+        """Run Django's checks, and check that every manager's writes increment the version."""
         return [
             *super().check(**kwargs),
             *unguarded_managers(
-                cls, VersionedQuerySet, fault="writes without moving the version", id="concord.E031"
+                cls,
+                VersionedQuerySet,
+                problem="writes without incrementing the version",
+                id="concord.E031",
             ),
         ]
 
-    # Where Django writes one table. `loaddata` calls `save_base(raw=True)` past `save`, so this is
-    # the place that nothing gets around.
+    # Django calls this for each table that it writes. `loaddata` skips `save` and calls
+    # `save_base(raw=True)`, so this is the only hook that every save passes through.
 
     def _save_table(
         self,
@@ -124,11 +143,11 @@ class VersionedModel(GuardedModel):
             updated = table._save_table(raw, cls, force_insert, force_update, using, update_fields)
         finally:
             del self._raw
-        if not updated and keeps(cls, comparing.FIELD):
-            uncommitted.note_inserted([self], using)
+        if not updated and has_column(cls, version_check.FIELD):
+            uncommitted_versions.note_inserted([self], using)
         return bool(updated)
 
-    # `returning`: Django 6 names the fields it wants back, and `_update` answers with rows.
+    # `returning`: Django 6 passes the fields to return, and `_update` then returns rows.
     def _do_update(  # type: ignore[override]
         self,
         base_qs: Any,
@@ -142,37 +161,38 @@ class VersionedModel(GuardedModel):
         model = base_qs.model
         table: Any = super()
         rest = (update_fields, forced_update, *returning)
-        if not keeps(model, comparing.FIELD):
+        if not has_column(model, version_check.FIELD):
             written = table._do_update(base_qs, using, pk_val, values, *rest)
-            if not written and self._lost_parent(model, using, comparing.FIELD):
-                version = comparing.version_read(self, using)
-                raise comparing.conflict(type(self), using, self.pk, version=version)
+            if not written and self._lost_parent(model, using, version_check.FIELD):
+                version = version_check.version_read(self, using)
+                raise version_check.conflict(type(self), using, self.pk, version=version)
             return written
         rows = unfiltered(base_qs, using)
         if self._raw:
-            uncommitted.note_updated(model, using)
+            uncommitted_versions.note_updated(model, using)
             return table._do_update(
-                rows, using, pk_val, comparing.overwriting(model, values), *rest
+                rows, using, pk_val, version_check.overwriting(model, values), *rest
             )
         if not self._was_read(using) and not forced_update:
-            # An object made with the key of a row: overwriting what it never read is no update.
+            # The instance was built with a primary key. It must not overwrite a row that it never
+            # read.
             if not models.QuerySet(model, using=using).filter(pk=pk_val).exists():
                 return None
             raise ConflictError(
-                f"{model._meta.label} {short_repr(pk_val)} exists already and was not read: get "
-                "it, and save that.",
+                f"{model._meta.label} {short_repr(pk_val)} exists already, and this instance was "
+                "not read from it. Load the row and save that instance.",
                 name=f"{model._meta.label} {short_repr(pk_val)}",
                 store=using,
                 reason="it was not read",
             )
-        version = comparing.version_read(self, using)
-        others = [each for each in values if each[0].name != comparing.FIELD]
-        following = (model._meta.get_field(comparing.FIELD), None, version + 1)
-        rows = rows.filter(**{comparing.FIELD: version})
+        version = version_check.version_read(self, using)
+        others = [each for each in values if each[0].name != version_check.FIELD]
+        following = (model._meta.get_field(version_check.FIELD), None, version + 1)
+        rows = rows.filter(**{version_check.FIELD: version})
         written = table._do_update(rows, using, pk_val, [*others, following], *rest)
         if not written:
-            raise comparing.conflict(model, using, pk_val, version=version)
-        uncommitted.advance(self, using, version=version)
+            raise version_check.conflict(model, using, pk_val, version=version)
+        uncommitted_versions.advance(self, using, version=version)
         return written
 
 

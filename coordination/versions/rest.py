@@ -9,12 +9,12 @@ from rest_framework import exceptions, serializers, status
 from rest_framework.fields import SkipField
 
 from coordination.exceptions import ConflictError
-from coordination.guards.baselines import is_versioned
-from coordination.versions.comparing import FIELD
+from coordination.guards.last_read_state import is_versioned
+from coordination.versions.client.version_check import FIELD
 from coordination.versions.fields import SubmittedVersion, VersionField
 
 _Integer: Any = getattr(serializers, "BigIntegerField", serializers.IntegerField)
-"""What REST framework itself uses for the column; older releases have only IntegerField."""
+"""REST framework's field class for a big integer. Older releases have only IntegerField."""
 
 
 class VersionConflict(exceptions.APIException, ConflictError):
@@ -61,9 +61,10 @@ class VersionSerializerField(_Integer):
 
 
 class VersionedSerializerMixin:
-    """Put it before `ModelSerializer`. Responses include `version`, and updates have to send it.
+    """A `ModelSerializer` mixin that includes `version` in responses and requires it in updates.
 
-    An update with a stale version gets HTTP 409, also if the row changes after the validation.
+    List it before `ModelSerializer`. An update with a stale version gets HTTP 409, even if the row
+    changes after validation.
     """
 
     def get_fields(self) -> dict[str, Any]:
@@ -81,13 +82,13 @@ class VersionedSerializerMixin:
         return fields
 
     def update(self, instance: Any, validated_data: dict[str, Any]) -> Any:
-        """As REST framework's. Raises VersionConflict instead of ConflictError."""
+        """Update the instance. Raises VersionConflict instead of ConflictError."""
         own: Any = super()
         with _as_http_conflict():
             return own.update(instance, validated_data)
 
     def save(self, **kwargs: Any) -> Any:
-        """As REST framework's. Also covers a serializer that has its own `update()`."""
+        """Save the instance. Raises VersionConflict even if the serializer overrides `update()`."""
         own: Any = super()
         with _as_http_conflict():
             return own.save(**kwargs)

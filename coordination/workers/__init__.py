@@ -1,1 +1,3 @@
-"""Who works: what Celery workers, observers, sweepers and flushers tell of themselves."""
+"""Heartbeats of workers and `concord` processes, Celery queue lengths, and shared beat
+schedulers.
+"""

@@ -1,9 +1,9 @@
-"""Celery beat in any number: of those that run, one sends each run of a periodic task.
+"""A Celery beat scheduler that can run in several processes and still sends each run once.
 
-Celery's own scheduler remembers in a file of its own when a task ran last. So a second beat sends
-everything a second time, and while the only one is away nothing is sent. Here that moment is a
-counter, which all of them read before a run and write after it, and nobody has to be elected: who
-comes first sends.
+Celery's default scheduler stores each task's last run in a local file. A second beat would send
+every task twice, and nothing is sent while the only beat is down. This scheduler stores the last
+run in a Concord counter, which each beat checks before sending and updates afterwards. There is no
+leader election: the first beat to get the task's lock sends it.
 """
 
 from __future__ import annotations
@@ -18,113 +18,141 @@ from celery.beat import Scheduler, SchedulingError
 from celery.exceptions import OperationalError
 from celery.utils.time import maybe_make_aware
 
-from coordination import conf, counter, lock
+from coordination import conf
+from coordination.counters.api import counter
 from coordination.exceptions import CoordinationError
 from coordination.kernel.names import NAME_BYTES_MAX
+from coordination.locks.api import lock
 
 logger = logging.getLogger(__name__)
 
-Entry = Any
-"""A `celery.beat.ScheduleEntry`, whose name and last run its stubs take to be missing at times."""
+ScheduleEntry = Any
+"""Stands for `celery.beat.ScheduleEntry` in type hints.
+
+It is `Any` because Celery's type stubs declare `name` and `last_run_at` as optional.
+"""
 
 _EPOCH, _MS = datetime(1970, 1, 1, tzinfo=UTC), timedelta(milliseconds=1)
-PAUSE_S = 1.0
-"""Until a store that was away is asked again."""
-SENDING_S = 10
-"""How long one that stopped in the middle of a run keeps the others from it."""
+RETRY_S = 1.0
+"""How long to wait before retrying after an error."""
+SEND_LOCK_TTL_S = 10
+"""The TTL of the send lock: how long a beat that dies while sending blocks the others."""
 
 
 class SharedScheduler(Scheduler):
-    """Sends what `beat_schedule` says, together with every other beat that has this scheduler.
+    """Sends the tasks in `beat_schedule`, coordinating with every other beat that uses this
+    scheduler.
 
-    While the store does not answer nothing is sent: another one may just have done it.
+    Nothing is sent while the store is unreachable, because another beat may just have sent the
+    task.
     """
 
-    away: ClassVar[tuple[type[Exception], ...]] = (CoordinationError, OperationalError)
-    """What is raised while the store or the broker is away."""
+    outage_errors: ClassVar[tuple[type[Exception], ...]] = (CoordinationError, OperationalError)
+    """The errors of a store or broker outage, which are logged without a traceback."""
+    away = outage_errors
+    """The former name of `outage_errors`."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
-        """As Celery makes it; the store is asked by the first `tick`."""
-        self._known: dict[str, Any] = {}  # of each task its last run, as the store told
-        self._waits = False
+        """Create the scheduler. The first `tick` contacts the store."""
+        self._last_runs: dict[str, Any] = {}  # each task's last run, as read from the store
+        self._is_paused = False
         super().__init__(*args, **kwargs)
 
     def merge_inplace(self, b: Any) -> None:
-        """Take the entries of `beat_schedule`, beside Celery's own for deleting old results."""
+        """Load the entries of `beat_schedule`, without dropping Celery's built-in task that deletes
+        old task results.
+        """
         super().merge_inplace(b)
-        # It has thrown that away again, which only Celery's default scheduler makes good.
+        # Merging drops that entry, and only Celery's default scheduler adds it back.
         self.install_default_entries(self.schedule)
 
     def tick(self, *args: Any, **kwargs: Any) -> float:
-        """Send a task that is due; returns in how many seconds to look again."""
+        """Send a task that is due. Return the seconds until the next tick."""
         try:
-            entries: tuple[Entry, ...] = tuple(self.schedule.values())
+            entries: tuple[ScheduleEntry, ...] = tuple(self.schedule.values())
             for entry in entries:
-                if entry.name not in self._known:
-                    self._known[entry.name] = self._recall(entry)
-                    self._heap = None  # so that Celery orders them anew
+                if entry.name not in self._last_runs:
+                    self._last_runs[entry.name] = self._load_last_run(entry)
+                    self._heap = None  # makes Celery sort the entries again
             delay = super().tick(*args, **kwargs)
         except Exception as error:
-            self._known.clear()
-            if not self._waits:
-                expected = isinstance(error, self.away)
-                logger.warning("periodic tasks wait: %s", error, exc_info=not expected)
-            self._waits = True
-            return PAUSE_S
-        self._waits = False
+            self._last_runs.clear()
+            if not self._is_paused:
+                expected = isinstance(error, (*self.outage_errors, *self.away))
+                logger.warning(
+                    "Periodic tasks are paused until this error clears: %s",
+                    error,
+                    exc_info=not expected,
+                )
+            self._is_paused = True
+            return RETRY_S
+        self._is_paused = False
         return delay
 
-    def apply_entry(self, entry: Entry, producer: Any = None) -> None:
-        """Send it, unless another beat has done so."""
-        if entry.name not in self._known:
-            return  # it was added in this very tick; the next one begins it
-        known = self._known.pop(entry.name)
-        with lock(name_of(entry.name), ttl=SENDING_S, wait=2 * SENDING_S):
-            if not self._is_last(entry, known):
+    def apply_entry(self, entry: ScheduleEntry, producer: Any = None) -> None:
+        """Send a periodic task that is due, unless another beat process has already sent it for
+        this due time.
+        """
+        if entry.name not in self._last_runs:
+            return  # it was added during this tick; the next tick loads it
+        last_run = self._last_runs.pop(entry.name)
+        with lock(shared_name(entry.name), ttl=SEND_LOCK_TTL_S, wait=2 * SEND_LOCK_TTL_S):
+            if not self._is_unsent(entry, last_run):
                 return
             super().apply_entry(entry, producer=producer)
-            if "producer" in self.__dict__:  # else the broker is away
-                self._known[entry.name] = self._tell(entry)
+            if "producer" in self.__dict__:  # otherwise the broker is down and nothing was sent
+                self._last_runs[entry.name] = self._save_last_run(entry)
 
-    def apply_async(self, entry: Entry, *args: Any, **kwargs: Any) -> Any:
-        """Send it. While the broker is away it stays due, which Celery's own scheduler forgets."""
+    def apply_async(self, entry: ScheduleEntry, *args: Any, **kwargs: Any) -> Any:
+        """Send a periodic task to the broker.
+
+        If the broker is down, the task stays due and is sent later, unlike in Celery's own
+        scheduler.
+        """
         try:
             return super().apply_async(entry, *args, **kwargs)
         except SchedulingError as error:
-            away: tuple[Any, ...] = (
+            connection_errors: tuple[Any, ...] = (
                 OperationalError,
                 *self.connection.recoverable_connection_errors,
             )
-            if isinstance(error.__context__, away):
-                # The next tick waits until there is a broker again, as the first did.
+            if isinstance(error.__context__, connection_errors):
+                # The next tick then waits for a broker connection, as the first tick did.
                 del self.producer
             raise
 
-    def _is_last(self, entry: Entry, known: Any) -> bool:
-        """Whether it has not run since.
+    def _is_unsent(self, entry: ScheduleEntry, last_run: Any) -> bool:
+        """Return whether no other beat process has sent the task since `last_run`.
 
-        This is asked by a write: where none is taken, nobody could tell that it was sent, and it
-        would be sent again and again.
+        The check compares `last_run` with the shared counter, and is deliberately a write
+        (compare-and-set) so that it fails on a read-only store. Otherwise the task would be sent
+        repeatedly, because its run could not be recorded.
         """
-        return counter(name_of(entry.name)).compare_and_set(known, known)
+        return counter(shared_name(entry.name)).compare_and_set(last_run, last_run)
 
-    def _recall(self, entry: Entry) -> Any:
-        """Let an entry begin where the others are; returns its last run."""
-        now, ran = maybe_make_aware(entry.default_now()), counter(name_of(entry.name))
-        # One that has never run counts from the moment at which it was first seen.
-        ran.compare_and_set(0, _ms(now))
-        known = ran.get()
-        entry.last_run_at = not_ahead(entry, (_EPOCH + known * _MS).astimezone(now.tzinfo))
-        return known
+    def _load_last_run(self, entry: ScheduleEntry) -> Any:
+        """Set `entry.last_run_at` from the counter that all beat processes share.
 
-    def _tell(self, entry: Entry) -> Any:
-        """Let the others know that it has run; returns that run."""
-        begun: Entry = self.schedule[entry.name]
-        return counter(name_of(entry.name)).set(_ms(maybe_make_aware(begun.last_run_at)))
+        Return the counter's value, which is the time of the task's last run in epoch milliseconds.
+        """
+        now, stored = maybe_make_aware(entry.default_now()), counter(shared_name(entry.name))
+        # A task that has never run counts from the time at which a beat first loaded it.
+        stored.compare_and_set(0, _ms(now))
+        last_run = stored.get()
+        entry.last_run_at = clamp_to_now(entry, (_EPOCH + last_run * _MS).astimezone(now.tzinfo))
+        return last_run
+
+    def _save_last_run(self, entry: ScheduleEntry) -> Any:
+        """Write the time of the task's latest run to the counter that all beat processes share.
+
+        Return the counter's new value, in epoch milliseconds.
+        """
+        next_entry: ScheduleEntry = self.schedule[entry.name]
+        return counter(shared_name(entry.name)).set(_ms(maybe_make_aware(next_entry.last_run_at)))
 
 
-def name_of(task: str) -> str:
-    """Of the counter that holds when a periodic task ran last, and of the lock for sending it."""
+def shared_name(task: str) -> str:
+    """Return the name of a periodic task's last-run counter and of its send lock."""
     name = f"celery-beat:{conf.current().node}:{quote(task, safe=':/@+')}"
     if len(name) <= NAME_BYTES_MAX:
         return name
@@ -132,10 +160,10 @@ def name_of(task: str) -> str:
     return f"{name[: NAME_BYTES_MAX - len(digest) - 1]}:{digest}"
 
 
-def not_ahead(entry: Entry, moment: datetime) -> datetime:
-    """That moment, or now: who wrote it may have had a clock that is ahead.
+def clamp_to_now(entry: ScheduleEntry, moment: datetime) -> datetime:
+    """Return `moment`, or the current time if `moment` is in the future.
 
-    Otherwise nothing would run until then.
+    A beat with a fast clock may have stored it, and the task would not run until then.
     """
     # Datetimes of one zone compare by wall clock, which repeats when daylight saving ends.
     moments = maybe_make_aware(moment), maybe_make_aware(entry.default_now())

@@ -1,4 +1,6 @@
-"""The same for the schedules that django-celery-beat keeps in the database (`beat` says what)."""
+"""The shared scheduler of `coordination.workers.beat`, for django-celery-beat's database
+schedules.
+"""
 
 from __future__ import annotations
 
@@ -11,41 +13,47 @@ from django.db.models import F
 from django.utils import timezone
 from django_celery_beat.schedulers import DatabaseScheduler, ModelEntry
 
-from coordination.connections.renewing import close_old_connections
-from coordination.datetimes import for_database, instants
-from coordination.workers.beat import SharedScheduler, not_ahead
+from coordination.connections.django_db.lifecycle import close_old_connections
+from coordination.runtime.datetimes import for_database, instants
+from coordination.workers.beat import SharedScheduler, clamp_to_now
 
 
 class RowEntry(ModelEntry):
-    """A periodic task as its row was read."""
+    """A schedule entry read from a `PeriodicTask` row."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
-        """As django-celery-beat makes it."""
+        """Create the entry, and correct the time of its last run.
+
+        A naive local time is made aware. A future time, stored by a beat with a fast clock, becomes
+        the current time.
+        """
         super().__init__(*args, **kwargs)
         last_run: datetime = self.model.last_run_at
         if _is_local(last_run):
-            # django-celery-beat would take it for UTC. In the repeated hour, assuming the later
-            # time can delay a run, but never repeats one.
+            # django-celery-beat would treat this naive local time as UTC. If it is ambiguous
+            # because daylight saving ended, assume the later time: that can delay a run, but never
+            # repeats one.
             now, candidates = datetime.now(UTC), instants(last_run)
             last_run = max((each for each in candidates if each <= now), default=now)
-        self.last_run_at = not_ahead(self, last_run)
+        self.last_run_at = clamp_to_now(self, last_run)
 
 
 class SharedDatabaseScheduler(SharedScheduler, DatabaseScheduler):
-    """Sends what the table of periodic tasks says, together with every other beat that does so.
+    """Sends the tasks in django-celery-beat's table, coordinating with every other such beat.
 
-    Each run is written to the row at once; django-celery-beat's own scheduler does that minutes
-    later, and so does not see what another one has sent.
+    Each run is saved to its row at once. django-celery-beat's own scheduler saves it minutes later,
+    so it cannot see what another beat has sent.
     """
 
     Entry = RowEntry
-    away = (*SharedScheduler.away, DatabaseError)
+    outage_errors = (*SharedScheduler.outage_errors, DatabaseError)
+    away = outage_errors
     _last_timestamp: datetime | None = None
 
     def schedule_changed(self) -> bool:
-        """Whether anybody has changed a row since this was asked last.
+        """Return whether any periodic task has changed since the last call.
 
-        Raises what the database raises; django-celery-beat logs a traceback each time it is asked.
+        Database errors propagate, whereas django-celery-beat would log a traceback on every call.
         """
         close_old_connections()
         before, now = self._last_timestamp, self.Changes.last_change()
@@ -53,14 +61,17 @@ class SharedDatabaseScheduler(SharedScheduler, DatabaseScheduler):
         return bool(now and before and now != before)
 
     def reserve(self, entry: Any) -> Any:
-        """Go on to its next run; the row is written when this one is sent."""
-        self._schedule[entry.name] = begun = next(entry)
-        return begun
+        """Advance a schedule entry to its next run, in memory only.
 
-    def _is_last(self, entry: Any, known: Any) -> bool:
-        if known is None:  # it was deleted or disabled
+        The entry's `PeriodicTask` row is updated only when the task is actually sent.
+        """
+        self._schedule[entry.name] = next_entry = next(entry)
+        return next_entry
+
+    def _is_unsent(self, entry: Any, last_run: Any) -> bool:
+        if last_run is None:  # the task was deleted or disabled
             return False
-        enabled, ran_at = known
+        enabled, ran_at = last_run
         row = self._row(entry).filter(enabled=enabled)
         if ran_at is not None and _is_local(ran_at):
             stored = [for_database(each, using=row.db) for each in instants(ran_at)]
@@ -69,16 +80,16 @@ class SharedDatabaseScheduler(SharedScheduler, DatabaseScheduler):
             row = row.filter(last_run_at=ran_at)
         return bool(row.update(enabled=enabled))
 
-    def _recall(self, entry: Any) -> Any:
+    def _load_last_run(self, entry: Any) -> Any:
         row = self._row(entry).filter(enabled=True).first()
         if row is None:
             self._schedule.pop(entry.name)
             return None
-        told = row.enabled, row.last_run_at
+        last_run = row.enabled, row.last_run_at
         self._schedule[entry.name] = self.Entry(row, app=self.app)
-        return told
+        return last_run
 
-    def _tell(self, entry: Any) -> Any:
+    def _save_last_run(self, entry: Any) -> Any:
         row, ran_at = self._row(entry), entry.model.last_run_at
         if timezone.is_aware(ran_at):
             ran_at = for_database(ran_at, using=row.db)
@@ -90,5 +101,8 @@ class SharedDatabaseScheduler(SharedScheduler, DatabaseScheduler):
 
 
 def _is_local(moment: datetime) -> bool:
-    """Return whether a time from a row is naive in TIME_ZONE, as it is with USE_TZ = False."""
+    """Return whether a `PeriodicTask` timestamp is a naive datetime in the local `TIME_ZONE`.
+
+    That is the case with `USE_TZ = False`, unless `DJANGO_CELERY_BEAT_TZ_AWARE` is False.
+    """
     return timezone.is_naive(moment) and getattr(settings, "DJANGO_CELERY_BEAT_TZ_AWARE", True)

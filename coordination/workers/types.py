@@ -1,4 +1,4 @@
-"""What a process tells of itself, and how it is written down. Pure."""
+"""The status that a process sends with its heartbeat. Field names are stored JSON keys."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from enum import StrEnum
 from typing import Any, Final
 
 SILENT_MS: Final = 10_000
-"""A process tells every second or two that it is there; after so long a silence it may be gone."""
+"""A process without a heartbeat for this long may be dead."""
 
 
-class Kind(StrEnum):
-    """What a process is there for: the command that began it."""
+class ProcessKind(StrEnum):
+    """The type of a process, named after the command that started it."""
 
     WORKER = "worker"
     OBSERVE = "observe"
@@ -23,62 +23,66 @@ class Kind(StrEnum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Job:
-    """One task that runs."""
+class RunningTask:
+    """A task that a worker is running."""
 
     task: str
     gid: str = ""
-    """Of the transaction that it is about, if it is about one."""
+    """The id of the distributed transaction that the task belongs to, if any."""
     ms: int = 0
-    """For how long it has run."""
+    """How long the task has been running."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Report:
-    """How a process stands. Lengths of time alone: no two clocks have to agree."""
+class ProcessStatus:
+    """The status of a process. It holds only durations, so clocks do not have to agree."""
 
-    kind: Kind
+    kind: ProcessKind
     host: str
     pid: int
     up_ms: int
     queues: tuple[str, ...] = ()
     slots: int = 0
-    """How many tasks it can run at once."""
+    """The number of tasks that the process can run at once."""
     busy: int = 0
-    """How many it runs."""
+    """The number of tasks that the process is running."""
     held: int = 0
-    """How many messages it has taken and not begun."""
+    """The number of messages that the process has prefetched but not started."""
     rate: float = 0.0
-    """Tasks it began a second, since its last report."""
-    jobs: tuple[Job, ...] = ()
-    """Some of those that run, the longest first."""
+    """Tasks started per second since the last report."""
+    jobs: tuple[RunningTask, ...] = ()
+    """Some of the running tasks, longest first."""
 
     def text(self) -> str:
-        """As it is written down."""
+        """Serialize the status as JSON."""
         return json.dumps(asdict(self), separators=(",", ":"))
 
     @classmethod
-    def read(cls, text: str | bytes) -> Report:
-        """From its text; words of later versions are passed over."""
-        said = json.loads(text)
-        jobs = tuple(Job(**_known(Job, job)) for job in said.get("jobs", ()))
-        rest = {"kind": Kind(said["kind"]), "queues": tuple(said.get("queues", ())), "jobs": jobs}
-        return cls(**_known(cls, said) | rest)
+    def read(cls, text: str | bytes) -> ProcessStatus:
+        """Parse a status from JSON, ignoring fields that newer versions added."""
+        data = json.loads(text)
+        jobs = tuple(RunningTask(**_known_fields(RunningTask, job)) for job in data.get("jobs", ()))
+        rest = {
+            "kind": ProcessKind(data["kind"]),
+            "queues": tuple(data.get("queues", ())),
+            "jobs": jobs,
+        }
+        return cls(**_known_fields(cls, data) | rest)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Heard:
-    """The last word of a process, and how long ago it came."""
+class LastHeartbeat:
+    """The latest heartbeat of a process, and its age."""
 
     name: str
     ago_ms: int
-    report: Report
+    report: ProcessStatus
 
     @property
     def is_silent(self) -> bool:
-        """Whether it may be gone."""
+        """Whether the heartbeat is so old that the process may be dead."""
         return self.ago_ms > SILENT_MS
 
 
-def _known(form: type[Any], said: Mapping[str, Any]) -> dict[str, Any]:
-    return {word: value for word, value in said.items() if word in form.__dataclass_fields__}
+def _known_fields(cls: type[Any], data: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in data.items() if name in cls.__dataclass_fields__}

@@ -1,1 +1,1 @@
-"""One reader of the feed for each web process, and what it keeps in memory for its sockets."""
+"""Live page updates: one event reader per web process, its shared state, and the WebSockets."""

@@ -1,8 +1,10 @@
-"""The feed of one web process: one reader, one memory, any number of sockets.
+"""The hub that reads the event feed once per web process and shares it among all WebSockets.
 
-Cost follows the events and the distinct filters on screen, not the viewers. The hub lives while a
-socket is open: the first starts it, the last stops it. A gap in the stream is filled from the event
-log; another epoch, a gap too large, or a lost Redis make every socket start again from the records.
+The cost grows with the number of events and of distinct filters, not with the number of viewers.
+The first socket starts the hub and the last one stops it. Events missing from the Redis stream are
+read from the event log. If the stream was lost (its epoch changed) or too many events are missing,
+every socket is resynchronized from the database. While Redis is unavailable, the hub polls the
+event log.
 """
 
 from __future__ import annotations
@@ -10,235 +12,273 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from functools import partial
+from typing import Protocol
 from weakref import WeakKeyDictionary
 
 from coordination.exceptions import CoordinationError
-from dashboard.clock import now_ms
-from dashboard.events import EventRow, FeedItem
-from dashboard.feed import stream
-from dashboard.feed.asking import ask
-from dashboard.feed.board import COUNTED, WHOLE, Board
-from dashboard.feed.shelf import Shelf
-from dashboard.limits import (
-    BOARD_S,
+
+from ..event_log import queries as event_queries
+from ..event_log.rows import EventRow
+from ..format.timestamps import now_ms
+from ..limits import (
     CATCH_UP_EVENTS,
     FEED_LINES,
-    IDLE_BOARD_S,
+    HEALTH_POLL_S,
+    IDLE_STATS_POLL_S,
+    RECENT_EVENTS,
     RECORDS_POLL_S,
-    RING_EVENTS,
     SESSION_CHECK_S,
+    STATS_POLL_S,
 )
-from dashboard.queries import history
-from dashboard.sessions import refusals
-
-if TYPE_CHECKING:
-    from dashboard.feed.subscriber import Subscriber
+from . import stream_reader
+from .items import FeedItem
+from .polled_stats import COUNT_QUERIES, DOCUMENT_QUERIES, PolledStats
+from .polled_status import PolledStatus
+from .session_checks import unauthorized_sessions
+from .thread_pool import run_query
+from .view_registry import ViewRegistry
 
 logger = logging.getLogger(__name__)
 
-WATCHED = frozenset({"overview", *COUNTED, *WHOLE})
-"""Topics with figures that are read on the timer."""
+POLLED_TOPICS = frozenset({"overview", *COUNT_QUERIES, *DOCUMENT_QUERIES})
+"""The WebSocket topics that include statistics which the hub polls from the database."""
 
 
-class Hub:
-    """Everything the sockets of one event loop share."""
+class HubSubscriber(Protocol):
+    """The interface through which `FeedHub` notifies, resynchronizes and closes one WebSocket."""
+
+    session_key: str
+    user_key: str
+    dirty: asyncio.Event
+
+    @property
+    def topics(self) -> Collection[str]:
+        """The names of the subscribed topics."""
+
+    def resync_all(self, reason: str) -> None:
+        """Send a new snapshot of every topic."""
+
+    def close_with(self, code: int) -> None:
+        """Close the socket with `code`."""
+
+
+class FeedHub:
+    """The feed state that all sockets of one event loop share."""
 
     def __init__(self) -> None:
         self.seq = 0
         self.epoch = ""
         self.lag_ms: int | None = None
-        self.blind = False
-        """Neither stream nor records answer: pages must say that they are stale."""
-        self.ring: deque[EventRow] = deque(maxlen=RING_EVENTS)
-        self.board = Board()
-        self.shelf = Shelf()
-        self.subscribers: set[Subscriber] = set()
-        self._stream = stream.Stream()
+        self.stale = False
+        """True while neither Redis nor the database can be read. Pages then show as stale."""
+        self.recent_events: deque[EventRow] = deque(maxlen=RECENT_EVENTS)
+        self.stats = PolledStats()
+        self.status = PolledStatus()
+        self.registry = ViewRegistry()
+        self.subscribers: set[HubSubscriber] = set()
+        self._stream = stream_reader.FeedStream()
         self._tasks: list[asyncio.Task[None]] = []
-        self._looked_at = asyncio.Event()
+        self._poll_requested = asyncio.Event()
         self._ready = asyncio.Event()
 
     @property
     def ready(self) -> bool:
-        """Whether it has read the records once."""
+        """Whether the hub has loaded its initial state from the database."""
         return self._ready.is_set()
 
-    # --- Sockets come and go ---------------------------------------------------------------------
+    # Lifecycle
 
     def start(self) -> None:
-        """Begin to read."""
+        """Start the hub's background tasks."""
         loops: dict[str, Callable[[], Awaitable[None]]] = {
             "feed-reader": self._read,
-            "feed-board": self._keep_board,
-            "feed-clock": self._keep_time,
+            "feed-board": self._poll_stats,
+            "feed-freshness": partial(self._poll_status, self.status.refresh_freshness),
+            "feed-health": partial(self._poll_status, self.status.refresh_health),
+            "feed-clock": self._run_ticks,
             "feed-sessions": self._check_sessions,
         }
         self._tasks = [
-            asyncio.create_task(_for_ever(name, run), name=name) for name, run in loops.items()
+            asyncio.create_task(_run_forever(name, run), name=name) for name, run in loops.items()
         ]
 
     async def stop(self) -> None:
-        """End the tasks and close the connection."""
+        """Cancel the background tasks and close the Redis connection."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await self._stream.aclose()
 
-    async def opened(self) -> Shelf:
-        """What is shown, once the records were read."""
+    async def wait_until_loaded(self) -> ViewRegistry:
+        """Wait until the hub has loaded its initial state, then return the `ViewRegistry` with the
+        open pages' data.
+        """
         await self._ready.wait()
-        return self.shelf
+        return self.registry
 
-    def look(self) -> None:
-        """Somebody opened a topic: read its figures now, not at the next turn of the clock."""
-        self._looked_at.set()
+    def request_poll(self) -> None:
+        """Poll the statistics immediately, because a socket has subscribed to a topic."""
+        self._poll_requested.set()
 
-    # --- Reading ---------------------------------------------------------------------------------
+    # Reading the feed
 
     async def _read(self) -> None:
-        """Follow the stream; while it is lost, follow the event log instead."""
+        """Read the Redis stream, and poll the event log while the stream is unavailable."""
         if not self._ready.is_set():
             await self._resync("")
         while True:
             try:
                 if not self._stream.exists:
-                    await self._follow_records()
+                    await self._poll_event_log()
                     continue
                 items = await self._stream.read(self.seq)
             except CoordinationError as error:
-                logger.warning("feed is away, records are read instead: %s", error)
-                await self._follow_records()
+                logger.warning(
+                    "The feed stream is unavailable; polling the event log instead: %s", error
+                )
+                await self._poll_event_log()
                 continue
-            self._see(blind=False)
+            self._set_stale(stale=False)
             if items:
-                await self._take(items)
+                await self._process(items)
             else:
-                await self._follow_records(wait=False)
+                await self._poll_event_log(wait=False)
 
-    async def _follow_records(self, *, wait: bool = True) -> None:
-        """One look at the event log; also finds what an idle stream will never say."""
+    async def _poll_event_log(self, *, wait: bool = True) -> None:
+        """Poll the event log once. This also finds events that never reached the stream."""
         try:
-            where = await stream.position()
+            position = await stream_reader.position()
         except Exception:
-            self._see(blind=True)
+            self._set_stale(stale=True)
             raise
-        self._see(blind=False)
-        if where.epoch != self.epoch or where.seq < self.seq:
+        self._set_stale(stale=False)
+        if position.epoch != self.epoch or position.seq < self.seq:
             await self._resync("epoch")
-        elif where.seq > self.seq:
+        elif position.seq > self.seq:
             await self._catch_up()
         if wait:
             await asyncio.sleep(RECORDS_POLL_S)
 
-    async def _take(self, items: Sequence[FeedItem]) -> None:
-        fresh = [item for item in items if item.event.seq > self.seq]
-        if any(item.epoch != self.epoch for item in fresh):
+    async def _process(self, items: Sequence[FeedItem]) -> None:
+        new_items = [item for item in items if item.event.seq > self.seq]
+        if any(item.epoch != self.epoch for item in new_items):
             await self._resync("epoch")
             return
-        if fresh and fresh[0].event.seq > self.seq + 1:
+        if new_items and new_items[0].event.seq > self.seq + 1:
             await self._catch_up()
-            fresh = [item for item in fresh if item.event.seq > self.seq]
-        self._apply(fresh)
+            new_items = [item for item in new_items if item.event.seq > self.seq]
+        self._apply(new_items)
 
     async def _catch_up(self) -> None:
-        items = await stream.from_records(self.seq, epoch=self.epoch)
-        begin = items[0].event.seq if items else self.seq + 1
-        if begin != self.seq + 1 or len(items) == CATCH_UP_EVENTS:
+        items = await stream_reader.items_from_event_log(self.seq, epoch=self.epoch)
+        first_seq = items[0].event.seq if items else self.seq + 1
+        if first_seq != self.seq + 1 or len(items) == CATCH_UP_EVENTS:
             await self._resync("gap")
         else:
             self._apply(items)
 
     def _apply(self, items: Iterable[FeedItem]) -> None:
-        now = now_ms()
+        now, as_of_ms = now_ms(), self.status.as_of_ms
         for item in items:
             self.seq = item.event.seq
             self.lag_ms = max(0, now - item.event.at_ms)
-            self.ring.append(item.event.brief())
-            self.shelf.take(item, now)
+            self.recent_events.append(item.event.brief())
+            self.registry.apply(item, as_of_ms)
         self._wake()
 
     async def _resync(self, reason: str) -> None:
-        """Start again from the records; sockets get `resync` and then whole topics."""
-        where = await stream.position()
-        self.seq, self.epoch = where.seq, where.epoch
-        latest = await ask(history.latest, FEED_LINES)
-        self.ring.clear()
-        self.ring.extend(event.brief() for event in latest)
-        await self.shelf.reload()
+        """Reload all state from the database, and send each socket a `resync` frame and new
+        snapshots.
+        """
+        await self.status.refresh_freshness()
+        position = await stream_reader.position()
+        self.seq, self.epoch = position.seq, position.epoch
+        latest = await run_query(event_queries.latest_events, FEED_LINES)
+        self.recent_events.clear()
+        self.recent_events.extend(event.brief() for event in latest)
+        await self.registry.reload()
         for subscriber in self.subscribers:
-            subscriber.start_over(reason)
+            subscriber.resync_all(reason)
         self._ready.set()
         self._wake()
 
-    def _see(self, *, blind: bool) -> None:
-        if self.blind != blind:
-            self.blind = blind
+    def _set_stale(self, *, stale: bool) -> None:
+        if self.stale != stale:
+            self.stale = stale
             self._wake()
 
     def _wake(self) -> None:
         for subscriber in self.subscribers:
             subscriber.dirty.set()
 
-    # --- Timers ----------------------------------------------------------------------------------
+    # Periodic tasks
 
-    async def _keep_board(self) -> None:
+    async def _poll_status(self, refresh: Callable[[], Awaitable[None]]) -> None:
+        while True:
+            await refresh()
+            self._wake()
+            await asyncio.sleep(HEALTH_POLL_S)
+
+    async def _poll_stats(self) -> None:
+        if self.status.freshness is None:
+            await self.status.refresh_freshness()
         while True:
             topics = {name for each in self.subscribers for name in each.topics}
-            await self.board.refresh(topics)
+            await self.stats.refresh(topics, self.status.as_of_ms)
             self._wake()
-            watched = topics & WATCHED
+            polled = topics & POLLED_TOPICS
             try:
-                async with asyncio.timeout(BOARD_S if watched else IDLE_BOARD_S):
-                    await self._looked_at.wait()
+                async with asyncio.timeout(STATS_POLL_S if polled else IDLE_STATS_POLL_S):
+                    await self._poll_requested.wait()
             except TimeoutError:
                 continue
-            self._looked_at.clear()
+            self._poll_requested.clear()
 
-    async def _keep_time(self) -> None:
+    async def _run_ticks(self) -> None:
         await self._ready.wait()
         while True:
-            if await self.shelf.tick(now_ms()):
+            if await self.registry.tick(self.status.as_of_ms):
                 self._wake()
             await asyncio.sleep(1)
 
     async def _check_sessions(self) -> None:
         while True:
             keys = {each.session_key for each in self.subscribers}
-            refused = await ask(refusals, keys) if keys else {}
+            close_codes = await run_query(unauthorized_sessions, keys) if keys else {}
             for subscriber in tuple(self.subscribers):
-                if subscriber.session_key in refused:
-                    subscriber.close_with(refused[subscriber.session_key])
+                if subscriber.session_key in close_codes:
+                    subscriber.close_with(close_codes[subscriber.session_key])
             await asyncio.sleep(SESSION_CHECK_S)
 
 
-async def _for_ever(name: str, run: Callable[[], Awaitable[None]]) -> None:
-    """A loop of the hub survives whatever fails below it: a database away is not its end."""
+async def _run_forever(name: str, run: Callable[[], Awaitable[None]]) -> None:
+    """Run one of the hub's loops, and restart it after any error, such as a database outage."""
     while True:
         try:
             await run()
         except Exception as error:  # noqa: BLE001 - the edge of a background task; it records
-            logger.warning("%s of the feed failed and begins anew: %r", name, error)
+            logger.warning("The feed task %s failed and will be restarted: %r", name, error)
             await asyncio.sleep(1)
 
 
-_hubs: WeakKeyDictionary[asyncio.AbstractEventLoop, Hub] = WeakKeyDictionary()
+_hubs: WeakKeyDictionary[asyncio.AbstractEventLoop, FeedHub] = WeakKeyDictionary()
 
 
-def join(subscriber: Subscriber) -> Hub:
-    """Enter the hub of the running loop, starting it for the first."""
+def join(subscriber: HubSubscriber) -> FeedHub:
+    """Add the subscriber to the hub of the running event loop, and start the hub if necessary."""
     loop = asyncio.get_running_loop()
     hub = _hubs.get(loop)
     if hub is None:
-        hub = _hubs[loop] = Hub()
+        hub = _hubs[loop] = FeedHub()
         hub.start()
     hub.subscribers.add(subscriber)
     return hub
 
 
-async def leave(hub: Hub, subscriber: Subscriber) -> None:
-    """Leave it, stopping it as the last."""
+async def leave(hub: FeedHub, subscriber: HubSubscriber) -> None:
+    """Remove the subscriber from the hub, and stop the hub if no subscriber remains."""
     hub.subscribers.discard(subscriber)
     if not hub.subscribers:
         loop = asyncio.get_running_loop()

@@ -1,232 +1,247 @@
-"""What one socket is subscribed to: how to say it whole, and how to say what changed since.
+"""Topics: a WebSocket's subscriptions, each of which sends a snapshot and then only changes.
 
-A topic remembers only what its client was last told; rows and events stay in the shared views.
-Every frame carries `from` and `seq`, feed positions, and `n`, which counts this topic's frames, so
-that a client that missed one knows.
+A topic stores only what it last sent to its client. Rows and events stay in the live lists and
+detail views that all sockets share. Every delta frame carries the feed positions `from` and `seq`
+and the frame number `n`, so that a client can detect a missed frame.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
-from dashboard.limits import FEED_LINES, PENDING_EVENTS
-
-if TYPE_CHECKING:
-    from dashboard.feed.hub import Hub
-    from dashboard.feed.sampled_story import Past
-    from dashboard.feed.shelf import Thing
-    from dashboard.feed.story import Story
-    from dashboard.feed.view import View
+from ..limits import FEED_LINES, PENDING_EVENTS
+from .detail_views import RelatedData, TransactionDetailView
+from .hub import FeedHub
+from .live_lists import LiveList
+from .view_registry import ObjectDetailView
 
 Frame = dict[str, Any]
 
 
 class TooFarBehindError(Exception):
-    """The socket takes less than its topic gives; it is closed and starts afresh."""
+    """The client cannot keep up with a topic. Its socket is closed, and the client reconnects."""
 
 
-class Topic(Protocol):
+class FeedTopic(Protocol):
     """One subscription of one socket."""
 
     name: str
-    whole: bool
-    """The next frame must be a snapshot."""
+    needs_snapshot: bool
+    """Whether the next frame must be a snapshot."""
 
-    def frame(self, hub: Hub) -> Frame | None:
-        """What the client does not know yet; None when it knows everything.
+    def frame(self, hub: FeedHub) -> Frame | None:
+        """Return the next frame for the client, or None if the client is up to date.
 
         Raises:
-            TooFarBehindError: there is more of it than a client may lag.
+            TooFarBehindError: The client lags by more than `PENDING_EVENTS` events.
         """
 
-    def release(self, hub: Hub) -> None:
-        """Let go of the shared state behind the topic."""
+    def release(self, hub: FeedHub) -> None:
+        """Drop this subscription's reference to the shared list or detail data that it reads."""
 
 
-class Numbered:
-    """Positions and frame numbers of one topic."""
+class BaseTopic:
+    """Base class of a WebSocket's subscriptions, which builds their snapshot and delta messages.
+
+    Each message carries the position in the event feed and a message number, so that the client can
+    detect a missed message.
+    """
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.whole = True
+        self.needs_snapshot = True
         self._seq = 0
         self._n = 0
 
-    def _snapshot(self, hub: Hub, **content: Any) -> Frame:
-        self.whole = False
+    def _snapshot(self, hub: FeedHub, **content: Any) -> Frame:
+        self.needs_snapshot = False
         self._seq, self._n = hub.seq, 0
         head = {"t": "snap", "topic": self.name, "epoch": hub.epoch, "seq": hub.seq, "n": 0}
         return head | content
 
-    def _delta(self, hub: Hub, **content: Any) -> Frame:
-        begin, self._seq = self._seq, hub.seq
+    def _delta(self, hub: FeedHub, **content: Any) -> Frame:
+        from_seq, self._seq = self._seq, hub.seq
         self._n += 1
-        head = {"t": "d", "topic": self.name, "from": begin, "seq": hub.seq, "n": self._n}
+        head = {"t": "d", "topic": self.name, "from": from_seq, "seq": hub.seq, "n": self._n}
         return head | {"up": [], "del": [], "agg": {}} | content
 
 
-class ListTopic(Numbered):
-    """The first page of a filtered list, and the counts of all states."""
+class ListTopic(BaseTopic):
+    """A subscription to the first page of a filtered list, and to the row count of each state."""
 
-    def __init__(self, name: str, view: View[Any]) -> None:
+    def __init__(self, name: str, view: LiveList[Any]) -> None:
         super().__init__(name)
         self.view = view
         self._sent: dict[str, object] = {}
-        self._stamp = -1
+        self._revision = -1
         self._counts = -1
 
-    def frame(self, hub: Hub) -> Frame | None:
-        view, counts = self.view, hub.board.counts[self.name]
-        if not view.seeded:
+    def frame(self, hub: FeedHub) -> Frame | None:
+        view, counts = self.view, hub.stats.counts[self.name]
+        if not view.loaded:
             return None
-        if self.whole:
-            window = view.window()
-            self._sent = {row.id: row.edition for row in window}
-            self._stamp, self._counts = view.stamp, counts.stamp
-            rows = [row.wire() for row in window]
+        if self.needs_snapshot:
+            page = view.first_page()
+            self._sent = {row.id: row.fingerprint for row in page}
+            self._revision, self._counts = view.revision, counts.revision
+            rows = [row.to_json() for row in page]
             return self._snapshot(
                 hub, rows=rows, capped=view.truncated, agg={"counts": counts.value or {}}
             )
-        if view.stamp == self._stamp and counts.stamp == self._counts:
+        if view.revision == self._revision and counts.revision == self._counts:
             return None
         return self._changes(hub)
 
-    def _changes(self, hub: Hub) -> Frame | None:
-        window = self.view.window() if self.view.stamp != self._stamp else None
-        up: list[Frame] = []
-        gone: list[str] = []
-        if window is not None:
-            up = [row.wire() for row in window if self._sent.get(row.id) != row.edition]
-            present = {row.id: row.edition for row in window}
-            gone = [name for name in self._sent if name not in present]
-            self._sent, self._stamp = present, self.view.stamp
+    def _changes(self, hub: FeedHub) -> Frame | None:
+        page = self.view.first_page() if self.view.revision != self._revision else None
+        upserts: list[Frame] = []
+        removed: list[str] = []
+        if page is not None:
+            upserts = [row.to_json() for row in page if self._sent.get(row.id) != row.fingerprint]
+            present = {row.id: row.fingerprint for row in page}
+            removed = [name for name in self._sent if name not in present]
+            self._sent, self._revision = present, self.view.revision
         agg: Frame = {}
-        counts = hub.board.counts[self.name]
-        if counts.stamp != self._counts:
-            self._counts = counts.stamp
+        counts = hub.stats.counts[self.name]
+        if counts.revision != self._counts:
+            self._counts = counts.revision
             agg = {"counts": counts.value}
-        if not (up or gone or agg):
+        if not (upserts or removed or agg):
             return None
-        return self._delta(hub, up=up, **{"del": gone}, agg=agg)
+        return self._delta(hub, up=upserts, **{"del": removed}, agg=agg)
 
-    def release(self, hub: Hub) -> None:
-        hub.shelf.release_view(self.name, self.view)
+    def release(self, hub: FeedHub) -> None:
+        hub.registry.release_list(self.name, self.view)
 
 
-class ThingTopic(Numbered):
-    """One lock, counter, queue or cache: its record, and the parts of its past that changed."""
+class DetailTopic(BaseTopic):
+    """A subscription to one lock, counter, queue or cache.
 
-    def __init__(self, kind: str, story: Thing) -> None:
-        super().__init__(f"{kind}:{story.key}")
+    Each update has the object's record and only those page sections that changed.
+    """
+
+    def __init__(self, kind: str, view: ObjectDetailView) -> None:
+        super().__init__(f"{kind}:{view.key}")
         self.kind = kind
-        self.story = story
-        self._stamp = -1
-        self._past: Past | None = None
+        self.view = view
+        self._revision = -1
+        self._related: RelatedData | None = None
         self._sent: Frame = {}
 
-    def frame(self, hub: Hub) -> Frame | None:
-        story = self.story
-        if not story.seeded or (story.stamp == self._stamp and not self.whole):
+    def frame(self, hub: FeedHub) -> Frame | None:
+        view = self.view
+        if not view.loaded or (view.revision == self._revision and not self.needs_snapshot):
             return None
-        self._stamp = story.stamp
-        rows = [story.row.wire_full()] if story.row is not None else []
-        before = self._sent
-        if story.past is not self._past:
-            self._past = story.past
-            self._sent = story.past.wire() if story.past is not None else {}
-        if self.whole:
+        self._revision = view.revision
+        rows = [view.row.to_detail_json()] if view.row is not None else []
+        previous = self._sent
+        if view.related is not self._related:
+            self._related = view.related
+            self._sent = view.related.to_json() if view.related is not None else {}
+        if self.needs_snapshot:
             return self._snapshot(hub, rows=rows, agg=self._sent)
-        changed = {word: value for word, value in self._sent.items() if before.get(word) != value}
+        changed = {
+            section: value
+            for section, value in self._sent.items()
+            if previous.get(section) != value
+        }
         return self._delta(hub, up=rows, agg=changed)
 
-    def release(self, hub: Hub) -> None:
-        hub.shelf.release_thing(self.kind, self.story)
+    def release(self, hub: FeedHub) -> None:
+        hub.registry.release_object(self.kind, self.view)
 
 
-class WholeTopic(Numbered):
-    """Who waits for whom, who works, or all caches: whole whenever it changed."""
+class DocumentTopic(BaseTopic):
+    """A subscription to the wait-for graph, the workers or the caches, resent in full on a
+    change.
+    """
 
     def __init__(self, name: str) -> None:
         super().__init__(name)
-        self._stamp = -1
+        self._revision = -1
 
-    def frame(self, hub: Hub) -> Frame | None:
-        found = hub.board.whole[self.name]
-        if found.value is None or (found.stamp == self._stamp and not self.whole):
+    def frame(self, hub: FeedHub) -> Frame | None:
+        polled = hub.stats.documents[self.name]
+        if polled.value is None or (polled.revision == self._revision and not self.needs_snapshot):
             return None
-        self._stamp = found.stamp
-        if self.whole:
-            return self._snapshot(hub, agg=found.value)
-        return self._delta(hub, agg=found.value)
+        self._revision = polled.revision
+        if self.needs_snapshot:
+            return self._snapshot(hub, agg=polled.value)
+        return self._delta(hub, agg=polled.value)
 
-    def release(self, hub: Hub) -> None:
-        """Nothing is shared but the board."""
+    def release(self, hub: FeedHub) -> None:
+        """Do nothing, because the polled statistics have no reference count."""
 
 
-class TransactionTopic(Numbered):
-    """One transaction: its record and every event; events are never merged."""
+class TransactionTopic(BaseTopic):
+    """A WebSocket's subscription to one transaction's record and events.
 
-    def __init__(self, story: Story) -> None:
-        super().__init__(f"transaction:{story.gid}")
-        self.story = story
+    The client receives every event. Events are never merged to save messages.
+    """
+
+    def __init__(self, view: TransactionDetailView) -> None:
+        super().__init__(f"transaction:{view.gid}")
+        self.view = view
         self._version = 0
-        self._stamp = -1
+        self._revision = -1
 
-    def frame(self, hub: Hub) -> Frame | None:
-        story = self.story
-        if not story.seeded or (story.stamp == self._stamp and not self.whole):
+    def frame(self, hub: FeedHub) -> Frame | None:
+        view = self.view
+        if not view.loaded or (view.revision == self._revision and not self.needs_snapshot):
             return None
-        if story.version - self._version > PENDING_EVENTS and not self.whole:
+        if view.version - self._version > PENDING_EVENTS and not self.needs_snapshot:
             raise TooFarBehindError
-        whole, self._stamp = self.whole, story.stamp
-        events = story.since(0 if whole else self._version)
-        self._version = story.version
-        rows = [story.row.wire_full()] if story.row is not None else []
-        sent = [event.wire() for event in events]
-        if whole:
+        is_snapshot, self._revision = self.needs_snapshot, view.revision
+        events = view.since(0 if is_snapshot else self._version)
+        self._version = view.version
+        rows = [view.row.to_detail_json()] if view.row is not None else []
+        sent = [event.to_json() for event in events]
+        if is_snapshot:
             return self._snapshot(hub, rows=rows, ev=sent)
         return self._delta(hub, up=rows, ev=sent)
 
-    def release(self, hub: Hub) -> None:
-        hub.shelf.release_story(self.story)
+    def release(self, hub: FeedHub) -> None:
+        hub.registry.release_transaction(self.view)
 
 
-class OverviewTopic(Numbered):
-    """The figures of the overview, and the latest events with the number left out."""
+class OverviewTopic(BaseTopic):
+    """A subscription to the overview's statistics and latest events, with a count of skipped
+    events.
+    """
 
     def __init__(self) -> None:
         super().__init__("overview")
-        self._stamp = -1
+        self._revision = -1
         self._event = 0
 
-    def frame(self, hub: Hub) -> Frame | None:
-        board = hub.board
-        if board.overview is None:
+    def frame(self, hub: FeedHub) -> Frame | None:
+        stats = hub.stats
+        if stats.overview is None:
             return None
-        fresh = board.overview_stamp != self._stamp
-        lines, gap = self._lines(hub)
-        if not (self.whole or fresh or lines):
+        stats_changed = stats.overview_revision != self._revision
+        events, gap = self._new_events(hub)
+        if not (self.needs_snapshot or stats_changed or events):
             return None
-        self._stamp = board.overview_stamp
-        if self.whole:
-            return self._snapshot(hub, agg=board.overview, ev=lines, gap=0)
-        return self._delta(hub, agg=board.overview if fresh else {}, ev=lines, gap=gap)
+        self._revision = stats.overview_revision
+        if self.needs_snapshot:
+            return self._snapshot(hub, agg=stats.overview, ev=events, gap=0)
+        return self._delta(hub, agg=stats.overview if stats_changed else {}, ev=events, gap=gap)
 
-    def _lines(self, hub: Hub) -> tuple[list[Frame], int]:
-        ring = hub.ring
+    def _new_events(self, hub: FeedHub) -> tuple[list[Frame], int]:
+        recent = hub.recent_events
         latest: list[Frame] = []
-        unseen = 0
-        for event in reversed(ring):
-            if event.seq <= self._event and not self.whole:
+        new_count = 0
+        for event in reversed(recent):
+            if event.seq <= self._event and not self.needs_snapshot:
                 break
-            unseen += 1
+            new_count += 1
             if len(latest) < FEED_LINES:
-                latest.append(event.wire())
-            elif self.whole:
+                latest.append(event.to_json())
+            elif self.needs_snapshot:
                 break
-        if ring:
-            self._event = ring[-1].seq
-        return latest[::-1], max(0, unseen - len(latest))
+        if recent:
+            self._event = recent[-1].seq
+        return latest[::-1], max(0, new_count - len(latest))
 
-    def release(self, hub: Hub) -> None:
-        """Nothing is shared but the board."""
+    def release(self, hub: FeedHub) -> None:
+        """Do nothing, because the polled statistics have no reference count."""

@@ -1,1 +1,1 @@
-"""The lab: protocols beside each other in virtual time, with faults that somebody aims. Pure."""
+"""The lab page, which simulates two commit protocols side by side with injected faults."""

@@ -1,71 +1,99 @@
-"""Comparisons worth a look, each with what it shows."""
+"""The predefined comparisons that the lab page offers."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from typing import Final
 
-from coordination.verification.simulation.aiming import parsed
-from dashboard.lab.comparison import Comparison, Side
+from django.utils.translation import gettext_lazy as _
+
+from coordination.translatable import Text
+
+from .comparison_params import ComparisonSide, ProtocolComparison
+from .shared_faults import SharedFault
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Scenario:
-    """A comparison with a title and a sentence."""
+class LabScenario:
+    """A comparison with a title, and an explanation of what it shows."""
 
-    title: str
-    shows: str
-    comparison: Comparison
+    title: Text
+    description: Text
+    comparison: ProtocolComparison
 
 
-def _of(title: str, shows: str, left: tuple[str, ...], right: tuple[str, ...]) -> Scenario:
-    first, second = [
-        Side(protocol=protocol, faults=tuple([parsed(fault) for fault in faults]))
-        for protocol, *faults in (left, right)
-    ]
-    return Scenario(title=title, shows=shows, comparison=Comparison(sides=(first, second)))
+def _scenario(
+    title: Text, description: Text, left: str, right: str, fault: SharedFault | None
+) -> LabScenario:
+    sides = ComparisonSide(protocol=left), ComparisonSide(protocol=right)
+    comparison = ProtocolComparison(sides=sides, shared_fault=fault)
+    return LabScenario(title=title, description=description, comparison=comparison)
 
 
 SCENARIOS: Final = (
-    _of(
-        "The network parts",
-        "Classic three-phase commit ends by timeouts: one side of a partition commits, the other "
-        "aborts. With a register the part that is cut off waits, and all end alike.",
-        ("3pc-classic", "partition,30000,c+p1,300000"),
-        ("3pc", "partition,9500,database 1,300000"),
+    _scenario(
+        _("Network partition"),
+        _(
+            "Textbook three-phase commit decides by timeouts, so the isolated participant aborts "
+            "while the others commit. With a register, the isolated participant stays blocked "
+            "until a retry reaches it, and all reach the same outcome."
+        ),
+        "3pc-classic",
+        "3pc",
+        SharedFault.PARTITION,
     ),
-    _of(
-        "Who decided dies",
-        "A worker dies as soon as the decision is written. Nobody waits for it: a sweeper finds "
-        "the transaction due, and others end both branches.",
-        ("2pc", "crash,4,prepare a2,200000,after"),
-        ("3pc-classic", "crash,3,c,200000,after"),
+    _scenario(
+        _("Coordinator crash"),
+        _(
+            "In Concord's two-phase commit the last vote writes the decision to the log, so "
+            "another process takes over and finishes both participants. In textbook three-phase "
+            "commit no process takes over: the participants wait for their timeout, then commit."
+        ),
+        "2pc",
+        "3pc-classic",
+        SharedFault.COORDINATOR_CRASH,
     ),
-    _of(
-        "The coordinator's database is away",
-        "With two-phase commit what is prepared holds its locks until the database is back. "
-        "With Paxos commit the votes are in a quorum: after 10 s branches ask it, and end.",
-        ("2pc", "database-crash,6900,rows,16000000"),
-        ("paxos", "database-crash,8200,rows,16000000"),
+    _scenario(
+        _("Coordinator database outage"),
+        _(
+            "With two-phase commit, prepared participants hold their locks until the log is back, "
+            "however long that takes. With Paxos commit, the acceptors store the votes, so the "
+            "wait has a limit: recovery reads them after 10 to 15 s, and commits without the log."
+        ),
+        "2pc",
+        "paxos",
+        SharedFault.LOG_OUTAGE,
     ),
-    _of(
-        "A reply is lost",
-        "A worker prepares, and does not hear that it did. It cannot know, so it is asked again; "
-        "the second time the branch's own record answers, and nothing is done twice.",
-        ("2pc", "reply-lost,3,prepare a2"),
-        ("tcc", "reply-lost,3,prepare a2"),
+    _scenario(
+        _("Lost reply"),
+        _(
+            "The request is sent again, the participant's own record supplies the vote, and no "
+            "work is done twice. Meanwhile two-phase commit holds database locks, while try, "
+            "confirm, cancel holds only a reservation."
+        ),
+        "2pc",
+        "tcc",
+        SharedFault.LOST_VOTE,
     ),
-    _of(
-        "Too late to commit",
-        "The coordinator's database is away until the deadline has passed. Two-phase commit rolls "
-        "back what nobody has seen; a saga undoes what everybody could see.",
-        ("2pc", "database-crash,4000,rows,200000"),
-        ("saga", "database-crash,9000,rows,200000"),
+    _scenario(
+        _("Missed deadline"),
+        _(
+            "The log is down until after the deadline of 100 ms, so both transactions abort. "
+            "Two-phase commit holds its locks and rolls back changes that were never visible. A "
+            "saga holds no locks, but must compensate a change that was already visible."
+        ),
+        "2pc",
+        "saga",
+        SharedFault.EARLY_LOG_OUTAGE,
     ),
-    _of(
-        "Nothing fails",
-        "What a transaction costs: three-phase commit asks everybody once more before it decides.",
-        ("2pc",),
-        ("3pc",),
+    _scenario(
+        _("No faults"),
+        _(
+            "The cost of a transaction: three-phase commit needs one more round of messages before "
+            "it decides, so its participants hold their locks for longer."
+        ),
+        "2pc",
+        "3pc",
+        None,
     ),
 )

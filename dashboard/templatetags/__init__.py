@@ -1,0 +1,1 @@
+"""Registers the libraries in `dashboard.tags` with the project's template engine."""

@@ -3,10 +3,11 @@
 from importlib import import_module
 
 from django.apps import AppConfig, apps
+from django.utils.translation import gettext_lazy as _
 
 
 class BankConfig(AppConfig):
-    """Registers the bank's total with the dashboard where that is installed."""
+    """Registers the bank's panel with the dashboard, if the dashboard is installed."""
 
     name = "examples.bank"
     label = "bank"
@@ -14,10 +15,10 @@ class BankConfig(AppConfig):
     default_auto_field = "django.db.models.BigAutoField"
 
     def ready(self) -> None:
-        """Show the total on the overview; the bank does not depend on the dashboard."""
+        """Add the total to the overview page. The bank does not depend on the dashboard."""
         if not apps.is_installed("dashboard"):
             return
-        from examples.bank.panel import TotalPanel
+        from examples.bank.dashboard_panel import TotalPanel
 
         panels = import_module("dashboard.panels")
-        panels.register("bank-total", "Money in the bank", TotalPanel().rows)
+        panels.register("bank-total", _("Money in the bank"), TotalPanel().rows)

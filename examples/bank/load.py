@@ -1,7 +1,7 @@
-"""Offers the SmallBank mix in open loop: transactions are due at fixed times, whatever happens.
+"""An open-loop load generator for the SmallBank mix: transactions start at fixed times.
 
-Used by `manage.py demo` and by tests, which can drive a chosen rate while they kill processes. The
-same seed draws the same transactions, however threads interleave.
+`manage.py demo` uses it, and so do tests that kill processes under load. The same seed generates
+the same transactions, however the threads interleave.
 """
 
 import contextlib
@@ -18,33 +18,33 @@ from django.db import InterfaceError, OperationalError, connections
 
 from coordination import distributed_transaction, exceptions
 from coordination.transactions.api import DistributedTransaction
-from examples.bank.homes import home_of
+from examples.bank.databases import database_of
 from examples.bank.latencies import Latencies
-from examples.bank.mix import Choice, Holdings, Operation, choose, legs
 from examples.bank.models import Account
-from examples.bank.statistics import Answer, Result, Statistics
+from examples.bank.statistics import LoadResult, LoadSample, LoadStatistics
+from examples.bank.transaction_mix import BankOperation, Holdings, TransactionChoice, choose, legs
 
 log = structlog.get_logger(__name__)
 
 LATE_S_MAX = 1.0
-"""A transaction due longer ago is not offered any more, so an outage leaves no flood behind it."""
+"""A transaction that is this late is skipped, so that an outage is not followed by a burst."""
 BACKOFF_S_MIN = 0.05
 BACKOFF_S_MAX = 1.0
 REASONS_MAX = 100
 
 
 class Load:
-    """Threads that offer `rate` transactions a second until stopped.
+    """Threads that start `rate` transactions per second until stopped.
 
     Args:
-        rate: offered transactions a second; how many are answered depends on `threads`, too,
-            for each thread waits for its decision.
-        threads: transactions in flight at most.
-        seed: of the drawn transactions.
-        accounts: the mix runs over accounts 1..`accounts`, which must have been seeded.
-        wait: whether to wait for each decision; without it nothing but the sending is counted.
+        rate: transactions started per second. Throughput also depends on `threads`, because each
+            thread waits for its transaction's outcome.
+        threads: the maximum number of transactions in flight.
+        seed: the random seed for generating transactions.
+        accounts: the mix uses accounts 1..`accounts`, which must already exist.
+        wait: whether to wait for each outcome. If False, only submissions are counted.
         deadline: seconds after which an undecided transaction aborts.
-        on_answer: called in the load's threads with each answer.
+        on_sample: called in the load's threads with the sample of each transaction.
     """
 
     def __init__(
@@ -56,7 +56,7 @@ class Load:
         accounts: int = 200,
         wait: bool = True,
         deadline: float = 10,
-        on_answer: Callable[[Answer], None] | None = None,
+        on_sample: Callable[[LoadSample], None] | None = None,
     ) -> None:
         if not (math.isfinite(rate) and rate > 0):
             raise ValueError(f"rate must be above zero, not {rate}")
@@ -69,12 +69,12 @@ class Load:
         self._accounts = accounts
         self._wait = wait
         self._deadline = deadline
-        self._on_answer = on_answer
+        self._on_sample = on_sample
         self._stopping = threading.Event()
-        self._guard = threading.Lock()
+        self._lock = threading.Lock()
         self._next_index = 0
         self._missed = 0
-        self._results: Counter[Result] = Counter()
+        self._results: Counter[LoadResult] = Counter()
         self._reasons: Counter[str] = Counter()
         self._latencies = Latencies()
         self._started_at = math.inf
@@ -85,14 +85,14 @@ class Load:
         ]
 
     def start(self) -> Self:
-        """Begin to offer transactions; a load runs once."""
+        """Start generating transactions. A load can be started only once."""
         self._started_at = time.monotonic()
         for thread in self._threads:
             thread.start()
         return self
 
-    def stop(self, *, wait: float = 20) -> Statistics:
-        """Offer no more, wait for those in flight at most `wait` seconds, return the statistics."""
+    def stop(self, *, wait: float = 20) -> LoadStatistics:
+        """Stop, wait up to `wait` seconds for transactions in flight, and return the statistics."""
         self._stopping.set()
         give_up_at = time.monotonic() + wait
         for thread in self._threads:
@@ -109,15 +109,15 @@ class Load:
 
     @property
     def in_flight(self) -> int:
-        """Threads that have not ended; zero after a complete drain."""
+        """The number of threads still running; zero once the load has drained."""
         return sum(thread.is_alive() for thread in self._threads)
 
-    def statistics(self) -> Statistics:
-        """What has been answered since the start."""
+    def statistics(self) -> LoadStatistics:
+        """Return the statistics since the start."""
         until = self._stopped_at if self._stopped_at is not None else time.monotonic()
         seconds = max(0.0, until - self._started_at)
-        with self._guard:
-            return Statistics(
+        with self._lock:
+            return LoadStatistics(
                 seconds=seconds,
                 results=self._results.copy(),
                 reasons=self._reasons.copy(),
@@ -129,17 +129,19 @@ class Load:
         outages = 0
         try:
             for index, due_at in self._arrivals():
-                result = self._offer(index, due_at)
-                outages = outages + 1 if result in (Result.UNAVAILABLE, Result.FAILED) else 0
+                result = self._start_transaction(index, due_at)
+                outages = (
+                    outages + 1 if result in (LoadResult.UNAVAILABLE, LoadResult.FAILED) else 0
+                )
                 if outages:
                     self._recover(outages)
         finally:
             connections.close_all()
 
     def _arrivals(self) -> Iterator[tuple[int, float]]:
-        """Each transaction of the load once, over all threads, when it is due."""
+        """Yield each transaction's index and due time when it is due, to exactly one thread."""
         while True:
-            with self._guard:
+            with self._lock:
                 oldest_due = (time.monotonic() - LATE_S_MAX - self._started_at) * self._rate
                 skipped = max(0, math.ceil(oldest_due) - self._next_index)
                 self._missed += skipped
@@ -150,13 +152,13 @@ class Load:
                 return
             yield index, due_at
 
-    def _offer(self, index: int, due_at: float) -> Result:
+    def _start_transaction(self, index: int, due_at: float) -> LoadResult:
         choice = choose(Random(f"{self._seed}:{index}"), accounts=self._accounts)
         tx = distributed_transaction(
             f"bank.{choice.operation}", deadline=self._deadline, wait=self._wait
         )
         result, reason = self._run(tx, choice)
-        answer = Answer(
+        sample = LoadSample(
             index=index,
             operation=choice.operation,
             gid=tx.gid,
@@ -164,18 +166,20 @@ class Load:
             reason=reason,
             latency_ms=(time.monotonic() - due_at) * 1000,
         )
-        with self._guard:
+        with self._lock:
             self._results[result] += 1
             if reason is not None:
                 known = reason in self._reasons or len(self._reasons) < REASONS_MAX
                 self._reasons[reason if known else "other"] += 1
-            if result in (Result.COMMITTED, Result.ABORTED, Result.SUBMITTED):
-                self._latencies.add(answer.latency_ms)
-        if self._on_answer is not None:
-            self._on_answer(answer)
+            if result in (LoadResult.COMMITTED, LoadResult.ABORTED, LoadResult.SUBMITTED):
+                self._latencies.add(sample.latency_ms)
+        if self._on_sample is not None:
+            self._on_sample(sample)
         return result
 
-    def _run(self, tx: DistributedTransaction, choice: Choice) -> tuple[Result, str | None]:
+    def _run(
+        self, tx: DistributedTransaction, choice: TransactionChoice
+    ) -> tuple[LoadResult, str | None]:
         try:
             branches = legs(choice, _read_holdings(choice))
             with tx:
@@ -183,15 +187,15 @@ class Load:
                     arguments: dict[str, Any] = dict(leg.arguments)
                     tx.enlist(leg.participant, **arguments)
         except exceptions.TransactionAborted as aborted:
-            return Result.ABORTED, aborted.reason or "aborted"
+            return LoadResult.ABORTED, aborted.reason or "aborted"
         except exceptions.OutcomeUnknown:
-            return Result.UNKNOWN, None
+            return LoadResult.UNKNOWN, None
         except (exceptions.StoreUnavailable, InterfaceError, OperationalError) as outage:
-            return Result.UNAVAILABLE, type(outage).__name__
-        except Exception as defect:  # the edge of a thread: counted, shown, survived
+            return LoadResult.UNAVAILABLE, type(outage).__name__
+        except Exception as defect:  # A bug must not stop the thread.
             log.exception("bank.load.failed", operation=choice.operation)
-            return Result.FAILED, type(defect).__name__
-        return Result.COMMITTED if self._wait else Result.SUBMITTED, None
+            return LoadResult.FAILED, type(defect).__name__
+        return LoadResult.COMMITTED if self._wait else LoadResult.SUBMITTED, None
 
     def _recover(self, outages: int) -> None:
         for connection in connections.all(initialized_only=True):
@@ -200,8 +204,8 @@ class Load:
         self._stopping.wait(min(BACKOFF_S_MAX, BACKOFF_S_MIN * 2 ** min(outages, 10)))
 
 
-def _read_holdings(choice: Choice) -> Holdings | None:
-    if choice.operation is not Operation.AMALGAMATE:
+def _read_holdings(choice: TransactionChoice) -> Holdings | None:
+    if choice.operation is not BankOperation.AMALGAMATE:
         return None
-    account = Account.objects.using(home_of(choice.account).alias).get(pk=choice.account)
+    account = Account.objects.using(database_of(choice.account).alias).get(pk=choice.account)
     return Holdings(savings=account.savings, checking=account.checking)

@@ -1,7 +1,8 @@
-"""Tables of one database of the bank; both databases have the same."""
+"""The bank's models. Both databases have the same tables."""
 
 from django.db import models
 
+from coordination.models import FencedModel
 from examples.bank import money
 
 
@@ -29,7 +30,7 @@ class Account(models.Model):
 
 
 class Drawer(models.Model):
-    """Cash that customers of the other database brought or took, in cents, of either sign."""
+    """Net cash that customers of the other database paid in or withdrew, in cents."""
 
     id = models.PositiveSmallIntegerField(primary_key=True)
     cash = models.BigIntegerField(default=0)
@@ -39,3 +40,41 @@ class Drawer(models.Model):
 
     def __str__(self) -> str:
         return f"drawer {self.pk}"
+
+
+class Application(models.Model):
+    """A customer's request for a loan or a card. It holds no money."""
+
+    gid = models.CharField(max_length=64, primary_key=True)
+
+    class Meta:
+        db_table = "bank_application"
+
+    def __str__(self) -> str:
+        return f"application {self.pk}"
+
+
+class InterestRate(FencedModel):
+    """The interest rate, which a clerk may change only while holding its lock."""
+
+    id = models.PositiveSmallIntegerField(primary_key=True)
+    basis_points = models.IntegerField(default=0)
+
+    class Meta:
+        db_table = "bank_interest_rate"
+
+    def __str__(self) -> str:
+        return f"{self.basis_points} basis points"
+
+
+class Visits(models.Model):
+    """How often a customer has come to a teller. A write-back cache writes these rows."""
+
+    customer = models.PositiveBigIntegerField(primary_key=True)
+    count = models.IntegerField(default=0)
+
+    class Meta:
+        db_table = "bank_visits"
+
+    def __str__(self) -> str:
+        return f"customer {self.pk}: {self.count} visits"

@@ -3,7 +3,7 @@
 OPENING_SAVINGS = 50_000
 OPENING_CHECKING = 50_000
 OPENING = OPENING_SAVINGS + OPENING_CHECKING
-"""What a new account holds; the conserved total is this times the number of accounts."""
+"""The opening balance of an account. The conserved total is this times the number of accounts."""
 
 OVERDRAFT_FEE = 100
 OVERDRAFT_LIMIT = 10_000
@@ -11,14 +11,15 @@ OVERDRAFT_LIMIT = 10_000
 
 DEPOSIT_MAX = 20_000
 PAYMENT_MAX = 5_000
-"""The largest amounts the mix draws. Deposits are larger, or accounts emptied by an amalgamate
-would stay poor and most payments be voted down."""
+"""The largest amounts that the mix generates. Deposits are larger, because otherwise accounts
+emptied by an amalgamate would stay empty and most payments would abort.
+"""
 
 CENTS_MAX = 2**53 - 1
 """The largest amount a participant accepts, Concord's bound for stored integers."""
 
 
 def in_units(cents: int) -> str:
-    """`-1234` as "-12.34", with thousands separated."""
+    """Format cents with thousands separators: `-1234` becomes "-12.34"."""
     sign = "-" if cents < 0 else ""
     return f"{sign}{abs(cents) // 100:,}.{abs(cents) % 100:02}"

@@ -1,8 +1,9 @@
-"""What one database does in a transaction of the bank: `bank.a.deposit`, `bank.b.withdraw`, …
+"""The bank's participants: `bank.a.deposit`, `bank.b.withdraw` and so on.
 
-The same seven bodies serve both databases. Each changes its row in one UPDATE whose WHERE clause
-holds the rule, so there is no gap between looking and changing; only when it matched no row is the
-reason looked up. `balance` writes nothing and so votes read-only. All amounts are integer cents.
+The same seven functions serve both databases. Each changes its row with one UPDATE whose WHERE
+clause holds the business rule, so there is no race between check and change. The reason is queried
+only if no row matched. `balance` writes nothing and so votes read-only. All amounts are integer
+cents.
 """
 
 from typing import NoReturn
@@ -10,20 +11,22 @@ from typing import NoReturn
 from django.db.models import Case, F, QuerySet, Value, When
 
 from coordination import Context, participant
-from examples.bank import money
-from examples.bank.homes import HOMES, Home, home_of
+from examples.bank import applications, money
+from examples.bank.databases import DATABASES, BankDatabase, database_of
 from examples.bank.models import Account, Drawer
+
+__all__ = ["Books", "applications"]  # importing `applications` registers its participants
 
 
 class Books:
-    """The books of one database of the bank; its methods are the participants' bodies.
+    """The accounts of one database. Its methods are the participant functions.
 
-    Each raises TypeError or ValueError for arguments no transaction of the bank has, before it
-    touches the database; what the balances do not allow is voted down.
+    Each raises TypeError or ValueError for invalid arguments before it queries the database, and
+    votes no if the balances do not allow the operation.
     """
 
-    def __init__(self, home: Home) -> None:
-        self.home = home
+    def __init__(self, database: BankDatabase) -> None:
+        self.database = database
 
     def balance(self, ctx: Context, account: int) -> None:
         """Read both balances; votes read-only."""
@@ -37,21 +40,21 @@ class Books:
             ctx.vote_no(f"unknown account {account}")
 
     def withdraw(self, ctx: Context, account: int, cents: int) -> None:
-        """Take `cents` from checking if it holds as much."""
+        """Subtract `cents` from checking if the balance covers it."""
         _check_amount(cents)
         row = self._row(account).filter(checking__gte=cents)
         if not row.update(checking=F("checking") - cents):
-            self._refuse(ctx, account, "insufficient funds")
+            self._vote_no(ctx, account, "insufficient funds")
 
     def transact_savings(self, ctx: Context, account: int, cents: int) -> None:
         """Add `cents`, of either sign, to savings, which stay at zero or above."""
         _check_amount(abs(_integer("cents", cents)))
         row = self._row(account).filter(savings__gte=-cents)
         if not row.update(savings=F("savings") + cents):
-            self._refuse(ctx, account, "insufficient funds")
+            self._vote_no(ctx, account, "insufficient funds")
 
     def write_check(self, ctx: Context, account: int, cents: int) -> None:
-        """Take `cents` from checking, and a fee if that is more than savings and checking hold."""
+        """Subtract `cents` from checking, plus a fee if savings and checking do not cover it."""
         _check_amount(cents)
         fee = Case(
             When(savings__lt=Value(cents) - F("checking"), then=Value(money.OVERDRAFT_FEE)),
@@ -59,7 +62,7 @@ class Books:
         )
         row = self._row(account).filter(checking__gte=fee + (cents - money.OVERDRAFT_LIMIT))
         if not row.update(checking=F("checking") - cents - fee, fees=F("fees") + fee):
-            self._refuse(ctx, account, "insufficient funds")
+            self._vote_no(ctx, account, "insufficient funds")
 
     def close_out(self, ctx: Context, account: int, savings: int, checking: int) -> None:
         """Empty both balances if they are still as the caller read them."""
@@ -67,21 +70,21 @@ class Books:
             ctx.vote_no("insufficient funds")
         row = self._row(account).filter(savings=savings, checking=checking)
         if not row.update(savings=0, checking=0):
-            self._refuse(ctx, account, "balance has moved")
+            self._vote_no(ctx, account, "balance has moved")
 
     def cash(self, ctx: Context, drawer: int, cents: int) -> None:
-        """Put `cents`, of either sign, into a drawer of cash."""
+        """Add `cents`, of either sign, to a cash drawer."""
         _check_amount(abs(_integer("cents", cents)))
-        row = Drawer.objects.using(self.home.alias).filter(pk=_integer("drawer", drawer))
+        row = Drawer.objects.using(self.database.alias).filter(pk=_integer("drawer", drawer))
         if not row.update(cash=F("cash") + cents):
             ctx.vote_no(f"unknown drawer {drawer}")
 
     def _row(self, account: int) -> QuerySet[Account]:
-        if home_of(_integer("account", account)) != self.home:
-            raise ValueError(f"account {account} does not live in {self.home.alias}")
-        return Account.objects.using(self.home.alias).filter(pk=account)
+        if database_of(_integer("account", account)) != self.database:
+            raise ValueError(f"account {account} does not live in {self.database.alias}")
+        return Account.objects.using(self.database.alias).filter(pk=account)
 
-    def _refuse(self, ctx: Context, account: int, reason: str) -> NoReturn:
+    def _vote_no(self, ctx: Context, account: int, reason: str) -> NoReturn:
         if self._row(account).exists():
             ctx.vote_no(reason)
         ctx.vote_no(f"unknown account {account}")
@@ -98,8 +101,8 @@ def _check_amount(cents: int) -> None:
         raise ValueError(f"cents must be within 1..{money.CENTS_MAX}, not {cents}")
 
 
-for _home in HOMES:
-    _books = Books(_home)
+for _database in DATABASES:
+    _books = Books(_database)
     for _body in (
         _books.balance,
         _books.deposit,
@@ -109,4 +112,6 @@ for _home in HOMES:
         _books.close_out,
         _books.cash,
     ):
-        participant(f"bank.{_home.letter}.{_body.__name__}", using=_home.alias, mode="xa")(_body)
+        participant(f"bank.{_database.letter}.{_body.__name__}", using=_database.alias, mode="xa")(
+            _body
+        )

@@ -1,4 +1,4 @@
-"""What a load has been answered so far; pure values."""
+"""The results and latencies that a load has recorded."""
 
 from collections import Counter
 from dataclasses import dataclass
@@ -8,54 +8,54 @@ from typing import Any
 from examples.bank.latencies import Latencies
 
 
-class Result(StrEnum):
-    """How one offered transaction ended for its caller."""
+class LoadResult(StrEnum):
+    """The result of one transaction, as its caller saw it."""
 
     COMMITTED = "committed"
     ABORTED = "aborted"
     SUBMITTED = "submitted"  # sent without waiting for the decision
-    UNKNOWN = "unknown"  # sent, but the decision was not learnt in time
-    UNAVAILABLE = "unavailable"  # a store did not answer, nothing was sent
-    FAILED = "failed"  # anything else: a defect
+    UNKNOWN = "unknown"  # sent, but the outcome was not known in time
+    UNAVAILABLE = "unavailable"  # a store was unreachable; nothing was sent
+    FAILED = "failed"  # any other error, which is a bug
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Answer:
-    """What one offered transaction's caller was told; `index` is its place in the load."""
+class LoadSample:
+    """The result and latency of one transaction; `index` is its position in the load."""
 
     index: int
     operation: str
     gid: str | None
-    result: Result
+    result: LoadResult
     reason: str | None
     latency_ms: float
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Statistics:
-    """Counts of a load over `seconds`; latencies run from when a transaction was due.
+class LoadStatistics:
+    """The counts of a load over `seconds`. Latencies are measured from a transaction's due time.
 
-    `missed` counts transactions never offered because every thread was busy for too long.
+    `missed` counts transactions that were skipped because every thread was busy for too long.
     """
 
     seconds: float
-    results: Counter[Result]
+    results: Counter[LoadResult]
     reasons: Counter[str]
     missed: int
     latencies: Latencies
 
     @property
-    def answered(self) -> int:
+    def completed(self) -> int:
         return self.results.total()
 
     @property
     def rate(self) -> float:
-        """Answered transactions a second."""
-        return self.answered / self.seconds if self.seconds > 0 else 0.0
+        """Completed transactions per second."""
+        return self.completed / self.seconds if self.seconds > 0 else 0.0
 
-    def since(self, earlier: "Statistics") -> "Statistics":
-        """The part of these statistics that came after `earlier`."""
-        return Statistics(
+    def since(self, earlier: "LoadStatistics") -> "LoadStatistics":
+        """Return the part of these statistics that was recorded after `earlier`."""
+        return LoadStatistics(
             seconds=self.seconds - earlier.seconds,
             results=self.results - earlier.results,
             reasons=self.reasons - earlier.reasons,
@@ -64,11 +64,11 @@ class Statistics:
         )
 
     def as_dict(self) -> dict[str, Any]:
-        """The JSON form; every result is present, latencies are None when nothing was decided."""
+        """Return the JSON form, with every result. Latencies are None if nothing was decided."""
         return {
             "seconds": round(self.seconds, 1),
             "per_second": round(self.rate, 1),
-            **{result.value: self.results[result] for result in Result},
+            **{result.value: self.results[result] for result in LoadResult},
             "missed": self.missed,
             "reasons": dict(self.reasons.most_common()),
             "p50_ms": self.latencies.quantile_ms(0.5),
@@ -76,9 +76,11 @@ class Statistics:
         }
 
     def as_line(self) -> str:
-        """One line for a terminal."""
+        """Return a one-line summary for a terminal."""
         counts = [
-            f"{self.results[result]} {result.value}" for result in Result if self._shown(result)
+            f"{self.results[result]} {result.value}"
+            for result in LoadResult
+            if self._is_listed(result)
         ]
         if self.missed:
             counts.append(f"{self.missed} missed")
@@ -86,6 +88,6 @@ class Statistics:
         times = "no decision" if p50 is None else f"p50 {p50} ms, p99 {p99} ms"
         return f"{self.rate:.1f}/s  {', '.join(counts)}  {times}"
 
-    def _shown(self, result: Result) -> bool:
-        always = (Result.COMMITTED, Result.ABORTED, Result.UNKNOWN)
+    def _is_listed(self, result: LoadResult) -> bool:
+        always = (LoadResult.COMMITTED, LoadResult.ABORTED, LoadResult.UNKNOWN)
         return result in always or self.results[result] > 0

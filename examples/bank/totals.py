@@ -1,9 +1,9 @@
-"""The conserved total of the bank: what there is, what there should be, and what is under way.
+"""The bank's conserved total: the actual amount, the expected amount, and the amount in flight.
 
-Each database's sum is one statement and hence one snapshot. The two snapshots are not one: a
-transaction that is decided but applied in only one database, or that was applied between the two
-reads, leaves the sums apart by what it moves. That difference is `Total.in_flight`; it is no loss
-while transactions run. `settled_total` waits until nothing is under way, and then it must be zero.
+Each database is summed in one statement, so in one snapshot, but the two snapshots are separate. A
+transaction that is applied in only one database, or between the two reads, makes the sums differ by
+the amount it moves. That difference is `BankTotal.in_flight`, and under load it is not a loss.
+`settled_total` waits until no transaction is in flight, and then it must be zero.
 """
 
 import time
@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from django.db import connections
 
 from examples.bank import money
-from examples.bank.homes import ALIASES
+from examples.bank.databases import ALIASES
 
 POLL_S = 0.05
 
@@ -32,11 +32,11 @@ SELECT count(*) FROM pg_prepared_xacts
 
 
 class NotSettledError(Exception):
-    """Transactions of the bank were still under way when the wait ended."""
+    """Transactions of the bank were still in flight when the wait timed out."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Sum:
+class DatabaseSum:
     """What one database holds, in cents, as of one snapshot."""
 
     alias: str
@@ -52,10 +52,10 @@ class Sum:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Total:
+class BankTotal:
     """What all databases hold together, in cents."""
 
-    sums: tuple[Sum, ...]
+    sums: tuple[DatabaseSum, ...]
 
     @property
     def cents(self) -> int:
@@ -63,12 +63,12 @@ class Total:
 
     @property
     def expected(self) -> int:
-        """What the accounts opened with: what the total is when nothing is under way."""
+        """The sum of the opening balances, which equals the total when nothing is in flight."""
         return sum(part.accounts for part in self.sums) * money.OPENING
 
     @property
     def in_flight(self) -> int:
-        """What left one database and is not seen in the other; negative if seen twice."""
+        """Money that has left one database but not reached the other; negative if counted twice."""
         return self.expected - self.cents
 
     @property
@@ -76,19 +76,19 @@ class Total:
         return self.in_flight == 0
 
 
-def total() -> Total:
+def total() -> BankTotal:
     """Read the sum of each database, one snapshot each, one after the other."""
-    return Total(sums=tuple(_read_sum(alias) for alias in ALIASES))
+    return BankTotal(sums=tuple(_read_sum(alias) for alias in ALIASES))
 
 
-def settled_total(*, wait: float = 10) -> Total:
-    """Read the total while nothing is under way; the load must have stopped.
+def settled_total(*, wait: float = 10) -> BankTotal:
+    """Read the total when no transaction is in flight. The load must have stopped.
 
-    A transaction applied in one database only is still prepared in the other, so the reading
-    counts if no database held a prepared branch before and after it and nothing moved between.
+    A transaction applied in only one database is still prepared in the other. So a reading is valid
+    if no branch was prepared before or after it, and no balance changed in between.
 
     Raises:
-        NotSettledError: branches were still prepared, or balances moved, for `wait` seconds.
+        NotSettledError: branches stayed prepared, or balances kept changing, for `wait` seconds.
     """
     give_up_at = time.monotonic() + wait
     before = None
@@ -106,14 +106,14 @@ def settled_total(*, wait: float = 10) -> Total:
 
 
 def count_prepared(alias: str) -> int:
-    """How many branches of distributed transactions one database holds prepared."""
+    """Return the number of prepared Concord branches in one database."""
     (count,) = _fetch_row(alias, _PREPARED)
     return count
 
 
-def _read_sum(alias: str) -> Sum:
+def _read_sum(alias: str) -> DatabaseSum:
     accounts, savings, checking, fees, cash = _fetch_row(alias, _SUMS)
-    return Sum(
+    return DatabaseSum(
         alias=alias, accounts=accounts, savings=savings, checking=checking, fees=fees, cash=cash
     )
 

@@ -1,4 +1,4 @@
-"""The layers of the project hold: import-linter's contracts in pyproject.toml are kept."""
+"""The import-linter contracts in pyproject.toml hold."""
 
 import subprocess
 import sys

@@ -1,4 +1,4 @@
-"""What is installed works by itself in another project."""
+"""The installed package works in another project."""
 
 import ast
 import sys
@@ -9,7 +9,7 @@ from pathlib import Path
 from packaging.requirements import Requirement
 
 ROOT = Path(__file__).resolve().parents[2]
-PACKAGES = ("coordination", "dashboard")
+PACKAGES = ("concord_dashboard", "coordination", "dashboard")
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 
 
@@ -20,15 +20,15 @@ def _declared() -> list[Requirement]:
 
 
 def _imported() -> set[str]:
-    """Top-level modules that any file of the packages imports."""
+    """Return the top-level modules that the packages import."""
     found: set[str] = set()
     for path in (path for package in PACKAGES for path in (ROOT / package).rglob("*.py")):
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.Import):
                 found |= {each.name.partition(".")[0] for each in node.names}
-            elif isinstance(node, ast.ImportFrom) and node.module:
+            elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
                 found.add(node.module.partition(".")[0])
-    newer = {"annotationlib"}  # of Python 3.14
+    newer = {"annotationlib"}  # added in Python 3.14
     return found - sys.stdlib_module_names - newer - set(PACKAGES)
 
 
@@ -49,7 +49,7 @@ def test_the_tested_versions_are_within_the_declared_bounds() -> None:
     assert [str(each) for each in _declared() if version(each.name) not in each.specifier] == []
 
 
-def test_no_page_of_errors_is_installed_over_those_of_a_project() -> None:
+def test_wheel_does_not_override_error_pages() -> None:
     wheel = PROJECT["tool"]["hatch"]["build"]["targets"]["wheel"]
 
     for source, target in wheel["force-include"].items():
@@ -57,7 +57,7 @@ def test_no_page_of_errors_is_installed_over_those_of_a_project() -> None:
             assert f"{target}/".startswith("dashboard/templates/dashboard/"), source
 
 
-def test_type_checkers_are_told_that_the_packages_are_typed() -> None:
+def test_packages_ship_py_typed() -> None:
     assert "Typing :: Typed" in PROJECT["project"]["classifiers"]
     for package in PACKAGES:
         assert (ROOT / package / "py.typed").is_file()  # PEP 561

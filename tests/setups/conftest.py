@@ -1,26 +1,5 @@
-"""The project that each test configures."""
+"""Makes the project fixtures available to the tests in this folder."""
 
-import os
+from tests.support.setups.fixtures import all_stores, project
 
-import pytest
-
-from tests.integration.own_redis import OwnRedis
-from tests.setups.launching import Project, new_database
-
-
-@pytest.fixture
-def project(tmp_path):
-    redis = OwnRedis(tmp_path)
-    try:
-        with new_database(os.environ["DATABASE_URL"]) as database:
-            yield Project(tmp_path, redis.url.removesuffix("/0"), database)
-    finally:
-        redis.kill()
-
-
-@pytest.fixture
-def all_stores(project, zookeeper_hosts, rabbitmq_url):
-    stores = project.settings["COORDINATION"]["STORES"]
-    options = stores["redis"]["OPTIONS"]
-    stores["zookeeper"] = {"BACKEND": "zookeeper", "LOCATION": zookeeper_hosts, "OPTIONS": options}
-    stores["rabbitmq"] = {"BACKEND": "rabbitmq", "LOCATION": rabbitmq_url, "OPTIONS": options}
+__all__ = ["all_stores", "project"]

@@ -7,7 +7,7 @@ from http.client import HTTPConnection
 
 import pytest
 
-from tests.setups.launching import PACKAGE, TIMEOUT_S
+from tests.support.setups.launching import PACKAGE, TIMEOUT_S
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(2 * TIMEOUT_S)]
 

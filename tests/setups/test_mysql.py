@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.mariadb import mariadb
+from tests.support.connections.mariadb import mariadb
 
 __all__ = ["mariadb"]
 
@@ -10,7 +10,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 
 @pytest.mark.parametrize("migrate", [True, False], ids=["migrations", "no migrations"])
-def test_tables_and_refusals(project, mariadb, migrate):
+def test_mysql_tables_and_unsupported_operations(project, mariadb, migrate):
     settings = project.settings
     settings["DATABASES"]["default"] = mariadb.create_database() | {"TEST": {"MIGRATE": migrate}}
     del settings["COORDINATION"]["STORES"]["database"]
@@ -20,6 +20,6 @@ def test_tables_and_refusals(project, mariadb, migrate):
     settings["SILENCED_SYSTEM_CHECKS"] = [f"admin.E{number}" for number in range(403, 411)]
     settings["SILENCED_SYSTEM_CHECKS"] += ["admin.W411", "concord.W126"]
 
-    done = project.python("-m", "django", "test", "--noinput", "tests.user_suites.on_mysql")
+    done = project.python("-m", "django", "test", "--noinput", "tests.support.user_suites.on_mysql")
 
     assert "Ran 5 tests" in done.stderr

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.setups.launching import PACKAGE, TIMEOUT_S
+from tests.support.setups.launching import PACKAGE, TIMEOUT_S
 
 pytestmark = pytest.mark.timeout(2 * TIMEOUT_S)
 

@@ -6,7 +6,7 @@ from urllib.parse import urlsplit
 import psycopg
 import pytest
 
-from tests.setups.launching import new_database
+from tests.support.setups.launching import new_database
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 

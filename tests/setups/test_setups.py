@@ -1,4 +1,4 @@
-"""Every primitive works in each setup that `docs/supported-setups.md` lists."""
+"""Every primitive works in each setup that `docs/operations/supported-setups.md` lists."""
 
 import json
 import sys
@@ -7,9 +7,9 @@ from http.client import HTTPConnection
 
 import pytest
 
-from tests.integration.postgresql_pair import pair
-from tests.mariadb import running_mariadb
-from tests.setups.launching import PACKAGE, TIMEOUT_S, assert_no_failures, new_database
+from tests.support.connections.mariadb import running_mariadb
+from tests.support.connections.postgresql_pair import pair
+from tests.support.setups.launching import PACKAGE, TIMEOUT_S, assert_no_failures, new_database
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(2 * TIMEOUT_S)]
 

@@ -5,17 +5,17 @@ from contextlib import closing
 
 import pytest
 
-from coordination.connections.redis import RedisStore
-from coordination.connections.zookeeper import ZooKeeperStore
-from coordination.connections.zookeeper_requests import Children
-from tests.integration.rabbitmq_store import node
-from tests.setups.launching import ROOT
+from coordination.connections.redis.store import RedisStore
+from coordination.connections.zookeeper.requests import GetChildren
+from coordination.connections.zookeeper.store import ZooKeeperStore
+from tests.support.queues.rabbitmq_store import node
+from tests.support.setups.launching import ROOT
 
 __all__ = ["node"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
-SUITES = "tests.user_suites"
+SUITES = "tests.support.user_suites"
 WITHOUT_PYTEST = (
     "import sys; sys.modules['pytest'] = None; "
     "from django.core.management import execute_from_command_line as run; run()"
@@ -45,7 +45,7 @@ def django_test(project, *arguments):
 def run_pytest(project, module, *arguments):
     (project.folder / "pytest.ini").touch()
     options = ["-c", "pytest.ini", "-p", "no:concord", "-p", "coordination.pytest_plugin"]
-    file = ROOT / "tests" / "user_suites" / f"{module}.py"
+    file = ROOT / "tests" / "support" / "user_suites" / f"{module}.py"
     done = project.python("-m", "pytest", *options, "--noconftest", str(file), *arguments)
     return done.stdout
 
@@ -103,7 +103,7 @@ def test_fixture_isolates_tests_under_xdist(project, development):
 
 
 def top_nodes(zookeeper):
-    ((names, _),) = zookeeper.ask(Children("/"), deadline_ms=20_000)
+    ((names, _),) = zookeeper.execute(GetChildren("/"), deadline_ms=20_000)
     return sorted(names)
 
 

@@ -1,1 +1,3 @@
-"""Where the values of caches are, by technology."""
+"""Cache storage: values and journals in Redis, and the tables that accompany them in the
+database.
+"""

@@ -1,24 +1,34 @@
-"""Truth of continuations: in the coordinator's database, so that no process has to live on."""
+"""The Continuation model. It is stored in the coordinator's database, so it survives any
+process.
+"""
 
 from __future__ import annotations
 
 from django.db import models
 from django.db.models import Func, Q
 
-from coordination.locks.continuations.types import Form, State
-from coordination.locks.types import KEPT_MS, Kind, Mode, Request, Resource
+from coordination.locks.continuations.types import ContinuationForm, ContinuationState
+from coordination.locks.core.types import (
+    RESULT_TTL_MS,
+    LockMode,
+    LockRequest,
+    Resource,
+    ResourceKind,
+)
 
 _NOW = Func(function="clock_timestamp", output_field=models.DateTimeField())
-_OPEN = Q(state__in=[State.WAITING, State.GRANTED, State.RUNNING])
+_OPEN = Q(
+    state__in=[ContinuationState.WAITING, ContinuationState.GRANTED, ContinuationState.RUNNING]
+)
 
 
 class Continuation(models.Model):
     """A Celery task that waits for a lock."""
 
     id = models.TextField(primary_key=True)
-    """Made of the op id: the same call queues once."""
-    form = models.TextField(choices=[(form.value, form.value) for form in Form])
-    state = models.TextField(choices=[(state.value, state.value) for state in State])
+    """Derived from the op id, so a repeated call creates only one row."""
+    form = models.TextField(choices=[(form.value, form.value) for form in ContinuationForm])
+    state = models.TextField(choices=[(state.value, state.value) for state in ContinuationState])
     store = models.TextField()
     name = models.TextField()
     mode = models.TextField()
@@ -29,13 +39,13 @@ class Continuation(models.Model):
     signature = models.JSONField()
     on_timeout = models.JSONField(null=True)
     deadline_at = models.DateTimeField(null=True)
-    # Counts the times it asked for the lock anew, since a worker died or none came.
+    # Increases each time the lock is requested again because the worker died or never started.
     attempt = models.IntegerField(default=1)
     token = models.BigIntegerField(null=True)
-    # Which process keeps its place in the queue, and until when another leaves it alone.
+    # The scheduler process that has claimed this row, and when its claim expires.
     keeper = models.TextField(default="")
     keeper_until = models.DateTimeField(db_default=_NOW)
-    # Whether what its state asks for was sent.
+    # Whether the Celery message for the current state was sent.
     told = models.BooleanField(default=False)
     created_at = models.DateTimeField(db_default=_NOW)
     changed_at = models.DateTimeField(db_default=_NOW)
@@ -53,15 +63,15 @@ class Continuation(models.Model):
     def __str__(self) -> str:
         return f"{self.id} {self.state}"
 
-    def request(self) -> Request:
-        """The call by which it asks for the lock; an attempt has an id of its own."""
-        return Request(
-            resource=Resource(Kind.LOCK, self.name),
+    def request(self) -> LockRequest:
+        """Return the lock request of the current attempt. Each attempt has its own request id."""
+        return LockRequest(
+            resource=Resource(ResourceKind.LOCK, self.name),
             id=f"{self.id}-{self.attempt}",
-            mode=Mode(self.mode),
+            mode=LockMode(self.mode),
             ttl_ms=self.ttl_ms,
             owner=self.owner,
             context=self.context,
             metadata=self.metadata,
-            kept_ms=KEPT_MS,
+            result_ttl_ms=RESULT_TTL_MS,
         )

@@ -1,28 +1,34 @@
-"""Where a continuation stands."""
+"""The forms and states of a continuation. A migration imports this module, so it must not move."""
 
 from enum import StrEnum
 
 
-class Form(StrEnum):
-    """What becomes of the grant."""
+class ContinuationForm(StrEnum):
+    """How a continuation's task is run, and whether the worker or the task releases the lock."""
 
     RUN = "run"
-    """The worker runs the task, renews the lease meanwhile, and gives the lock back after it."""
+    """The worker runs the task, renews the lease while it runs, and releases the lock
+    afterwards.
+    """
     THEN = "then"
-    """The task is sent with the token; giving the lock back is its own business."""
+    """The task is sent with the fencing token and must release the lock itself."""
 
 
-class State(StrEnum):
-    """One step follows the other; each is a compare-and-set of its row."""
+class ContinuationState(StrEnum):
+    """The states of a continuation, in order. Each transition is a compare-and-set on its row."""
 
     WAITING = "waiting"
-    """In the queue of its lock."""
+    """The continuation is in the lock's wait queue."""
     GRANTED = "granted"
-    """It has the lock; its message is on the way."""
+    """The lock is granted, and the message that starts the task is on its way."""
     RUNNING = "running"
-    """A worker began: no copy of the message begins again."""
+    """A worker has started the task. Duplicate messages are ignored."""
     DONE = "done"
     FAILED = "failed"
-    """The task raised, or its worker died too often."""
+    """The task raised an exception, or its worker died too many times."""
     TIMED_OUT = "timed_out"
-    """Its wait ended before its turn came."""
+    """The wait timed out before the lock was granted."""
+
+
+State: type[ContinuationState] = ContinuationState
+"""An alias of `ContinuationState`, kept because migration 0006 refers to this name."""

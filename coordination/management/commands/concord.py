@@ -1,12 +1,15 @@
-"""`manage.py concord <command>`: finds the command's module in `management/subcommands`.
+"""`manage.py concord <command>`: run the module of that name in `management/subcommands`.
 
-A subcommand is a module with `add_arguments(parser)` and `handle(options)`; the first line of its
-docstring is its help. `handle` may return an exit status: 1 says that something is bad. What could
-not be done or told, as of a server that is down, ends with 2.
+A subcommand is a module that defines `add_arguments(parser)` and `handle(options)`. The first line
+of its docstring is its help text. `handle` may return an exit status, where 1 means that the
+command found a problem. A command that could not run, for example because a server is down, exits
+with 2.
 """
 
 from __future__ import annotations
 
+import argparse
+import copy
 import os
 import pkgutil
 import sys
@@ -17,45 +20,63 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.db import DatabaseError, InterfaceError
 
-from coordination.connections.database import StatementRefused
-from coordination.connections.renewing import return_pooled_connections
+from coordination.celery_support import application
+from coordination.connections.django_db.database import StatementError
+from coordination.connections.django_db.lifecycle import return_pooled_connections
 from coordination.exceptions import CoordinationError
 from coordination.management import subcommands
 
-UNTOLD = 2
+EXIT_COULD_NOT_RUN = 2
 
 
 def subcommand_modules() -> dict[str, ModuleType]:
-    """The module of each subcommand, by its name on the command line."""
+    """Return the module of each subcommand, keyed by its name on the command line."""
     names = sorted(module.name for module in pkgutil.iter_modules(subcommands.__path__))
     return {
         name.replace("_", "-"): import_module(f"{subcommands.__name__}.{name}") for name in names
     }
 
 
-class Command(BaseCommand):
-    """Concord's commands under one name."""
+def _accept_after_subcommand(
+    options: list[argparse.Action], subparser: argparse.ArgumentParser
+) -> None:
+    """Let a subcommand accept Django's own options, such as `--settings`, without listing them."""
+    for option in options:
+        if subparser._option_string_actions.keys().isdisjoint(option.option_strings):
+            hidden = copy.copy(option)
+            # A default would overwrite a value that was given before the subcommand.
+            hidden.default = hidden.help = argparse.SUPPRESS
+            subparser._add_action(hidden)
 
-    help = "Run and inspect Concord: observe, sweep, verify, resolve, move, ..."
+
+class Command(BaseCommand):
+    """The `concord` management command, which dispatches to the subcommands."""
+
+    help = "Run Concord's background processes, inspect its state and recover from failures."
 
     def add_arguments(self, parser: CommandParser) -> None:
-        """Give every subcommand a parser of its own."""
-        chosen = parser.add_subparsers(dest="subcommand", metavar="command", required=True)
+        """Add a subparser for each subcommand."""
+        djangos_options = [action for action in parser._actions if action.dest != "help"]
+        subparsers = parser.add_subparsers(dest="subcommand", metavar="command", required=True)
         for name, module in subcommand_modules().items():
-            text = (module.__doc__ or "").strip().partition("\n")[0]
-            module.add_arguments(chosen.add_parser(name, help=text, description=text))
+            summary = (module.__doc__ or "").strip().partition("\n")[0]
+            subparser = subparsers.add_parser(name, help=summary, description=summary)
+            module.add_arguments(subparser)
+            _accept_after_subcommand(djangos_options, subparser)
 
     def handle(self, *_args: Any, **options: Any) -> None:
-        """Run the chosen subcommand; a status other than 0 ends the process with it."""
+        """Run the selected subcommand, and exit with its status if that is not 0."""
         return_pooled_connections()  # most subcommands only wait for their threads
+        application.import_projects_app()
         try:
             status = subcommand_modules()[options["subcommand"]].handle(options)
             sys.stdout.flush()
-        except (CoordinationError, StatementRefused, DatabaseError, InterfaceError) as error:
-            raise CommandError(str(error), returncode=UNTOLD) from error
+        except (CoordinationError, StatementError, DatabaseError, InterfaceError) as error:
+            raise CommandError(str(error), returncode=EXIT_COULD_NOT_RUN) from error
         except BrokenPipeError:
-            # Whoever reads has enough, as `head` has; what is left must not fail at the exit again.
+            # The reader (`head`, for example) closed the pipe. Redirect stdout so that the flush at
+            # exit does not fail again.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-            status = UNTOLD
+            status = EXIT_COULD_NOT_RUN
         if status:
             sys.exit(status)

@@ -1,4 +1,4 @@
-"""Show, found and heal the acceptors that registers are decided by."""
+"""Show the status of the Paxos acceptors, bootstrap them, or repair one."""
 
 import json
 import sys
@@ -6,52 +6,67 @@ from argparse import ArgumentParser
 from collections.abc import Mapping
 from typing import Any
 
-from coordination.consensus import admitting, api
-from coordination.consensus.founding import found
-from coordination.consensus.naming import PAXOS
-from coordination.consensus.stores import quorum
+from coordination.consensus import api, operations
+from coordination.consensus.core.reserved_names import PAXOS
+from coordination.consensus.operations import bootstrap
+from coordination.consensus.stores.backends import quorum
 
 DEADLINE_MS = 10_000
 
 
 def add_arguments(parser: ArgumentParser) -> None:
-    """Declare the options."""
-    what = parser.add_mutually_exclusive_group()
-    what.add_argument("--found", action="store_true", help="Let them begin; once, all must answer.")
-    what.add_argument(
-        "--retire", metavar="STORE", help="Let one count no more, e.g. before it is restored."
+    """Add the command's options."""
+    actions = parser.add_mutually_exclusive_group()
+    actions.add_argument(
+        "--bootstrap",
+        "--found",
+        dest="found",
+        action="store_true",
+        help="Initialize the quorum. Run this once, while every acceptor is reachable.",
     )
-    what.add_argument(
-        "--admit", metavar="STORE", help="Let one that lost its memory begin anew, without it."
+    actions.add_argument(
+        "--retire",
+        metavar="STORE",
+        help="Remove this acceptor's vote, for example before you restore it from a backup.",
     )
-    what.add_argument(
+    actions.add_argument(
+        "--admit",
+        metavar="STORE",
+        help="Wipe an acceptor that lost its data or was retired, and let it vote again.",
+    )
+    actions.add_argument(
         "--forget-before",
         type=int,
         metavar="PERIOD",
-        help="Forget the registers of lower periods; all that they decided must have ended.",
+        help="Delete the registers of all periods below PERIOD. Everything that they decided "
+        "must have finished.",
     )
     parser.add_argument("--json", action="store_true", help="Print one JSON document.")
 
 
 def handle(options: Mapping[str, Any]) -> int:
-    """Do it, then print how each stands; the status is 1 when fewer than a majority count."""
+    """Run the requested action, then print each acceptor's status.
+
+    Return 1 if fewer than a majority of the acceptors can vote.
+    """
     registers = quorum()
     if options["found"]:
-        found(registers, deadline_ms=DEADLINE_MS)
+        bootstrap(registers, deadline_ms=DEADLINE_MS)
     elif alias := options["retire"]:
-        admitting.retire(registers, alias, deadline_ms=DEADLINE_MS)
+        operations.retire(registers, alias, deadline_ms=DEADLINE_MS)
     elif alias := options["admit"]:
-        admitting.admit(registers, alias, deadline_ms=DEADLINE_MS)
+        operations.admit(registers, alias, deadline_ms=DEADLINE_MS)
     elif (period := options["forget_before"]) is not None:
         api.forget_before(period, using=PAXOS)
-    told = admitting.describe(registers, deadline_ms=DEADLINE_MS)
-    counting = sum(counts for _, counts, _ in told)
+    statuses = operations.acceptor_statuses(registers, deadline_ms=DEADLINE_MS)
+    voters = sum(can_vote for _, can_vote, _ in statuses)
     if options["json"]:
         acceptors = [
-            {"alias": alias, "counts": counts, "detail": detail} for alias, counts, detail in told
+            {"alias": alias, "counts": can_vote, "detail": detail}
+            for alias, can_vote, detail in statuses
         ]
-        sys.stdout.write(json.dumps({"counting": counting, "acceptors": acceptors}) + "\n")
+        sys.stdout.write(json.dumps({"counting": voters, "acceptors": acceptors}) + "\n")
     else:
-        for alias, counts, detail in told:
-            sys.stdout.write(f"{'good' if counts else 'BAD '}  {alias}  {detail}\n")
-    return 0 if counting > len(told) // 2 else 1
+        for alias, can_vote, detail in statuses:
+            sys.stdout.write(f"{'good' if can_vote else 'BAD '}  {alias}  {detail}\n")
+    return 0 if voters > len(statuses) // 2 else 1

@@ -1,4 +1,4 @@
-"""Work on a queue with a function of yours, until stopped."""
+"""Run a handler for each message of a queue, until stopped."""
 
 import sys
 from argparse import ArgumentParser, ArgumentTypeError
@@ -12,42 +12,51 @@ from coordination.queues.api import queue
 
 
 def add_arguments(parser: ArgumentParser) -> None:
-    """Declare the options."""
-    parser.add_argument("queue", help="Its name.")
+    """Add the command's options."""
+    parser.add_argument("queue", help="Name of the queue.")
     parser.add_argument(
-        "--handler", required=True, help="Dotted path of a function that takes the message."
+        "--handler", required=True, help="Dotted path of the function to call with each delivery."
     )
     parser.add_argument(
-        "--concurrency", type=count, default=4, help="Messages at once, each in a thread; 4."
+        "--concurrency",
+        type=parse_concurrency,
+        default=4,
+        help="Number of messages to handle at once, each in its own thread (default: 4).",
     )
-    parser.add_argument("--using", help="Alias of its store; by default where ROUTES sends it.")
+    parser.add_argument(
+        "--using", help="Alias of the queue's store (default: the store that ROUTES selects)."
+    )
 
 
 def handle(options: Mapping[str, Any]) -> None:
-    """Consume until SIGTERM or SIGINT; what is under way is completed first."""
-    handler = _handler(options["handler"])
-    consumed = queue(options["queue"], using=options["using"])
-    at_once = options["concurrency"]
-    # A mistyped name waits for ever: whoever starts this has to see it.
+    """Consume until SIGTERM or SIGINT, then finish the messages that are being handled."""
+    handler = _import_handler(options["handler"])
+    source_queue = queue(options["queue"], using=options["using"])
+    concurrency = options["concurrency"]
+    # Print the queue's name, because a consumer with a mistyped name would wait silently forever.
     sys.stdout.write(
-        f"consuming {consumed.name!r} on {consumed.store.alias!r}, {at_once} at once\n"
+        f"consuming {source_queue.name!r} on {source_queue.store.alias!r}, "
+        f"concurrency {concurrency}\n"
     )
     sys.stdout.flush()
-    consumed.run(handler, concurrency=at_once)
+    source_queue.run(handler, concurrency=concurrency)
 
 
-def _handler(path: str) -> Callable[[Any], object]:
+def _import_handler(path: str) -> Callable[[Any], object]:
     try:
         handler = import_string(path)
     except ImportError as error:
         raise CommandError(f"--handler {path!r}: {error}") from error
     if not callable(handler):
-        raise CommandError(f"--handler {path!r} is no function.")
-    found: Callable[[Any], object] = handler
-    return found
+        raise CommandError(
+            f"--handler {path!r} is not callable. Pass the dotted path of a function."
+        )
+    function: Callable[[Any], object] = handler
+    return function
 
 
-def count(text: str) -> int:
+def parse_concurrency(text: str) -> int:
+    """Parse the value of `--concurrency`."""
     if not text.isdecimal() or not 1 <= int(text) <= 1000:
         raise ArgumentTypeError(f"must be from 1 to 1000, not {text!r}")
     return int(text)

@@ -1,4 +1,4 @@
-"""Bring write-back caches into the database, until stopped."""
+"""Write the pending changes of write-back caches to the database, until stopped."""
 
 import json
 import sys
@@ -13,69 +13,78 @@ from django.core.management.base import CommandError
 from django.db import Error as DatabaseError
 from django.db import connections
 
+from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.balance import balance
-from coordination.caches.flushing import ROWS_MIN, Flusher
-from coordination.caches.write_back import WriteBackCache
+from coordination.caches.client.write_back.flusher import ROWS_MIN, Flusher
 from coordination.exceptions import CoordinationError
-from coordination.kernel.nearest import unknown_message
-from coordination.observing.loop import Pace, run
-from coordination.stopping import told_to_stop
-from coordination.workers.presence import tell_until
-from coordination.workers.types import Kind
+from coordination.kernel.suggestions import unknown_message
+from coordination.observing.polling_loop import PollIntervals, run_loop
+from coordination.runtime.shutdown import stop_on_signal
+from coordination.workers.heartbeat import send_heartbeats_until
+from coordination.workers.types import ProcessKind
 
-PACE = Pace(busy_s=0.02, idle_s=0.05)
-"""A little patience makes one row of several changes of a key."""
+PACE = PollIntervals(busy_s=0.02, idle_s=0.05)
+"""A short pause lets several changes of one key be combined into one row write."""
 DRAIN_S = 10.0
 RETRY_S = 5.0
 
 
 def add_arguments(parser: ArgumentParser) -> None:
-    """Declare the options."""
-    parser.add_argument("caches", nargs="*", help="Aliases of CACHES; all that write back.")
-    parser.add_argument("--once", action="store_true", help="Flush what there is now, then leave.")
-    parser.add_argument("--json", action="store_true", help="Print the balances as JSON.")
+    """Add the command's options."""
+    parser.add_argument(
+        "caches", nargs="*", help="Aliases in CACHES (default: every write-back cache)."
+    )
+    parser.add_argument("--once", action="store_true", help="Flush the pending changes, then exit.")
+    parser.add_argument(
+        "--json", action="store_true", help="Print each cache's write counts as JSON."
+    )
 
 
 def handle(options: Mapping[str, Any]) -> int:
-    """Flush until SIGTERM or SIGINT, then what is left; 1 if something stays in a journal."""
-    chosen = _chosen(options["caches"])
+    """Flush until SIGTERM or SIGINT, then flush the remaining changes.
+
+    Return 1 if changes remain in a cache's journal.
+    """
+    selected = _select_caches(options["caches"])
     if options["once"]:
-        return _flush_the_rest(chosen, as_json=options["json"])
-    with told_to_stop() as stop:
-        _run_until(stop, chosen)
-        return _flush_the_rest(chosen, as_json=options["json"])
+        return _flush_remaining(selected, as_json=options["json"])
+    with stop_on_signal() as stop:
+        _run_until(stop, selected)
+        return _flush_remaining(selected, as_json=options["json"])
 
 
-def _flush_the_rest(chosen: Mapping[str, WriteBackCache], *, as_json: bool) -> int:
-    done = [cache.flush(wait=DRAIN_S) for cache in chosen.values()]
-    _tell(chosen, as_json=as_json)
+def _flush_remaining(selected: Mapping[str, WriteBackCache], *, as_json: bool) -> int:
+    done = [cache.flush(wait=DRAIN_S) for cache in selected.values()]
+    _print_balances(selected, as_json=as_json)
     return 0 if all(done) else 1
 
 
-def _chosen(aliases: list[str]) -> dict[str, WriteBackCache]:
-    known = {alias: cache for alias in caches if isinstance(cache := caches[alias], WriteBackCache)}
+def _select_caches(aliases: list[str]) -> dict[str, WriteBackCache]:
+    available = {
+        alias: cache for alias in caches if isinstance(cache := caches[alias], WriteBackCache)
+    }
     for alias in aliases:
-        if alias not in known:
-            raise CommandError(unknown_message("write-back cache", alias, known))
-    if not known:
+        if alias not in available:
+            raise CommandError(unknown_message("write-back cache", alias, available))
+    if not available:
         raise CommandError("CACHES has no coordination.caches.WriteBackCache.")
-    return {alias: known[alias] for alias in aliases or known}
+    return {alias: available[alias] for alias in aliases or available}
 
 
-def _run_until(stop: threading.Event, chosen: Mapping[str, WriteBackCache]) -> None:
+def _run_until(stop: threading.Event, selected: Mapping[str, WriteBackCache]) -> None:
     loops = [
         threading.Thread(target=_flush, args=(alias, cache, stop), name=f"flush {alias}")
-        for alias, cache in chosen.items()
+        for alias, cache in selected.items()
     ]
     for loop in loops:
         loop.start()
-    tell_until(stop, Kind.FLUSH)
+    send_heartbeats_until(stop, ProcessKind.FLUSH)
     for loop in loops:
         loop.join()
 
 
 def _flush(alias: str, cache: WriteBackCache, stop: threading.Event) -> None:
-    flusher = Flusher(cache.tiers.journal, cache.tiers.behind)
+    flusher = Flusher(cache.tiers.journal, cache.tiers.source_adapter)
 
     def step() -> int:
         total = 0
@@ -83,31 +92,31 @@ def _flush(alias: str, cache: WriteBackCache, stop: threading.Event) -> None:
             total += done
         return total + done
 
-    run(
-        f"flushing of cache {alias!r}",
+    run_loop(
+        f"flush loop of cache {alias!r}",
         step,
-        pace=PACE,
+        intervals=PACE,
         stop=stop,
-        stand_by=flusher.retry,
-        stand_by_every_s=RETRY_S,
+        periodic=flusher.retry,
+        periodic_every_s=RETRY_S,
     )
     try:
         flusher.leave()
     except CoordinationError:
-        return  # its leases end by themselves
+        return  # the flusher's leases will expire
 
 
-def _tell(chosen: Mapping[str, WriteBackCache], *, as_json: bool) -> None:
-    found = {}
-    for alias, cache in chosen.items():
+def _print_balances(selected: Mapping[str, WriteBackCache], *, as_json: bool) -> None:
+    balances = {}
+    for alias, cache in selected.items():
         try:
-            found[alias] = asdict(balance(cache))
+            balances[alias] = asdict(balance(cache))
         except (CoordinationError, DatabaseError) as error:
-            found[alias] = {"error": str(error)}
+            balances[alias] = {"error": str(error)}
     connections.close_all()
     if as_json:
-        sys.stdout.write(json.dumps(found) + "\n")
+        sys.stdout.write(json.dumps(balances) + "\n")
         return
-    for alias, counts in found.items():
-        told = ", ".join(f"{name} {value}" for name, value in counts.items())
-        sys.stdout.write(f"{alias}: {told}\n")
+    for alias, counts in balances.items():
+        summary = ", ".join(f"{name} {value}" for name, value in counts.items())
+        sys.stdout.write(f"{alias}: {summary}\n")

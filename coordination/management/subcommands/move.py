@@ -1,4 +1,4 @@
-"""Raise the tokens of a store above another's, and show the route to deploy."""
+"""Raise a store's fencing tokens so that locks can move to it, and print the new route."""
 
 import json
 import sys
@@ -6,45 +6,55 @@ from argparse import ArgumentParser
 from collections.abc import Mapping
 from typing import Any
 
-from coordination.locks import moving
-from coordination.locks.types import Kind
+from coordination.locks import operations
+from coordination.locks.core.types import ResourceKind
 
-TEXT = """\
-Every token of store {store!r} is greater than {floor} from now on, and so than all that
-{sources} will give within a day.
+INSTRUCTIONS = """\
+Store {store!r} now issues only fencing tokens greater than {floor}. That is above every token
+that {sources} will issue within the next day.
 
-1. Stop what uses these names, or be sure that it compares tokens: while old and new processes
-   run side by side, each has its own store.
-2. Deploy this as the first of COORDINATION["ROUTES"] within a day:
+1. Stop the processes that use these names, or make sure that the protected resources check
+   fencing tokens. While old and new processes run side by side, they use different stores.
+2. Within a day, deploy this as the first entry of COORDINATION["ROUTES"]:
 
        ("{primitive}", "{pattern}", "{store}"),
 """
 
 
 def add_arguments(parser: ArgumentParser) -> None:
-    """Declare the options."""
-    parser.add_argument("primitive", choices=[kind.value for kind in Kind])
-    parser.add_argument("pattern", help="Names to be moved, as in ROUTES: 'ledger:*'.")
-    parser.add_argument("--to", required=True, metavar="STORE")
+    """Add the command's options."""
+    parser.add_argument(
+        "primitive", choices=[kind.value for kind in ResourceKind], help="Type of the primitive."
+    )
+    parser.add_argument(
+        "pattern", help="Pattern of the names to move, as in ROUTES, for example 'ledger:*'."
+    )
+    parser.add_argument("--to", required=True, metavar="STORE", help="Store to move the names to.")
     parser.add_argument(
         "--from",
         dest="sources",
         action="append",
         default=[],
         metavar="STORE",
-        help="Where they were; by default every store of ROUTES and DEFAULT.",
+        help="Store that holds the names now. Can be repeated (default: every store in ROUTES "
+        "and DEFAULT).",
     )
     parser.add_argument("--json", action="store_true", help="Print one JSON document.")
 
 
 def handle(options: Mapping[str, Any]) -> None:
-    """Raise the floor and tell the route. Raises CoordinationError when a store cannot be asked."""
-    raised = moving.raise_floor(options["to"], sources=tuple(options["sources"]))
-    told = {
+    """Raise the target store's token floor and print the new route.
+
+    Raises CoordinationError if a store is unreachable.
+    """
+    raised = operations.raise_floor(options["to"], sources=tuple(options["sources"]))
+    report = {
         "primitive": options["primitive"],
         "pattern": options["pattern"],
         "store": raised.store,
         "floor": raised.floor,
         "sources": ", ".join(raised.sources),
     }
-    sys.stdout.write(json.dumps(told) + "\n" if options["json"] else TEXT.format(**told))
+    sys.stdout.write(
+        json.dumps(report) + "\n" if options["json"] else INSTRUCTIONS.format(**report)
+    )

@@ -1,165 +1,124 @@
-"""Keep the dashboard live and audit what happens, until stopped."""
+"""Keep the dashboard's data up to date and audit the guarantees, until stopped."""
 
 from __future__ import annotations
 
 import argparse
 import logging
 import sys
-import threading
-from collections.abc import Callable, Mapping
-from threading import Event as Flag
+from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
 from coordination import conf, registry
-from coordination.caches import watching as caches
-from coordination.caches.recording import CacheProjection
-from coordination.connections import database
-from coordination.counters import watching as counters
-from coordination.counters.recording import CounterProjection
-from coordination.locks import watching as locks
-from coordination.locks.looking import Lookout
-from coordination.locks.recording import LockProjection
-from coordination.observing.audits import PERIOD_S
+from coordination.caches.observe import pipeline as caches
+from coordination.connections.django_db import database
+from coordination.counters.observe import pipeline as counters
+from coordination.history import sampler as history
+from coordination.locks.observe import pipeline as locks
+from coordination.management.incident_threads import make_incident_threads
+from coordination.observing.event_log import EventLog
 from coordination.observing.feed import Feed
-from coordination.observing.journal import Journal
-from coordination.observing.loop import Pace, drain, run
 from coordination.observing.observer import Observer
+from coordination.observing.pipeline import LoopRole, ObserverLoop
+from coordination.observing.polling_loop import drain
 from coordination.observing.projections import Projection
 from coordination.observing.rebuild import rebuild
-from coordination.queues import watching as queues
-from coordination.queues.recording import QueueProjection
-from coordination.stopping import told_to_stop
-from coordination.transactions.auditor import Auditor
-from coordination.transactions.recording import TransactionProjection
-from coordination.workers.presence import tell_until
-from coordination.workers.types import Kind
+from coordination.queues.observe import pipeline as queues
+from coordination.runtime.shutdown import stop_on_signal
+from coordination.transactions.observe import pipeline as transactions
+from coordination.workers.heartbeat import send_heartbeats_until
+from coordination.workers.types import ProcessKind
 
 logger = logging.getLogger(__name__)
 
-OBSERVER_PACE = Pace(busy_s=0.04, idle_s=0.15)
-IMPORTER_PACE = Pace(busy_s=0.01, idle_s=0.15)
-AUDITOR_PACE = Pace(busy_s=0.05, idle_s=PERIOD_S)
-PRUNER_PACE = Pace(busy_s=0.2, idle_s=300.0)
-SAMPLER_PACE = Pace(busy_s=0.5, idle_s=0.5)
+PIPELINES = (
+    transactions.PIPELINE,
+    locks.PIPELINE,
+    counters.PIPELINE,
+    queues.PIPELINE,
+    caches.PIPELINE,
+)
 PRUNE_EVERY_S = 600.0
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Options of `manage.py concord observe`."""
+    """Add the options of `manage.py concord observe`."""
     parser.add_argument(
-        "--rebuild", action="store_true", help="drop all records, fold them again, and end"
+        "--rebuild", action="store_true", help="rebuild all read models from the events, then exit"
     )
     parser.add_argument(
-        "--once", action="store_true", help="observe and audit what there is now, and end"
+        "--once", action="store_true", help="process and audit the pending events, then exit"
     )
 
 
 def handle(options: Mapping[str, Any]) -> None:
-    """Run until SIGINT or SIGTERM, through any outage of a store."""
-    database.require_postgresql(conf.current().transactions.using)
+    """Run until SIGINT or SIGTERM. The loops survive store outages."""
+    database.require_postgresql(_using())
     if options["rebuild"]:
-        folded = rebuild(journal(), projections())
-        sys.stdout.write(f"folded {folded} events\n")
+        applied = rebuild(EventLog(_using()), _projections())
+        sys.stdout.write(f"rebuilt the read models from {applied} events\n")
     elif options["once"]:
-        observe_all()
+        _run_once()
     else:
-        _run_for_ever()
-
-
-def journal() -> Journal:
-    """The journal of this project's events."""
-    return Journal(conf.current().transactions.using)
-
-
-def projections() -> list[Projection]:
-    """Every projection of this project."""
-    return [
-        TransactionProjection(),
-        LockProjection(),
-        CounterProjection(),
-        QueueProjection(),
-        CacheProjection(),
-    ]
-
-
-def feed() -> Feed | None:
-    """The feed of this node; None without a Redis store to carry it."""
-    settings = conf.current()
-    mailbox = settings.transactions.mailbox
-    return None if mailbox is None else Feed(registry.redis_store(mailbox), settings.node)
+        _run_until_stopped()
 
 
 def make_observer() -> Observer:
-    """An observer of this project's events."""
-    return Observer(journal(), projections(), feed())
+    """Build the `Observer` that updates the dashboard's tables from this project's events.
 
-
-def make_auditor() -> Auditor:
-    """An auditor of this project's transactions."""
+    The observer publishes a live event feed only if the transaction settings name a Redis store as
+    the mailbox.
+    """
     settings = conf.current()
-    return Auditor(settings.transactions.using, node=settings.node)
+    mailbox = settings.transactions.mailbox
+    feed = None if mailbox is None else Feed(registry.redis_store(mailbox), settings.node)
+    return Observer(EventLog(_using()), _projections(), feed)
 
 
-def observe_all() -> None:
-    """Import, observe and audit until nothing is left that can be done now."""
-    importers = (locks.make_importer(), counters.make_importer(), queues.make_importer())
-    copies = (*(each.step for each in importers), make_observer().step)
-    while sum(map(drain, copies)):
+def _make_loops() -> list[ObserverLoop]:
+    loops = [loop for pipeline in PIPELINES for loop in pipeline.make_loops(_using())]
+    # The first loop, the transaction auditor, also prunes the read models of every primitive. That
+    # saves a thread and a database connection.
+    loops[0] = replace(loops[0], periodic=_prune_projections, periodic_every_s=PRUNE_EVERY_S)
+    loops += history.make_loops(_using())
+    observer = make_observer()
+    return [*loops, ObserverLoop("observer", LoopRole.OBSERVER, observer.step, observer.maintain)]
+
+
+def _run_once() -> None:
+    """Implement `--once`: import and apply all pending events, poll the stores, then run the
+    audits.
+    """
+    loops = _make_loops()
+    steps = {role: [loop.step for loop in loops if loop.role is role] for role in LoopRole}
+    while sum(map(drain, steps[LoopRole.IMPORTER] + steps[LoopRole.OBSERVER])):
         pass
-    queues.make_sampler().step()
-    auditor = make_auditor()
-    while auditor.step():
-        pass
-    drain(locks.make_auditor().step)
-    drain(counters.make_auditor().step)
-    drain(queues.make_auditor().step)
-    drain(caches.make_auditor().step)
+    for sample in steps[LoopRole.SAMPLER]:
+        sample()
+    for audit in steps[LoopRole.AUDITOR]:
+        drain(audit)
 
 
-def _run_for_ever() -> None:
-    with told_to_stop() as stop:
-        loops = _loops(stop)
-        for loop in loops:
-            loop.start()
+def _run_until_stopped() -> None:
+    with stop_on_signal() as stop:
+        threads = [loop.make_thread(stop) for loop in _make_loops()]
+        threads += make_incident_threads(_using(), stop)
+        for thread in threads:
+            thread.start()
         logger.info("observing and auditing node %s", conf.current().node)
-        tell_until(stop, Kind.OBSERVE)
-        for loop in loops:
-            loop.join()
+        send_heartbeats_until(stop, ProcessKind.OBSERVE)
+        for thread in threads:
+            thread.join()
 
 
-def _loops(stop: Flag) -> list[threading.Thread]:
-    importer, observer, auditor = locks.make_importer(), make_observer(), make_auditor()
-    lookout = Lookout(conf.current().transactions.using, importer)
-
-    def loop(
-        name: str,
-        step: Callable[[], int],
-        pace: Pace,
-        stand_by: Callable[[], object] | None = None,
-        stand_by_every_s: float = 1.0,
-    ) -> threading.Thread:
-        more = {"stand_by": stand_by, "stand_by_every_s": stand_by_every_s}
-        return threading.Thread(
-            target=run, args=(name, step), kwargs={"pace": pace, "stop": stop, **more}, name=name
-        )
-
-    return [
-        loop("importer", importer.step, IMPORTER_PACE, lookout.look),
-        loop("observer", observer.step, OBSERVER_PACE, observer.stand_by),
-        loop("auditor", auditor.step, AUDITOR_PACE, _prune, PRUNE_EVERY_S),
-        loop("lock auditor", locks.make_auditor().step, AUDITOR_PACE),
-        loop("pruner", locks.make_pruner().step, PRUNER_PACE),
-        loop("counter importer", counters.make_importer().step, IMPORTER_PACE),
-        loop("counter auditor", counters.make_auditor().step, AUDITOR_PACE),
-        loop("counter pruner", counters.make_pruner().step, PRUNER_PACE),
-        loop("queue importer", queues.make_importer().step, IMPORTER_PACE),
-        loop("queue sampler", queues.make_sampler().step, SAMPLER_PACE),
-        loop("queue auditor", queues.make_auditor().step, AUDITOR_PACE),
-        loop("queue pruner", queues.make_pruner().step, PRUNER_PACE),
-        loop("cache auditor", caches.make_auditor().step, AUDITOR_PACE),
-    ]
+def _prune_projections() -> None:
+    for projection in _projections():
+        database.run(_using(), *projection.prune())
 
 
-def _prune() -> None:
-    for projection in projections():
-        database.run(conf.current().transactions.using, *projection.prune())
+def _projections() -> list[Projection]:
+    return [pipeline.make_projection() for pipeline in PIPELINES]
+
+
+def _using() -> str:
+    return conf.current().transactions.using

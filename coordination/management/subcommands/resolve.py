@@ -1,4 +1,4 @@
-"""List branches in doubt, or decide one transaction through its register."""
+"""List the in-doubt branches, or commit, abort, retry or explain a transaction."""
 
 import getpass
 import json
@@ -10,92 +10,135 @@ from typing import Any
 
 from django.core.management.base import CommandError
 
+from coordination.admin_base.reasons import require_reason
 from coordination.exceptions import InvalidArgument
-from coordination.intervening.reasons import require_reason
-from coordination.transactions import kept, operations, orphans, situations
-from coordination.transactions.coordinator import store
-from coordination.transactions.types import Outcome
+from coordination.transactions import operations
+from coordination.transactions.core.types import Outcome
+from coordination.transactions.diagnostics import stuck_transactions
+from coordination.transactions.recovery import open_holds, orphans
+from coordination.transactions.stores.backends import store
 
-NO_ROW = "no row: --orphan ends all of these, as the rest of each has ended"
+NO_ROW = "no transaction row: --orphan finishes such branches as their sibling branches finished"
 
 
 def add_arguments(parser: ArgumentParser) -> None:
-    """Declare the options."""
-    parser.add_argument("gid", nargs="?", help="The transaction; none lists what is in doubt.")
-    wish = parser.add_mutually_exclusive_group()
-    wish.add_argument("--commit", dest="outcome", action="store_const", const=Outcome.COMMITTED)
-    wish.add_argument("--abort", dest="outcome", action="store_const", const=Outcome.ABORTED)
-    wish.add_argument("--retry", action="store_true", help="Only send its messages again, now.")
-    wish.add_argument("--retry-all", action="store_true", help="After an outage: all that waits.")
-    wish.add_argument("--acknowledge", action="store_true", help="A heuristic is put right.")
-    wish.add_argument("--explain", action="store_true", help="Only tell what it waits for.")
+    """Add the command's options."""
+    parser.add_argument(
+        "gid", nargs="?", help="Id of the transaction. Omit it to list all in-doubt branches."
+    )
+    actions = parser.add_mutually_exclusive_group()
+    actions.add_argument(
+        "--commit",
+        dest="outcome",
+        action="store_const",
+        const=Outcome.COMMITTED,
+        help="Commit the transaction, unless it is already decided.",
+    )
+    actions.add_argument(
+        "--abort",
+        dest="outcome",
+        action="store_const",
+        const=Outcome.ABORTED,
+        help="Abort the transaction, unless it is already decided.",
+    )
+    actions.add_argument(
+        "--retry", action="store_true", help="Resend the transaction's messages now."
+    )
+    actions.add_argument(
+        "--retry-all",
+        action="store_true",
+        help="Retry all waiting transactions now, for example after an outage.",
+    )
+    actions.add_argument(
+        "--acknowledge",
+        action="store_true",
+        help="Confirm that you have repaired the transaction's heuristic outcome.",
+    )
+    actions.add_argument(
+        "--explain",
+        action="store_true",
+        help="Show what the transaction is waiting for. Changes nothing.",
+    )
     parser.add_argument(
         "--orphan",
         action="store_true",
-        help="It has no row: end its branches. Without a gid: all such, as their rest has ended.",
+        help="Finish the branches of a transaction whose row was lost. Without a gid, finish all "
+        "such transactions, each with the outcome of its already finished branches.",
     )
-    parser.add_argument("--reason", default="", help="Kept in the history; ten characters or more.")
+    parser.add_argument(
+        "--reason", default="", help="Reason to record in the history (at least ten characters)."
+    )
     parser.add_argument("--json", action="store_true", help="Print one JSON document.")
 
 
 def handle(options: Mapping[str, Any]) -> None:
-    """List, retry or resolve. Raises CommandError or CoordinationError when it cannot."""
-    answer = _answer(options)
-    sys.stdout.write(json.dumps(answer, indent=2) if options["json"] else _as_text(answer))
+    """Run the requested action and print its result. Raises CommandError or CoordinationError."""
+    result = _run_action(options)
+    sys.stdout.write(json.dumps(result, indent=2) if options["json"] else _as_text(result))
     sys.stdout.write("\n")
 
 
-def _answer(options: Mapping[str, Any]) -> dict[str, Any]:
+def _run_action(options: Mapping[str, Any]) -> dict[str, Any]:
     gid, actor = options["gid"], getpass.getuser()
     if options["retry_all"]:
         count = operations.retry_all_now(actor=actor, reason=_reason(options))
         return {"retried": count}
-    wished = options["outcome"] or options["retry"] or options["explain"] or options["acknowledge"]
-    if gid is None and wished:
-        raise CommandError("name the transaction that this is for")
+    has_action = (
+        options["outcome"] or options["retry"] or options["explain"] or options["acknowledge"]
+    )
+    if gid is None and has_action:
+        raise CommandError("This option needs a transaction. Pass its gid as an argument.")
     if gid is None and options["orphan"]:
-        done = operations.resolve_orphans(actor=actor, reason=_reason(options))
-        return {"orphans": [asdict(each) for each in done]}
+        resolved = operations.resolve_orphans(actor=actor, reason=_reason(options))
+        return {"orphans": [asdict(each) for each in resolved]}
     if gid is None:
-        held, unseen = kept.holds()
-        return {"in_doubt": in_doubt(), "held": holds(held), "unseen": [*map(list, unseen)]}
+        held, unreachable = open_holds.list_holds()
+        return {"in_doubt": in_doubt(), "held": holds(held), "unseen": [*map(list, unreachable)]}
     if options["retry"]:
         count = operations.retry_now([gid], actor=actor, reason=_reason(options))
         return {"gid": gid, "retried": count}
     if options["explain"]:
-        told = situations.explained(gid)
-        return {"gid": gid, "waits": told.sentence, "holds_up": [r.sentence for r in told.radius]}
+        explanation = stuck_transactions.explain_transaction(gid)
+        return {
+            "gid": gid,
+            "waits": explanation.sentence,
+            "holds_up": [r.sentence for r in explanation.radius],
+        }
     if options["acknowledge"]:
         count = operations.acknowledge(gid, actor=actor, reason=_reason(options))
         return {"gid": gid, "acknowledged": count}
     if options["outcome"] is None:
-        wishes = "--commit, --abort, --retry, --acknowledge or --explain"
-        raise CommandError(f"say what to do with it: {wishes}")
+        choices = "--commit, --abort, --retry, --acknowledge or --explain"
+        raise CommandError(f"Specify an action for the transaction: {choices}.")
     if options["orphan"]:
-        ended = operations.resolve_orphan(
+        finished = operations.resolve_orphan(
             gid, outcome=options["outcome"], actor=actor, reason=_reason(options)
         )
-        return {"gid": gid, "outcome": options["outcome"], "ended": ended}
-    found = operations.resolve(
+        return {"gid": gid, "outcome": options["outcome"], "ended": finished}
+    resolution = operations.resolve(
         gid, outcome=options["outcome"], actor=actor, reason=_reason(options)
     )
-    return {"gid": gid, "outcome": found.outcome, "changed": found.changed}
+    return {"gid": gid, "outcome": resolution.outcome, "changed": resolution.changed}
 
 
 def _reason(options: Mapping[str, Any]) -> str:
-    """What `--reason` says. Raises CommandError, naming the option, where that is too little."""
+    """Return the value of `--reason`. Raises CommandError if it is missing or too short."""
     reason: str = options["reason"]
     try:
         require_reason(reason)
     except InvalidArgument as error:
-        raise CommandError(f"say why by --reason '...': {error}") from error
+        raise CommandError(f"This action needs --reason '...': {error}") from error
     return reason
 
 
 def in_doubt() -> list[dict[str, Any]]:
-    """Every prepared branch of this node in every database, with what its register says."""
-    found = [branch for using in orphans.aliases() for branch in orphans.prepared(using)]
-    rows = {one.gid: one for one in store().snapshots({each.gid for each in found})}
+    """Return a dict for each branch of this service that is prepared but not yet finished.
+
+    Each dict includes the transaction's outcome, which is None if the transaction is undecided or
+    has no row in the coordinator's database.
+    """
+    branches = [branch for using in orphans.aliases() for branch in orphans.prepared(using)]
+    rows = {one.gid: one for one in store().snapshots({each.gid for each in branches})}
     return [
         {
             "branch": each.branch_gid,
@@ -105,12 +148,15 @@ def in_doubt() -> list[dict[str, Any]]:
             "outcome": rows[each.gid].outcome if each.gid in rows else None,
             "row": each.gid in rows,
         }
-        for each in found
+        for each in branches
     ]
 
 
-def holds(held: Sequence[kept.Held]) -> list[dict[str, Any]]:
-    """Room that stores hold for transactions of this node, with what their registers say."""
+def holds(held: Sequence[open_holds.OpenHold]) -> list[dict[str, Any]]:
+    """Describe the counter and queue capacity that this service's transactions have reserved.
+
+    Return one dict per reservation, which includes its transaction's outcome.
+    """
     rows = {one.gid: one for one in store().snapshots({each.gid for each in held})}
     return [
         {
@@ -127,29 +173,29 @@ def holds(held: Sequence[kept.Held]) -> list[dict[str, Any]]:
     ]
 
 
-def _as_text(answer: dict[str, Any]) -> str:
-    if "orphans" in answer:
+def _as_text(result: dict[str, Any]) -> str:
+    if "orphans" in result:
         lines = [
-            f"{each['gid']}  {each['outcome'] or 'left alone'}  {each['ended']} ended  "
-            f"{each['because']}"
-            for each in answer["orphans"]
+            f"{each['gid']}  {each['outcome'] or 'not changed'}  {each['ended']} branches "
+            f"finished  {each['because']}"
+            for each in result["orphans"]
         ]
-        return "\n".join(lines) or "Every transaction has its row."
-    if "in_doubt" not in answer:
-        return "\n".join(f"{key}: {value}" for key, value in answer.items())
+        return "\n".join(lines) or "No orphaned branches were found."
+    if "in_doubt" not in result:
+        return "\n".join(f"{key}: {value}" for key, value in result.items())
     lines = [
         f"{each['branch']}  in {each['database']}  prepared {each['prepared_s']:g} s ago  "
-        + _standing(each)
-        for each in answer["in_doubt"]
+        + _outcome_text(each)
+        for each in result["in_doubt"]
     ]
     lines += [
         f"{each['branch']}  holds {each['amount']} of {each['kind']} {each['name']} on "
-        f"{each['store']}  {_standing(each)}"
-        for each in answer["held"]
+        f"{each['store']}  {_outcome_text(each)}"
+        for each in result["held"]
     ]
-    lines += [f"store {alias} did not answer: {reason}" for alias, reason in answer["unseen"]]
-    return "\n".join(lines) or "Nothing is in doubt."
+    lines += [f"store {alias} is unreachable: {reason}" for alias, reason in result["unseen"]]
+    return "\n".join(lines) or "No branches are in doubt."
 
 
-def _standing(each: Mapping[str, Any]) -> str:
+def _outcome_text(each: Mapping[str, Any]) -> str:
     return str(each["outcome"] or ("undecided" if each["row"] else NO_ROW))

@@ -1,4 +1,4 @@
-"""Run schedules of a protocol in virtual time with every kind of fault; exit 1 if one breaks it."""
+"""Simulate a commit protocol under injected faults. Exit with 1 if an invariant is violated."""
 
 from __future__ import annotations
 
@@ -10,97 +10,121 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
-from coordination.verification.simulation.campaign import Campaign, campaign
 from coordination.verification.simulation.faults import KINDS
+from coordination.verification.simulation.many_seeds import Campaign, run_campaign
 from coordination.verification.simulation.protocols import ADAPTERS, adapter
-from coordination.verification.simulation.run import Adapter, Run, run
-from coordination.verification.simulation.shrinking import shrunk
+from coordination.verification.simulation.run import ProtocolAdapter, SimulationRun, run
+from coordination.verification.simulation.shrinker import shrink
 
-BROKEN, UNPROVEN = 1, 2
+EXIT_VIOLATION, EXIT_INCONCLUSIVE = 1, 2
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Options of `manage.py concord simulate`."""
-    parser.add_argument("--protocol", choices=sorted(ADAPTERS), default="2pc")
-    parser.add_argument("--schedules", type=_positive, default=10_000, help="how many; 10000")
-    parser.add_argument("--seed", type=int, default=1, help="of the first schedule; 1")
+    """Add the command's options."""
+    parser.add_argument(
+        "--protocol",
+        choices=sorted(ADAPTERS),
+        default="2pc",
+        help="Protocol to simulate (default: 2pc).",
+    )
+    parser.add_argument(
+        "--schedules",
+        type=_parse_schedules,
+        default=10_000,
+        help="Number of schedules to run (default: 10000).",
+    )
+    parser.add_argument(
+        "--seed", type=int, default=1, help="Seed of the first schedule (default: 1)."
+    )
     parser.add_argument(
         "--only",
         action="append",
         choices=sorted(KINDS),
-        help="a kind of fault; may be given several times, and nothing else fails then",
+        help="Inject only this kind of fault. Can be repeated.",
     )
-    which = parser.add_mutually_exclusive_group()
-    which.add_argument("--trace", action="store_true", help="print the one schedule of the seed")
-    which.add_argument(
-        "--shrink", action="store_true", help="print the first violation with its fewest faults"
+    modes = parser.add_mutually_exclusive_group()
+    modes.add_argument(
+        "--trace", action="store_true", help="Run only the schedule of --seed and print its events."
     )
-    parser.add_argument("--json", action="store_true", help="print one JSON object")
+    modes.add_argument(
+        "--shrink",
+        action="store_true",
+        help="Stop at the first violation and print it with the fewest faults that reproduce it.",
+    )
+    parser.add_argument("--json", action="store_true", help="Print one JSON document.")
 
 
 def handle(options: Mapping[str, Any]) -> int:
-    """Returns 0 when every promise held, 1 when one broke, 2 when not every fault occurred."""
+    """Run the simulation and print the results.
+
+    Return 0 on success, 1 if an invariant was violated, and 2 if the run is inconclusive because
+    one kind of fault never occurred.
+    """
     kinds = tuple([KINDS[name] for name in options["only"]]) if options["only"] else None
-    chosen = adapter(options["protocol"], kinds=kinds)
+    protocol = adapter(options["protocol"], kinds=kinds)
     if options["trace"]:
-        return _one(run(chosen, options["seed"], tracing=True), as_json=options["json"])
-    begun = time.perf_counter()
-    found = campaign(
-        chosen,
+        return _print_run(run(protocol, options["seed"], tracing=True), as_json=options["json"])
+    started = time.perf_counter()
+    campaign = run_campaign(
+        protocol,
         schedules=options["schedules"],
         seed=options["seed"],
         until_broken=options["shrink"],
     )
-    rate = found.schedules / (time.perf_counter() - begun)
-    _print(chosen, found, rate=rate, options=options)
-    if found.broken:
-        return BROKEN
-    return 0 if found.counts else UNPROVEN
+    rate = campaign.schedules / (time.perf_counter() - started)
+    _print_campaign(protocol, campaign, rate=rate, options=options)
+    if campaign.broken:
+        return EXIT_VIOLATION
+    return 0 if campaign.is_conclusive else EXIT_INCONCLUSIVE
 
 
-def _positive(text: str) -> int:
+def _parse_schedules(text: str) -> int:
     number = int(text)
     if number < 1:
-        raise argparse.ArgumentTypeError(f"{number} is not a number of schedules: at least 1.")
+        raise argparse.ArgumentTypeError(
+            f"The number of schedules must be at least 1, not {number}."
+        )
     return number
 
 
-def _one(done: Run, *, as_json: bool) -> int:
-    sys.stdout.write(f"{json.dumps(_as_json(done), indent=2) if as_json else done}\n")
-    return BROKEN if done.broken else 0
+def _print_run(result: SimulationRun, *, as_json: bool) -> int:
+    sys.stdout.write(f"{json.dumps(_as_json(result), indent=2) if as_json else result}\n")
+    return EXIT_VIOLATION if result.broken else 0
 
 
-def _print(chosen: Adapter, found: Campaign, *, rate: float, options: Mapping[str, Any]) -> None:
+def _print_campaign(
+    protocol: ProtocolAdapter, campaign: Campaign, *, rate: float, options: Mapping[str, Any]
+) -> None:
     smallest = None
-    if options["shrink"] and found.violations:
-        smallest = shrunk(chosen, found.violations[0])
+    if options["shrink"] and campaign.violations:
+        smallest = shrink(protocol, campaign.violations[0])
     if not options["json"]:
-        sys.stdout.write(f"{found}\n  {rate:,.0f} schedules/s\n")
+        sys.stdout.write(f"{campaign}\n  {rate:,.0f} schedules/s\n")
         if smallest is not None:
             sys.stdout.write(f"{smallest}\n")
         return
-    told = {
-        "protocol": found.protocol,
-        "seed": found.seed,
-        "schedules": found.schedules,
+    report = {
+        "protocol": campaign.protocol,
+        "seed": campaign.seed,
+        "schedules": campaign.schedules,
         "schedules_per_s": round(rate),
-        "events": found.events,
-        "violations": found.broken,
-        "faults": {kind.value: count for kind, count in sorted(found.struck.items())},
-        "never_occurred": [kind.value for kind in found.missing],
-        "broken": [{"seed": each.seed, "promise": each.broken} for each in found.violations],
+        "events": campaign.events,
+        "violations": campaign.broken,
+        "faults": {kind.value: count for kind, count in sorted(campaign.fault_counts.items())},
+        "never_occurred": [kind.value for kind in campaign.missing],
+        "broken": [{"seed": each.seed, "promise": each.broken} for each in campaign.violations],
         "counterexample": None if smallest is None else _as_json(smallest),
     }
-    sys.stdout.write(json.dumps(told, indent=2) + "\n")
+    sys.stdout.write(json.dumps(report, indent=2) + "\n")
 
 
-def _as_json(done: Run) -> dict[str, Any]:
+def _as_json(result: SimulationRun) -> dict[str, Any]:
     return {
-        "protocol": done.protocol,
-        "seed": done.seed,
-        "broken": done.broken,
-        "ended_us": done.ended_us,
-        "digest": done.digest,
-        "faults": [dataclasses.asdict(fault) for fault in done.faults],
-        "trace": [dataclasses.asdict(event) for event in done.trace],
+        "protocol": result.protocol,
+        "seed": result.seed,
+        "broken": result.broken,
+        "ended_us": result.ended_us,
+        "digest": result.digest,
+        "faults": [dataclasses.asdict(fault) for fault in result.faults],
+        "trace": [dataclasses.asdict(event) for event in result.trace],
     }

@@ -1,81 +1,89 @@
-"""Bring forward what lost its messages (transactions, outboxes, ...), until stopped."""
+"""Recover interrupted transactions, relay outboxes and run other cleanup, until stopped."""
 
 import logging
 import threading
 from argparse import ArgumentParser
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from django.db import connections
 
 from coordination import conf
-from coordination.caches import relaying as removals
-from coordination.connections import database
-from coordination.locks.continuations.keeper import Keeper
-from coordination.queues.outbox import relaying
-from coordination.queues.sweeps import carrying
-from coordination.stopping import told_to_stop
-from coordination.transactions import orphans, retention, sweeper
-from coordination.workers.presence import tell_until
-from coordination.workers.types import Kind
+from coordination.caches.client import pending_deletions
+from coordination.connections.django_db import database
+from coordination.locks.continuations.scheduler import ContinuationScheduler
+from coordination.management.incident_threads import make_incident_threads
+from coordination.queues.bulk import runner
+from coordination.queues.outbox import relay
+from coordination.runtime.shutdown import stop_on_signal
+from coordination.transactions.recovery import orphans, retention_loop, sweeper
+from coordination.workers import local_workers
+from coordination.workers.heartbeat import send_heartbeats_until
+from coordination.workers.types import ProcessKind
 
 logger = logging.getLogger(__name__)
 
-AGAIN_S = 1.0
+RESTART_DELAY_S = 1.0
 
-Duty = Callable[[threading.Event], None]
+SweepLoop = Callable[[threading.Event], None]
 
 
 def add_arguments(parser: ArgumentParser) -> None:
-    """Declare the options."""
-    parser.add_argument("--once", action="store_true", help="Sweep what is due now, then leave.")
+    """Add the command's options."""
+    parser.add_argument(
+        "--once", action="store_true", help="Do the work that is due now, then exit."
+    )
 
 
 def handle(options: Mapping[str, Any]) -> None:
-    """Sweep until SIGTERM or SIGINT; a sweep under way is completed first."""
-    # The rest is kept in the coordinator's tables; without these there are outboxes all the same.
-    coordinates = database.is_postgresql(conf.current().transactions.using)
+    """Sweep until SIGTERM or SIGINT, then finish the current pass."""
+    # Outboxes work on any database. The other loops need the coordinator's PostgreSQL tables.
+    using = conf.current().transactions.using
+    is_coordinator = database.is_postgresql(using)
     if options["once"]:
-        if coordinates:
-            sweeper.sweep_once()
+        if is_coordinator:
+            with local_workers.unless_broker(finish_queued=True):
+                sweeper.sweep_once()
             orphans.sweep()
-        relaying.relay_all()
-        removals.relay_all()
-        if coordinates:
-            carrying.carry_all()
-            retention.run_once()
+        relay.relay_all()
+        pending_deletions.sweep_all()
+        if is_coordinator:
+            runner.advance_all()
+            retention_loop.run_once()
         return
-    duties = {"outboxes": relaying.run, "removals from caches": removals.run}
-    if coordinates:
-        duties |= {
+    loops = {"outboxes": relay.run, "cache invalidations": pending_deletions.run}
+    if is_coordinator:
+        loops |= {
             "transactions": sweeper.run,
-            "continuations": Keeper().run,
-            "sweeps of queues": carrying.run,
-            "retention": retention.run,
+            "continuations": ContinuationScheduler().run,
+            "bulk queue operations": runner.run,
+            "retention": retention_loop.run,
         }
-    with told_to_stop() as stop:
-        _sweep_until(stop, duties)
+    with stop_on_signal() as stop, local_workers.unless_broker(finish_queued=False):
+        threads = [
+            threading.Thread(target=_run_with_restarts, args=(name, run, stop), name=name)
+            for name, run in loops.items()
+        ]
+        if is_coordinator:
+            threads += make_incident_threads(using, stop)
+        _run_until(stop, threads)
 
 
-def _sweep_until(stop: threading.Event, duties: Mapping[str, Duty]) -> None:
-    threads = [
-        threading.Thread(target=_lasting, args=(name, run, stop), name=name)
-        for name, run in duties.items()
-    ]
+def _run_until(stop: threading.Event, threads: Sequence[threading.Thread]) -> None:
     for thread in threads:
         thread.start()
-    tell_until(stop, Kind.SWEEP)
+    send_heartbeats_until(stop, ProcessKind.SWEEP)
     for thread in threads:
         thread.join()
 
 
-def _lasting(name: str, run: Duty, stop: threading.Event) -> None:
-    """Run it until `stop` is set: what it did not foresee ends neither it nor the others."""
+def _run_with_restarts(name: str, run: SweepLoop, stop: threading.Event) -> None:
+    """Run a loop until `stop` is set, and restart it after an unexpected exception."""
     while not stop.is_set():
         try:
             run(stop)
         except Exception:
-            logger.exception("%s: begun again", name)
-            stop.wait(AGAIN_S)
+            logger.exception("The sweeper's %s loop failed and will be restarted", name)
+            stop.wait(RESTART_DELAY_S)
         finally:
             connections.close_all()

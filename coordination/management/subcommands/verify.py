@@ -1,4 +1,4 @@
-"""Judge what ended, and the history of every primitive, again; exit 1 if it broke."""
+"""Check completed transactions and every primitive's history again. Exit 1 on a violation."""
 
 from __future__ import annotations
 
@@ -11,57 +11,59 @@ from typing import Any
 from django.core.management.base import CommandError
 
 from coordination import conf
-from coordination.caches import watching
-from coordination.caches.rejudging import rejudge as rejudge_caches
-from coordination.counters.rejudging import rejudge as rejudge_counters
-from coordination.locks.rejudging import rejudge as rejudge_locks
-from coordination.observing.rejudged import Rejudged
-from coordination.queues.rejudging import rejudge as rejudge_queues
-from coordination.queues.stores import counting
-from coordination.transactions import ended
-from coordination.transactions.examination import Examiner
-from coordination.transactions.judging import EndedTransaction, Finding
+from coordination.caches.observe import audited_caches
+from coordination.caches.observe.checker import check_cache_reports as replay_caches
+from coordination.counters.observe.replay import replay as replay_counters
+from coordination.locks.observe.replay import replay_lock_history as replay_locks
+from coordination.observing.audit.replay import ReplayResult
+from coordination.queues.observe.replay import replay as replay_queues
+from coordination.queues.stores import backends
+from coordination.transactions.observe import audit_queries
+from coordination.transactions.observe.checker import AtomicityFinding, CompletedTransaction
+from coordination.transactions.observe.verifier import AtomicityVerifier
 
 PAGE = 200
-BROKEN, UNPROVEN = 1, 2
+VIOLATED, UNPROVEN = 1, 2
 SUMMARIES = {
-    "locks": "{grants} grants of locks judged, {findings} findings, {gaps} gaps",
-    "counters": "{changes} changes of counters judged, {findings} findings, {gaps} gaps",
-    "queues": "{messages} messages of {queues} queues counted, {acked} acks judged, "
-    "{findings} findings, {gaps} gaps",
-    "caches": "{hits} reads of copies judged, {above} above their bound, {gaps} gaps",
+    "locks": "{grants} lock grants checked, {findings} findings, {gaps} gaps",
+    "counters": "{changes} counter changes checked, {findings} findings, {gaps} gaps",
+    "queues": "{messages} messages of {queues} queues counted, {acked} acks checked, {findings} "
+    "findings, {gaps} gaps",
+    "caches": "{hits} local cache hits checked, {above} above their bound, {gaps} gaps",
 }
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    """Options of `manage.py concord verify`."""
+    """Add the options of `manage.py concord verify`."""
     which = parser.add_mutually_exclusive_group()
-    which.add_argument("--gid", action="append", help="a transaction; may be given several times")
-    which.add_argument("--all", action="store_true", help="all there is; the default")
+    which.add_argument(
+        "--gid", action="append", help="check only this transaction; may be repeated"
+    )
+    which.add_argument("--all", action="store_true", help="check everything (the default)")
     parser.add_argument("--json", action="store_true", help="print one JSON object")
 
 
 def handle(options: Mapping[str, Any]) -> int:
-    """Returns 0 when no rule is broken, 1 with findings, 2 when some could not be judged.
+    """Return 0 if there is no violation, 1 if there is one, and 2 if evidence is missing.
 
-    Raises CommandError for a gid that is not an ended transaction.
+    Raises CommandError for a gid that is not a completed transaction.
     """
-    examiner = Examiner(node=conf.current().node)
-    judged = unseen = asked = 0
-    findings: list[Finding] = []
-    dead: dict[str, str] = {}
+    verifier = AtomicityVerifier(node=conf.current().node)
+    checked = remote_branches = requested = 0
+    findings: list[AtomicityFinding] = []
+    unreachable: dict[str, str] = {}
     for page in _pages(options["gid"]):
-        examination = examiner.examine(page)
-        asked += len(page)
-        judged += len(examination.judged)
-        unseen += examination.unseen_branches
-        findings += examination.findings
-        dead |= examination.dead
+        verified = verifier.verify(page)
+        requested += len(page)
+        checked += len(verified.checked)
+        remote_branches += verified.unverifiable_branches
+        findings += verified.findings
+        unreachable |= verified.unreachable
     report = {
-        "judged": judged,
-        "not_judged": asked - judged,
-        "unseen_branches": unseen,
-        "unreachable": dead,
+        "judged": checked,
+        "not_judged": requested - checked,
+        "unseen_branches": remote_branches,
+        "unreachable": unreachable,
         "findings": [
             {
                 "gid": finding.gid,
@@ -73,41 +75,44 @@ def handle(options: Mapping[str, Any]) -> int:
             for finding in findings
         ],
     }
-    broken, unproven = bool(findings), judged < asked
+    violated, unproven = bool(findings), checked < requested
     if options["gid"] is None:
-        for name, rejudged in _histories():
-            report[name] = rejudged.as_json()
-            broken |= bool(rejudged.findings)
-            unproven |= rejudged.unproven
+        for name, result in _histories():
+            report[name] = result.as_json()
+            violated |= bool(result.findings)
+            unproven |= result.unproven
     sys.stdout.write(json.dumps(report, indent=2) + "\n" if options["json"] else _text(report))
-    if broken:
-        return BROKEN
+    if violated:
+        return VIOLATED
     return UNPROVEN if unproven else 0
 
 
-def _histories() -> Iterator[tuple[str, Rejudged]]:
-    """Each primitive with what its history comes to."""
+def _histories() -> Iterator[tuple[str, ReplayResult]]:
+    """Check the histories of locks, counters, queues and caches, and yield (name, result) for
+    each.
+    """
     using = conf.current().transactions.using
-    yield "locks", rejudge_locks(using)
-    yield "counters", rejudge_counters(using)
-    yield "queues", rejudge_queues(using, counting.counters())
-    yield "caches", rejudge_caches(watching.watched())
+    yield "locks", replay_locks(using)
+    yield "counters", replay_counters(using)
+    yield "queues", replay_queues(using, backends.counters())
+    yield "caches", replay_caches(audited_caches.audited_caches())
 
 
-def _pages(gids: list[str] | None) -> Iterator[list[EndedTransaction]]:
+def _pages(gids: list[str] | None) -> Iterator[list[CompletedTransaction]]:
     settings = conf.current().transactions
     using, within_ms = settings.using, settings.retention_ms
     if gids is not None:
-        known = ended.named(using, gids, within_ms=within_ms)
+        known = audit_queries.named(using, gids, within_ms=within_ms)
         missing = sorted(set(gids) - {transaction.gid for transaction in known})
         if missing:
             raise CommandError(
-                "not an ended transaction here within the retention: " + ", ".join(missing)
+                "not a completed transaction of this node within the retention period: "
+                + ", ".join(missing)
             )
         yield known
         return
     after = ""
-    while page := ended.page(using, after=after, limit=PAGE, within_ms=within_ms):
+    while page := audit_queries.page(using, after=after, limit=PAGE, within_ms=within_ms):
         yield page
         after = page[-1].gid
 
@@ -117,14 +122,17 @@ def _text(report: Mapping[str, Any]) -> str:
         f"{finding['kind']}  {finding['gid']}  {finding['sentence']}"
         for finding in report["findings"]
     ]
-    lines.append(f"{report['judged']} transactions judged, {len(report['findings'])} findings")
+    lines.append(f"{report['judged']} transactions checked, {len(report['findings'])} findings")
     if report["unseen_branches"]:
-        lines.append(f"{report['unseen_branches']} branches are on other nodes, not seen from here")
+        lines.append(
+            f"{report['unseen_branches']} branches are on other nodes and were not checked"
+        )
     if report["not_judged"]:
         lines.append(
-            f"{report['not_judged']} not judged: their databases or the sweeper must answer"
+            f"{report['not_judged']} transactions not checked: their databases are unreachable, "
+            "or the sweeper has not finished them"
         )
-    lines += [f"cannot see {why}" for why in report["unreachable"].values()]
+    lines += [f"cannot reach {why}" for why in report["unreachable"].values()]
     for name, summary in SUMMARIES.items():
         if (found := report.get(name)) is not None:
             lines += [

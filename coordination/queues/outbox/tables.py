@@ -1,7 +1,7 @@
-"""Truth of what is published with a commit: one row a message, until its queue's store has it.
+"""The outbox table: one row per message, kept until the queue's store has confirmed it.
 
-The rows of one publication go together: the first stands for it, so that whoever has locked that
-has them all, and their order is that of their firsts.
+The rows of one publish call (a publication) are relayed together. Locking the first row locks the
+whole publication, and publications are ordered by their first rows.
 """
 
 from __future__ import annotations
@@ -16,26 +16,26 @@ from coordination.columns import ExactTextField
 
 
 class OutboxMessage(models.Model):
-    """A message that its transaction has published and its queue's store has not confirmed."""
+    """A message that was published in a transaction and that the store has not confirmed yet."""
 
-    # In the order of publishing, within one transaction.
+    # Ascending in publishing order within a transaction.
     id = models.BigAutoField(primary_key=True)
-    # Of its publication: repeating it puts its messages into the queue once.
+    # The op id of the publication, which makes relaying it idempotent.
     op = ExactTextField(max_length=255)
-    # Its place among them, and how many they are.
+    # The message's index in the publication, and the publication's size.
     number = models.IntegerField(default=0)
     size = models.IntegerField(default=1)
-    # Id of the first of them; none: it is the first.
+    # The id of the publication's first row; null on the first row itself.
     first = models.BigIntegerField(null=True)
-    # A digest of them, where the op id was given.
+    # The digest of the publication, if the caller passed an op id.
     content = models.TextField(default="")
     message = models.TextField()
     store = models.TextField()
     queue = ExactTextField(max_length=255)
     group = ExactTextField(max_length=255, default="")
-    # What its publisher said the queue is.
+    # The `Declaration` fields that the publisher passed to `queue()`.
     given = models.JSONField()
-    # Fields of `Outgoing`.
+    # The fields of `OutgoingMessage`.
     outgoing = models.JSONField()
     attempts = models.IntegerField(default=0)
     error = models.TextField(default="")

@@ -1,1 +1,1 @@
-"""Branch modes: what prepare and finish mean in a participant's own database."""
+"""How each kind of branch (XA, TCC, saga, HTTP) is prepared and finished in its own database."""

@@ -1,8 +1,8 @@
-"""`http`: prepare, then commit or cancel, in a service of any language that is called by HTTP.
+"""HTTP branches: prepare, then commit or cancel, in a service written in any language.
 
-What the service answered is recorded as the branch's vote or end, and nothing else is kept here: it
-is asked again until its answer is recorded, and it has to answer the same for the same branch. A
-prepare may reach it after the cancel that ended the branch; it has to refuse that one.
+The service's response is recorded as the branch's vote or result; nothing else is stored. A request
+is repeated until its response is recorded, so the service must be idempotent for each branch. A
+prepare may arrive after the cancel of its branch, and the service must reject it.
 """
 
 from collections.abc import Callable, Sequence
@@ -12,95 +12,119 @@ from typing import TypeVar
 
 from coordination.exceptions import UnknownParticipant
 from coordination.failpoints import hit
-from coordination.kernel.gids import branch_gid
+from coordination.kernel import typed_values
 from coordination.kernel.reprs import short_repr
-from coordination.transactions import services, traces
-from coordination.transactions.branches.answer import Later
-from coordination.transactions.types import Actual, Ballot, Outcome, Result, Vote, Work
+from coordination.kernel.transaction_ids import branch_gid
+from coordination.transactions import spans
+from coordination.transactions.core.types import (
+    ActualOutcome,
+    BranchBallot,
+    BranchResult,
+    BranchWork,
+    Outcome,
+    Vote,
+)
+from coordination.transactions.errors import RetryLater
+from coordination.transactions.participants import http_client
 
 PREPARE, COMMIT, CANCEL = "prepare", "commit", "cancel"
 REASON_CHARS_MAX = 500
 VERSION = 1
 CALLS_MAX = 16
-"""Services of one transaction that are asked at the same time."""
+"""How many services of one transaction are called concurrently."""
 
 T = TypeVar("T")
 
 _VOTES = {"": Vote.YES, "yes": Vote.YES, "read_only": Vote.READ_ONLY}
 
 
-@traces.prepares
-def prepare(work: Work) -> Ballot:
-    """The vote of the service. Raises Later when it has not answered."""
+@spans.traced_prepare
+def prepare(work: BranchWork) -> BranchBallot:
+    """Return the service's vote. Raises RetryLater if the service did not respond."""
     if work.remaining_ms <= 0:
-        # An earlier call may have prepared it, so the branch is not over: it has to be cancelled.
-        reason = "the deadline had passed before it could be asked"
-        return Ballot(seq=work.seq, vote=Vote.NO, reason=reason)
+        # An earlier call may have prepared the branch, so it still has to be cancelled.
+        reason = "the deadline had passed before the service could be called"
+        return BranchBallot(seq=work.seq, vote=Vote.NO, reason=reason)
     hit("branch.prepare.before")
-    said = services.ask(work.participant, question(work, PREPARE), remaining_ms=work.remaining_ms)
+    response = http_client.call(
+        work.participant, request_body(work, PREPARE), remaining_ms=work.remaining_ms
+    )
     hit("branch.prepare.after")
-    if not said.done:
-        reason = said.reason[:REASON_CHARS_MAX] or f"{work.participant} refused"
-        # Its cancel is sent all the same: a call that was given up may still be under way there.
-        actual = Actual.HEURISTIC_COMMIT if said.committed else None
-        return Ballot(seq=work.seq, vote=Vote.NO, actual=actual, reason=reason)
-    vote = _VOTES.get(said.vote)
+    if not response.accepted:
+        reason = response.reason[:REASON_CHARS_MAX] or f"{work.participant} refused"
+        # A cancel is still sent, because a call that timed out may still be running in the service.
+        actual = ActualOutcome.HEURISTIC_COMMIT if response.committed else None
+        return BranchBallot(seq=work.seq, vote=Vote.NO, actual=actual, reason=reason)
+    vote = _VOTES.get(response.vote)
     if vote is None:
-        raise Later(f"{work.participant} answered 200 with the vote {short_repr(said.vote, 40)}")
-    actual = Actual.READ_ONLY if vote is Vote.READ_ONLY else None
-    return Ballot(seq=work.seq, vote=vote, actual=actual)
+        raise RetryLater(
+            f"{work.participant} answered 200 with the unknown vote {short_repr(response.vote, 40)}"
+        )
+    actual = ActualOutcome.READ_ONLY if vote is Vote.READ_ONLY else None
+    return BranchBallot(seq=work.seq, vote=vote, actual=actual)
 
 
-def finish(work: Work, outcome: Outcome) -> Result:
-    """Tell the service how the branch ends. Raises Later when it has not answered."""
+def finish(work: BranchWork, outcome: Outcome) -> BranchResult:
+    """Send commit or cancel to the service. Raises RetryLater if it did not respond."""
     committed = outcome is Outcome.COMMITTED
     phase = COMMIT if committed else CANCEL
-    said = services.ask(work.participant, question(work, phase), remaining_ms=None)
-    if said.done:
-        return Result(seq=work.seq, actual=Actual(outcome.value))
-    actual = Actual.HEURISTIC_ROLLBACK if committed else Actual.HEURISTIC_COMMIT
-    reason = f"it answered {phase} with 409: {said.reason[:REASON_CHARS_MAX] or 'no reason given'}"
-    return Result(seq=work.seq, actual=actual, reason=reason)
+    response = http_client.call(work.participant, request_body(work, phase), remaining_ms=None)
+    if response.accepted:
+        return BranchResult(seq=work.seq, actual=ActualOutcome(outcome.value))
+    actual = ActualOutcome.HEURISTIC_ROLLBACK if committed else ActualOutcome.HEURISTIC_COMMIT
+    reason = (
+        f"the service answered {phase} with 409: "
+        f"{response.reason[:REASON_CHARS_MAX] or 'no reason given'}"
+    )
+    return BranchResult(seq=work.seq, actual=actual, reason=reason)
 
 
-def prepare_all(works: Sequence[Work]) -> list[Ballot | Later]:
-    """The votes of several services, asked at once; Later for one that has not answered."""
-    return _at_once(prepare, works)
+def prepare_all(works: Sequence[BranchWork]) -> list[BranchBallot | RetryLater]:
+    """Send prepare requests to several services concurrently, and return their votes.
+
+    For a service that did not respond, the list has a RetryLater instead.
+    """
+    return _call_concurrently(prepare, works)
 
 
-def finish_all(works: Sequence[Work], outcome: Outcome) -> list[Result | Later]:
-    """How branches in several services ended, told at once; Later for one that is not known."""
-    return _at_once(
-        lambda work: traces.finished(work, outcome, partial(finish, work, outcome)), works
+def finish_all(works: Sequence[BranchWork], outcome: Outcome) -> list[BranchResult | RetryLater]:
+    """Send commit or cancel to several services concurrently, and return their results.
+
+    For a service that did not respond, the list has a RetryLater instead.
+    """
+    return _call_concurrently(
+        lambda work: spans.traced_finish(work, outcome, partial(finish, work, outcome)), works
     )
 
 
-def _at_once(ask: Callable[[Work], T], works: Sequence[Work]) -> list[T | Later]:
-    """Each answer, in order. No thread touches a database."""
+def _call_concurrently(
+    request: Callable[[BranchWork], T], works: Sequence[BranchWork]
+) -> list[T | RetryLater]:
+    """Call `request` for each branch and return the results in order. No thread uses a database."""
 
-    def asked(work: Work) -> T | Later:
+    def call_one(work: BranchWork) -> T | RetryLater:
         try:
-            return ask(work)
-        except Later as later:
-            return later
-        except UnknownParticipant as unknown:  # another process may have its address
-            return Later(str(unknown))
+            return request(work)
+        except RetryLater as error:
+            return error
+        except UnknownParticipant as unknown:  # another process may know the service's URL
+            return RetryLater(str(unknown))
 
     if len(works) < 2:
-        return [asked(work) for work in works]
+        return [call_one(work) for work in works]
     with ThreadPoolExecutor(min(len(works), CALLS_MAX)) as threads:
-        return list(threads.map(asked, works))
+        return list(threads.map(call_one, works))
 
 
-def question(work: Work, phase: str) -> dict[str, object]:
-    """What a service is asked."""
+def request_body(work: BranchWork, phase: str) -> dict[str, object]:
+    """Build the JSON body of a request to a service."""
     return {
         "version": VERSION,
         "phase": phase,
         "gid": work.gid,
         "branch": branch_gid(work.gid, work.seq),
         "participant": work.participant,
-        "args": work.args,
+        "args": typed_values.without_types(work.args),
         "remaining_ms": work.remaining_ms if phase == PREPARE else None,
         "attempt": work.attempt,
     }

@@ -1,74 +1,83 @@
-"""A transaction of one branch: its own commit decides, its witness proves it, the register follows.
+"""One-phase commit for a transaction with a single branch.
 
-Saves the prepare. The price: until the branch has answered, only its database knows the outcome,
-so the register refuses to abort it and the sweeper asks here instead.
+The branch's own commit is the decision. A row that commits with the work (the witness row) proves
+it, and the transaction's stored outcome (the register) only copies it. This saves the prepare. In
+exchange, only the branch's database knows the outcome until the branch has voted, so the register
+rejects an abort and the sweeper has to query the branch.
 """
 
-from coordination.connections import database
-from coordination.connections.database import Statement
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
 from coordination.failpoints import hit
-from coordination.transactions.branches import witness, xa
-from coordination.transactions.branches.answer import Refusal
-from coordination.transactions.branches.body import PREPARED, Attempt
-from coordination.transactions.branches.last import COMMIT, committed_by_vote
-from coordination.transactions.participants import Participant
-from coordination.transactions.types import Actual, Ballot, Vote, Work
+from coordination.transactions.branches import witness_rows, xa
+from coordination.transactions.branches.last_agent import COMMIT, committed_by_vote
+from coordination.transactions.branches.xa_attempt import PREPARED, XaAttempt
+from coordination.transactions.core.types import ActualOutcome, BranchBallot, BranchWork, Vote
+from coordination.transactions.errors import NoVoteReason
+from coordination.transactions.participants.registry import Participant
 
 
-def prepare(work: Work, participant: Participant) -> Ballot:
-    """Run the body and commit it, or say what an earlier attempt came to.
+def prepare(work: BranchWork, participant: Participant) -> BranchBallot:
+    """Run the participant's function and commit its work, or return an earlier attempt's vote.
 
-    Raises Busy when another attempt is at it, InDoubt when the reply to the commit was lost.
+    Raises BranchBusy if another attempt is running, and InDoubt if the commit's reply was lost.
     """
     if work.remaining_ms <= 0:
-        return settle(work, "the deadline passed before it could commit")
-    attempt = Attempt(work, participant)
+        return abort_unless_committed(
+            work, "the deadline passed before the participant could commit"
+        )
+    attempt = XaAttempt(work, participant)
     try:
-        attempt.attempt()
-        return _ended(attempt)
+        attempt.begin_and_run()
+        return _commit_and_vote(attempt)
     finally:
-        attempt.leave()  # a body may have been stopped by SystemExit or KeyboardInterrupt
+        attempt.close()  # SystemExit or KeyboardInterrupt may have interrupted the body
 
 
-def _ended(attempt: Attempt) -> Ballot:
-    """Commit what was run, if nothing speaks against it, and say what it came to."""
+def _commit_and_vote(attempt: XaAttempt) -> BranchBallot:
+    """Commit the participant's work unless the attempt has failed, and return the branch's vote."""
     work = attempt.work
-    if attempt.context.joined is not None or attempt.found == PREPARED:
-        return xa.vote(attempt)  # its body has enlisted others, who may say no
-    if attempt.runs:
+    if attempt.context.joined is not None or attempt.prior_state == PREPARED:
+        return xa.prepare_and_vote(attempt)  # the body enlisted more branches, which may vote no
+    if attempt.can_persist:
         _commit(attempt, COMMIT)
-    attempt.leave()
-    if attempt.kept:
-        attempt.participant.tell_seen(work.args)
-        return committed_by_vote(work, signed=bool(attempt.context.signatures))
-    if attempt.found is not None:
-        return _settled(work, attempt.found, "it was aborted already")
-    ballot = xa.ballot(attempt)
-    if ballot.actual is Actual.ABORTED:
-        # Without the tombstone a repeated message could commit what this no has aborted.
-        return settle(work, ballot.reason)
+    attempt.close()
+    if attempt.persisted:
+        attempt.participant.notify_committed(work.args)
+        return committed_by_vote(work, has_signatures=bool(attempt.context.signatures))
+    if attempt.prior_state is not None:
+        return _vote_from_witness(work, attempt.prior_state, "it was already aborted")
+    ballot = xa.vote_of(attempt)
+    if ballot.actual is ActualOutcome.ABORTED:
+        # Without a tombstone, a redelivered message could commit the work that this vote aborts.
+        return abort_unless_committed(work, ballot.reason)
     return ballot
 
 
-def settle(work: Work, reason: str) -> Ballot:
-    """Say how the branch ended, and see that it stays so: what is not committed now never will be.
+def abort_unless_committed(work: BranchWork, reason: str) -> BranchBallot:
+    """Vote yes if the branch has already committed. Otherwise vote no, and write a tombstone row
+    that stops the branch from ever committing.
 
-    Raises Busy while an attempt runs.
+    Raises BranchBusy while an attempt is running.
     """
-    return _settled(work, witness.bury(work.using, work.branch_gid), reason)
+    return _vote_from_witness(
+        work, witness_rows.write_tombstone(work.using, work.branch_gid), reason
+    )
 
 
-def _commit(attempt: Attempt, commit: Statement) -> None:
+def _commit(attempt: XaAttempt, commit: Statement) -> None:
     hit("branch.commit.before")
-    replies = attempt.sealed(database.answered(attempt.seal(commit)), commit)
+    replies = attempt.finish_seal(database.wait_for(attempt.start_seal(commit)), commit)
     if replies and replies[0].status != commit.sql:
-        attempt.kept = False
-        attempt.refusal = Refusal(f"COMMIT was answered by {replies[0].status}")
+        attempt.persisted = False
+        attempt.refusal = NoVoteReason(
+            f"PostgreSQL answered COMMIT with the status {replies[0].status}"
+        )
     hit("branch.commit.after")
 
 
-def _settled(work: Work, kind: str, reason: str) -> Ballot:
-    if kind == witness.COMMITTED:
-        # By an attempt whose vote was lost, and which may have left signatures to be sent.
-        return committed_by_vote(work, signed=True)
-    return Ballot(seq=work.seq, vote=Vote.NO, actual=Actual.ABORTED, reason=reason)
+def _vote_from_witness(work: BranchWork, kind: str, reason: str) -> BranchBallot:
+    if kind == witness_rows.COMMITTED:
+        # Committed by an attempt whose vote was lost. It may have stored after-commit signatures.
+        return committed_by_vote(work, has_signatures=True)
+    return BranchBallot(seq=work.seq, vote=Vote.NO, actual=ActualOutcome.ABORTED, reason=reason)

@@ -1,48 +1,60 @@
-"""A participant's note, in its own database, that every vote of its transaction is yes."""
+"""The pre-commit of 3PC: a row in a participant's database saying that every vote was yes."""
 
 from collections.abc import Sequence
 
 from django.db import DatabaseError, InterfaceError, connections
 from django.utils import timezone
 
-from coordination.connections.deadlines import reaching
+from coordination.connections.django_db.deadlines import translate_connection_errors
 from coordination.exceptions import CoordinationError
 from coordination.failpoints import hit
-from coordination.transactions.branches.answer import InDoubt
-from coordination.transactions.types import Work
+from coordination.transactions.core.types import BranchWork
+from coordination.transactions.errors import InDoubt
 
 OP = "precommit"
-NOTE = """
+INSERT = """
 INSERT INTO concord_barrier (branch_gid, op, reason, after_commit, at)
 VALUES (%s, %s, '', NULL, %s) ON CONFLICT (branch_gid, op) DO NOTHING"""
-NOTED = "SELECT 1 FROM concord_barrier WHERE branch_gid = %s AND op = %s"
+EXISTS = "SELECT 1 FROM concord_barrier WHERE branch_gid = %s AND op = %s"
 
 
-def note(works: Sequence[Work]) -> list[int]:
-    """Write the notes; returns the branches that have one now. Raises InDoubt when none could."""
+def record(works: Sequence[BranchWork]) -> list[int]:
+    """Record in each branch's own database that all votes were yes (three-phase pre-commit).
+
+    Return the numbers of the branches whose row was written. Raises InDoubt if every write failed.
+    """
     done: list[int] = []
-    trouble: Exception | None = None
+    last_error: Exception | None = None
     for work in works:
         if work.using not in connections:
-            trouble = InDoubt(f"{work.participant} has no database that is known here")
+            last_error = InDoubt(
+                f"the database of {work.participant} is not configured in this process"
+            )
             continue
         try:
             hit("branch.precommit.before")
-            with reaching(work.using), connections[work.using].cursor() as cursor:
-                cursor.execute(NOTE, (work.branch_gid, OP, timezone.now()))
+            with (
+                translate_connection_errors(work.using),
+                connections[work.using].cursor() as cursor,
+            ):
+                cursor.execute(INSERT, (work.branch_gid, OP, timezone.now()))
             hit("branch.precommit.after")
         except (DatabaseError, InterfaceError, CoordinationError) as error:
             connections[work.using].close()
-            trouble = error
+            last_error = error
         else:
             done.append(work.seq)
-    if trouble is not None and not done:
-        raise InDoubt(str(trouble)) from trouble
+    if last_error is not None and not done:
+        raise InDoubt(str(last_error)) from last_error
     return done
 
 
-def noted(using: str, branch_gid: str) -> bool:
-    """Whether this participant knew of all votes. Raises StoreUnavailable or OutcomeUnknown."""
-    with reaching(using), connections[using].cursor() as cursor:
-        cursor.execute(NOTED, (branch_gid, OP))
+def is_recorded(using: str, branch_gid: str) -> bool:
+    """Return whether the branch's database has recorded that all of the votes were yes.
+
+    That record is the pre-commit row of three-phase commit. Raises StoreUnavailable or
+    OutcomeUnknown.
+    """
+    with translate_connection_errors(using), connections[using].cursor() as cursor:
+        cursor.execute(EXISTS, (branch_gid, OP))
         return cursor.fetchone() is not None

@@ -1,46 +1,53 @@
-"""`saga`: an action that everybody sees at once, and its compensation after an abort.
+"""Saga branches: an action that commits at once, and a compensation that runs after an abort.
 
-A step is a `tcc` branch whose reserve is the action and whose cancel is the compensation, with the
-same barrier: an action that comes after its compensation is refused. After a commit nothing is left
-to do. Behind the pivot a branch of any mode has no vote: it is done, and ended, by the decision.
+A step is a TCC branch whose reserve is the action and whose cancel is the compensation. It uses the
+same barrier, so an action that arrives after its compensation is rejected. A commit needs no
+further work. After the pivot, a branch of any mode has no vote and runs once the commit is decided.
 """
 
 from coordination.transactions.branches import tcc, xa
-from coordination.transactions.branches.answer import Busy, NotDone
-from coordination.transactions.branches.barrier import Rows
-from coordination.transactions.branches.body import words
-from coordination.transactions.branches.tcc import Call
-from coordination.transactions.context import Context
-from coordination.transactions.participants import Participant
-from coordination.transactions.types import (
-    Actual,
-    Ballot,
+from coordination.transactions.branches.idempotency_barrier import BarrierRows
+from coordination.transactions.branches.tcc import StepCaller
+from coordination.transactions.branches.xa_attempt import describe_error
+from coordination.transactions.core.types import (
+    ActualOutcome,
+    BranchBallot,
+    BranchResult,
+    BranchWork,
     Form,
     Mode,
     Outcome,
-    Result,
     Vote,
-    Work,
 )
+from coordination.transactions.errors import BranchBusy, StepFailed
+from coordination.transactions.participants.context import Context
+from coordination.transactions.participants.registry import Participant
 
 
-def prepare(work: Work, participant: Participant) -> Ballot:
-    """Act once and vote. Raises as `tcc.prepare`."""
+def prepare(work: BranchWork, participant: Participant) -> BranchBallot:
+    """Run a saga step's action at most once and return its vote. Raises like `tcc.prepare`."""
     if participant.cancel is None and work.form is Form.PREPARE:
-        reason = f"{participant.name} has no compensate, and is neither the pivot nor behind it"
-        return Ballot(seq=work.seq, vote=Vote.NO, reason=reason)
+        reason = (
+            f"the saga step {participant.name} has no compensate method, and is neither the "
+            "pivot (the step whose commit decides the saga) nor after it"
+        )
+        return BranchBallot(seq=work.seq, vote=Vote.NO, reason=reason)
     return tcc.prepare(work, participant)
 
 
-def finish(work: Work, outcome: Outcome, participant: Participant) -> Result:
-    """See that the action stands, or compensate it, once. Raises as `tcc.finish`."""
-    return tcc.end(work, participant, _stand if outcome is Outcome.COMMITTED else _undo)
+def finish(work: BranchWork, outcome: Outcome, participant: Participant) -> BranchResult:
+    """Finish a saga step: after a commit, check that its action took effect; after an abort, run
+    its compensation. Raises the same errors as `tcc.finish`.
+    """
+    return tcc.run_finish_step(
+        work, participant, _verify_action if outcome is Outcome.COMMITTED else _compensate
+    )
 
 
-def forward(work: Work, participant: Participant) -> Result:
-    """Do what comes behind the pivot, all of it, once.
+def run_forward_step(work: BranchWork, participant: Participant) -> BranchResult:
+    """Run and commit, at most once, a saga step that comes after the pivot (the deciding step).
 
-    Raises Busy or InDoubt when it has to be tried again: also for what its body refuses.
+    Raises BranchBusy or InDoubt if the step must be retried. A step that votes no is retried too.
     """
     if work.mode is Mode.XA:
         return _forward_prepared(work, participant)
@@ -48,31 +55,41 @@ def forward(work: Work, participant: Participant) -> Result:
     context = Context(gid=work.gid, branch=gid, after_decision=True)
     try:
         tcc.reserve(work, context, participant, limit_ms=None)
-    except Busy:
+    except BranchBusy:
         raise
     except Exception as error:
-        raise tcc.undone(work.using, error, context.refusal or words(error)) from error
+        raise tcc.retryable_error(
+            work.using, error, context.refusal or describe_error(error)
+        ) from error
     finisher = finish if work.mode is Mode.SAGA else tcc.finish
     return finisher(work, Outcome.COMMITTED, participant)
 
 
-def _forward_prepared(work: Work, participant: Participant) -> Result:
+def _forward_prepared(work: BranchWork, participant: Participant) -> BranchResult:
     ballot = xa.prepare(work, participant)
     if ballot.vote is Vote.READ_ONLY:
-        return Result(seq=work.seq, actual=Actual.READ_ONLY)
-    if ballot.actual is Actual.HEURISTIC_COMMIT:
-        # Tried again, its work would be there twice.
-        return Result(seq=work.seq, actual=Actual.HEURISTIC_HAZARD, reason=ballot.reason)
+        return BranchResult(seq=work.seq, actual=ActualOutcome.READ_ONLY)
+    if ballot.actual is ActualOutcome.HEURISTIC_COMMIT:
+        # A retry would apply the work twice.
+        return BranchResult(
+            seq=work.seq, actual=ActualOutcome.HEURISTIC_HAZARD, reason=ballot.reason
+        )
     if ballot.vote is Vote.NO:
-        raise NotDone(ballot.reason)
+        raise StepFailed(ballot.reason)
     return xa.finish(work, Outcome.COMMITTED)
 
 
-def _stand(work: Work, rows: Rows, call: Call, participant: Participant) -> Actual:
-    return Actual.COMMITTED if rows.is_reserved() else Actual.HEURISTIC_ROLLBACK
+def _verify_action(
+    work: BranchWork, rows: BarrierRows, call: StepCaller, participant: Participant
+) -> ActualOutcome:
+    return ActualOutcome.COMMITTED if rows.is_reserved() else ActualOutcome.HEURISTIC_ROLLBACK
 
 
-def _undo(work: Work, rows: Rows, call: Call, participant: Participant) -> Actual:
+def _compensate(
+    work: BranchWork, rows: BarrierRows, call: StepCaller, participant: Participant
+) -> ActualOutcome:
     if work.form is not Form.PREPARE and rows.is_reserved():
-        return Actual.HEURISTIC_COMMIT  # aborted by force; there is no way back behind the pivot
+        return (
+            ActualOutcome.HEURISTIC_COMMIT
+        )  # forced abort: the pivot and later steps cannot be undone
     return tcc.cancel(work, rows, call, participant)

@@ -1,17 +1,21 @@
-"""Session settings that a participant's body may change and that Concord's statements depend on.
+"""PostgreSQL session settings that a participant may change and that Concord's SQL depends on.
 
-They are read when a branch starts and restored when its body returns. Otherwise the branch would
-be prepared under the body's role, which alone could finish it; the witness or barrier row might be
-out of reach; and a commit that decides the transaction might not be flushed to disk.
+They are read when a branch starts and restored when the participant returns. Otherwise the branch
+could be prepared under the participant's role, and only that role could finish it; the witness or
+barrier table might not be on the search path; and a commit that decides the transaction might not
+be flushed to disk.
 """
 
 from collections.abc import Sequence
 
-from coordination.connections.database import Statement
+from coordination.connections.django_db.database import Statement
 
 COLUMNS = """current_setting('session_authorization'), current_setting('role'),
     current_setting('synchronous_commit'), current_setting('search_path')"""
-"""A select list of `COUNT` values, which `restore` takes."""
+"""The SQL select list that reads the session settings that a participant might change.
+
+It yields `COUNT` values. Pass them to `restore` after the participant has run.
+"""
 COUNT = 4
 RESTORE_STATEMENTS = 2
 """How many statements `restore` returns."""
@@ -34,5 +38,9 @@ SELECT
 
 
 def restore(saved: Sequence[str]) -> tuple[Statement, ...]:
-    """Return the statements that check deferred constraints and then restore the settings."""
+    """Return the SQL statements that undo a participant's changes to its session settings.
+
+    The statements first check deferred constraints, and then restore `saved`: the values that were
+    read with `COLUMNS` before the participant ran.
+    """
     return _CHECK_DEFERRED, Statement(_RESTORE, [value for value in saved for _ in range(2)])

@@ -1,11 +1,12 @@
-"""`tcc`: reserve, then confirm or cancel, each in one local transaction with its barrier row.
+"""TCC branches: reserve, then confirm or cancel, each in a local transaction with a barrier row.
 
-The barrier makes each step happen at most once and settles the races of messages: a cancel that
-overtakes its reserve puts the reserve's row there itself, so the late reserve does nothing.
+The barrier lets each step take effect at most once and resolves races between messages: a cancel
+that overtakes its reserve inserts the reserve's row itself, so the late reserve does nothing.
 
-A participant that works `elsewhere`, in a store that shares no transaction with the barrier, may
-have reserved though its barrier was undone. So it is told of every cancel, and makes its own steps
-safe to repeat and to come late.
+A participant with `external_store` works in a store that shares no transaction with the barrier. It
+may have reserved even though its barrier row was rolled back. It therefore receives every cancel,
+and its steps must be idempotent and safe to arrive late.
+
 Source: the sub-transaction barrier of dtm (Ye Dongfu, 2021), with the row checked before the body.
 """
 
@@ -17,243 +18,314 @@ from typing import Any
 
 from django.db import DatabaseError, InterfaceError, connections, transaction
 
-from coordination.connections import blocks, database, deadlines
+from coordination.connections.django_db import atomic_blocks, database, deadlines
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.failpoints import hit
-from coordination.transactions import traces
-from coordination.transactions.branches import barrier, blocked, confinement
-from coordination.transactions.branches.answer import (
-    Busy,
-    EndedOtherwise,
-    InDoubt,
-    NotDone,
-    Unanswered,
+from coordination.transactions import spans
+from coordination.transactions.branches import (
+    cross_database_guard,
+    idempotency_barrier,
+    self_deadlock,
 )
-from coordination.transactions.branches.barrier import CANCEL, CONFIRM, TRY, Rows
-from coordination.transactions.branches.body import Unusable, decided_ms, words
-from coordination.transactions.context import Context, VotedNo
-from coordination.transactions.enlisting import enlist
-from coordination.transactions.participants import Participant
-from coordination.transactions.types import Actual, Ballot, Form, Outcome, Result, Vote, Work
+from coordination.transactions.branches.idempotency_barrier import CANCEL, CONFIRM, TRY, BarrierRows
+from coordination.transactions.branches.nested_enlistment import enlist
+from coordination.transactions.branches.xa_attempt import (
+    MustRollBack,
+    decided_timeout_ms,
+    describe_error,
+)
+from coordination.transactions.core.types import (
+    ActualOutcome,
+    BranchBallot,
+    BranchResult,
+    BranchWork,
+    Form,
+    Outcome,
+    Vote,
+)
+from coordination.transactions.errors import (
+    BranchBusy,
+    InDoubt,
+    OutcomeContradicted,
+    StepFailed,
+    StoreUnresponsive,
+)
+from coordination.transactions.participants.context import Context, VotedNo
+from coordination.transactions.participants.registry import Participant
 
-SILENCE = (StoreUnavailable, OutcomeUnknown)
-"""What a step raises when a store that it works in does not answer."""
+STORE_ERRORS = (StoreUnavailable, OutcomeUnknown)
+"""The errors that a step raises when a store that it uses does not respond."""
 
 
-@traces.prepares
-def prepare(work: Work, participant: Participant) -> Ballot:
-    """Reserve once and vote; a repeated message gets the first answer.
+@spans.traced_prepare
+def prepare(work: BranchWork, participant: Participant) -> BranchBallot:
+    """Run the participant's `reserve` at most once and return its vote.
 
-    Raises Busy when another attempt is at it, InDoubt when the reply to the commit was lost,
-    Unanswered with the no when it comes of a store's silence.
+    A redelivered message gets the original vote. Raises BranchBusy if another attempt is running,
+    InDoubt if the commit's reply was lost, and StoreUnresponsive (which carries the no vote) if a
+    store did not respond.
     """
     gid = work.branch_gid
     if database.in_transaction(work.using):
-        reason = f"{work.using} is inside atomic() or has autocommit off"
+        reason = f"database {work.using!r} is inside atomic() or has autocommit off"
         if work.form is Form.PIVOT:
-            raise InDoubt(reason)  # another attempt may have acted, and cannot be seen from here
-        return Ballot(seq=work.seq, vote=Vote.NO, reason=reason)
+            # another attempt may have committed, and that cannot be checked here
+            raise InDoubt(reason)
+        return BranchBallot(seq=work.seq, vote=Vote.NO, reason=reason)
     if work.remaining_ms <= 0:
-        reason = "the deadline had passed before it could run"
+        reason = "the deadline had passed before the participant could run"
         if work.form is Form.PIVOT:
-            return give_up(work, reason, participant)
-        return Ballot(seq=work.seq, vote=Vote.NO, reason=reason)
+            return abort_unless_reserved(work, reason, participant)
+        return BranchBallot(seq=work.seq, vote=Vote.NO, reason=reason)
     context = Context(gid=work.gid, branch=gid, remaining_ms=work.remaining_ms)
     try:
-        fresh = reserve(work, context, participant, limit_ms=work.remaining_ms)
-    except Busy:
+        reserved_now = reserve(work, context, participant, limit_ms=work.remaining_ms)
+    except BranchBusy:
         raise
     except Exception as error:
-        if barrier.unreachable(work.using, error):
+        if idempotency_barrier.is_connection_lost(work.using, error):
             raise InDoubt(str(error)) from error
-        reason = context.refusal or words(error) + blocked.afterthought(work, error)
-        ballot = _failed(work, gid, reason, participant)
-        if isinstance(error, SILENCE) and ballot.vote is Vote.NO:
-            raise Unanswered(words(error), ballot) from error
+        reason = context.refusal or describe_error(error) + self_deadlock.timeout_hint(work, error)
+        ballot = _vote_after_failure(work, gid, reason, participant)
+        if isinstance(error, STORE_ERRORS) and ballot.vote is Vote.NO:
+            raise StoreUnresponsive(describe_error(error), ballot) from error
         return ballot
-    if not fresh:
-        return _repeated(work, gid, participant)
+    if not reserved_now:
+        return _vote_from_barrier(work, gid, participant)
     hit("branch.prepare.after")
-    signed = bool(context.signatures)
-    return Ballot(seq=work.seq, vote=Vote.YES, after_commit=signed, enlisted=context.joined)
+    has_signatures = bool(context.signatures)
+    return BranchBallot(
+        seq=work.seq, vote=Vote.YES, after_commit=has_signatures, enlisted=context.joined
+    )
 
 
 def reserve(
-    work: Work, context: Context, participant: Participant, *, limit_ms: int | None
+    work: BranchWork, context: Context, participant: Participant, *, limit_ms: int | None
 ) -> bool:
-    """Run the body with its barrier, in `limit_ms` if there is one; False: the barrier stood.
+    """Run the participant's `reserve` in one transaction with the barrier row that records the
+    step.
 
-    Raises what the body raises, VotedNo or Unusable when its work may not be kept, Busy when
-    another attempt is at it. Nothing is left then.
+    Return False without running it if that row already exists. Raises the participant's exception,
+    VotedNo or MustRollBack if the work must not commit, and BranchBusy if another attempt is
+    running. Everything is rolled back in those cases.
     """
     with _transaction(work, context, limit_ms) as rows:
-        if not rows.put(TRY, TRY):
+        if not rows.insert(TRY, TRY):
             return False
         hit("branch.prepare.before")
-        confinement.run(participant, work, context)
+        cross_database_guard.run(participant, work, context)
         if context.refusal is not None:
             raise VotedNo(context.refusal)
         if context.remaining == 0:
-            raise Unusable("its body returned after the deadline")
+            raise MustRollBack("the participant returned after the deadline")
         enlist(work, context)
-        rows.require_kept(TRY)
+        rows.check_will_commit(TRY)
         if context.signatures:
-            rows.keep_signatures(json.dumps(context.signatures))
+            rows.save_signatures(json.dumps(context.signatures))
     return True
 
 
 @contextmanager
-def _transaction(work: Work, context: Context, limit_ms: int | None = None) -> Iterator[Rows]:
-    """That of a step. `limit_ms`: how long each statement may take; None: it is decided."""
-    statement_ms = decided_ms(work) if limit_ms is None else limit_ms
-    lock_ms = barrier.FINISH_LOCK_MS if limit_ms is None else limit_ms
-    guard = blocked.guard(work, context, statement_ms)
+def _transaction(
+    work: BranchWork, context: Context, limit_ms: int | None = None
+) -> Iterator[BarrierRows]:
+    """Open the database transaction of one TCC step, and lock the branch against other attempts.
+
+    `limit_ms` is the timeout of each statement. Pass None for a step that runs after the decision,
+    when the transaction's deadline no longer applies.
+    """
+    statement_ms = decided_timeout_ms(work) if limit_ms is None else limit_ms
+    lock_ms = idempotency_barrier.FINISH_LOCK_MS if limit_ms is None else limit_ms
+    guard = self_deadlock.guard(work, context, statement_ms)
     atomic = transaction.atomic(using=work.using, durable=True)
-    with blocks.ended(work.using), guard, atomic:
-        yield barrier.take(
+    with atomic_blocks.close_if_left_open(work.using), guard, atomic:
+        yield idempotency_barrier.lock_branch(
             work.using, context.branch, lock_ms=lock_ms, statement_ms=statement_ms, idle_ms=limit_ms
         )
 
 
-def give_up(work: Work, reason: str, participant: Participant | None) -> Ballot:
-    """Vote no and see that it stays so, unless the branch is reserved by now.
+def abort_unless_reserved(
+    work: BranchWork, reason: str, participant: Participant | None
+) -> BranchBallot:
+    """Vote no and block any later TCC reserve step, unless the branch has already reserved.
 
-    `participant`: None where this process does not know it. Raises Busy while an attempt runs,
-    InDoubt when nothing could be learned.
+    If it has reserved and was not cancelled, vote yes. `participant` is None if the participant is
+    not registered in this process. Raises BranchBusy while an attempt is running, and InDoubt if
+    the database did not respond.
     """
     gid = work.branch_gid
-    if _refuse_late_reserve(work.using, gid):
-        return _no(work, reason, participant)
-    return _repeated(work, gid, participant)
+    if _block_reserve(work.using, gid):
+        return _no_vote(work, reason, participant)
+    return _vote_from_barrier(work, gid, participant)
 
 
-def _refuse_late_reserve(using: str, gid: str) -> bool:
-    """Put the cancel's row where a reserve would put its own; False when the reserve was first."""
+def _block_reserve(using: str, gid: str) -> bool:
+    """Insert a barrier row that stops a later `reserve`. Return False if `reserve` already ran."""
     try:
         atomic = transaction.atomic(using=using, durable=True)
-        with blocks.ended(using), deadlines.bounded(using), atomic:
-            limit_ms = barrier.FINISH_LOCK_MS
-            rows = barrier.take(using, gid, lock_ms=limit_ms, statement_ms=limit_ms)
+        with atomic_blocks.close_if_left_open(using), deadlines.statement_deadline(using), atomic:
+            limit_ms = idempotency_barrier.FINISH_LOCK_MS
+            rows = idempotency_barrier.lock_branch(
+                using, gid, lock_ms=limit_ms, statement_ms=limit_ms
+            )
             return rows.forbid_reserve()
     except (DatabaseError, InterfaceError) as error:
-        barrier.unreachable(using, error)
+        idempotency_barrier.is_connection_lost(using, error)
         raise InDoubt(str(error)) from error
 
 
-Call = Callable[[Callable[..., Any]], Any]
-Step = Callable[[Work, Rows, Call, Participant], Actual]
+StepCaller = Callable[[Callable[..., Any]], Any]
+FinishStep = Callable[[BranchWork, BarrierRows, StepCaller, Participant], ActualOutcome]
 
 
-def finish(work: Work, outcome: Outcome, participant: Participant) -> Result:
-    """Confirm or cancel once. Raises Busy or InDoubt when it has to be tried again."""
-    return end(work, participant, _confirm if outcome is Outcome.COMMITTED else cancel)
+def finish(work: BranchWork, outcome: Outcome, participant: Participant) -> BranchResult:
+    """Run the TCC participant's `confirm` after a commit, or its `cancel` after an abort.
+
+    The step takes effect at most once. Return how the branch finished. Raises BranchBusy, InDoubt
+    or StepFailed if the step must be retried.
+    """
+    return run_finish_step(work, participant, _confirm if outcome is Outcome.COMMITTED else cancel)
 
 
-def end(work: Work, participant: Participant, step: Step) -> Result:
-    """Take a last step in a transaction of its own. Raises as `finish` does."""
+def run_finish_step(work: BranchWork, participant: Participant, step: FinishStep) -> BranchResult:
+    """Run a branch's confirm, cancel or compensation in its own database transaction.
+
+    Return how the branch finished. If the branch committed, also call the participant's
+    `on_finished` hook. Raises BranchBusy, InDoubt or StepFailed if the step must be retried.
+    """
     gid = work.branch_gid
     context = Context(gid=work.gid, branch=gid)
     try:
         with _transaction(work, context) as rows:
             actual = step(work, rows, partial(_call, work, context), participant)
-        if actual is Actual.COMMITTED and participant.ended is not None:
+        if actual is ActualOutcome.COMMITTED and participant.on_finished is not None:
             hit("branch.ended.before")
-            # Before the end is recorded, so that somebody calls it whoever dies here.
-            participant.ended(context, **work.args)
-    except Busy:
+            # Call the hook before the result is recorded, so that a retry calls it after a crash.
+            participant.on_finished(context, **work.args)
+    except BranchBusy:
         raise
-    except EndedOtherwise as error:
-        return _contradicted(work, gid, error)
+    except OutcomeContradicted as error:
+        return _contradicted_result(work, gid, error)
     except Exception as error:
-        raise undone(work.using, error, words(error)) from error
-    return Result(seq=work.seq, actual=actual, reason=_finding(actual))
+        raise retryable_error(work.using, error, describe_error(error)) from error
+    return BranchResult(seq=work.seq, actual=actual, reason=_heuristic_reason(actual))
 
 
-def _call(work: Work, context: Context, method: Callable[..., Any]) -> None:
-    confinement.call(context, method, work.args, connections[work.using])
+def _call(work: BranchWork, context: Context, method: Callable[..., Any]) -> None:
+    cross_database_guard.call(context, method, work.args, connections[work.using])
 
 
-def undone(using: str, error: Exception, reason: str) -> InDoubt:
-    """What to raise for a step that has to be tried again: NotDone if only its code has failed."""
-    silent = barrier.unreachable(using, error)
-    if silent or isinstance(error, SILENCE):
-        return InDoubt(reason)
-    return NotDone(reason)
+def retryable_error(using: str, error: Exception, reason: str) -> InDoubt:
+    """Return the error for a step that must be retried.
 
-
-def _contradicted(work: Work, gid: str, told: EndedOtherwise) -> Result:
-    """What a store says otherwise, unless the barrier of a confirm is durable.
-
-    Then this process was stopped in the middle of its own for so long that another one has ended
-    the branch, and the store has forgotten it by now.
+    That is InDoubt if a database or store was unreachable, and StepFailed for any other failure.
     """
-    confirmed = barrier.read(work.using, barrier.REASON, gid, CONFIRM) is not None
-    if confirmed and told.actual is Actual.HEURISTIC_ROLLBACK:
-        return Result(seq=work.seq, actual=Actual.COMMITTED)
-    return Result(seq=work.seq, actual=told.actual, reason=str(told))
+    connection_lost = idempotency_barrier.is_connection_lost(using, error)
+    if connection_lost or isinstance(error, STORE_ERRORS):
+        return InDoubt(reason)
+    return StepFailed(reason)
 
 
-def _confirm(work: Work, rows: Rows, call: Call, participant: Participant) -> Actual:
+def _contradicted_result(work: BranchWork, gid: str, error: OutcomeContradicted) -> BranchResult:
+    """Return a branch's result when its store reports the opposite of the decided outcome.
+
+    A reported rollback is ignored if the barrier row that records the confirm step exists. In that
+    case this process was paused for so long that another process confirmed the branch, and the
+    store has since deleted the reservation.
+    """
+    confirmed = (
+        idempotency_barrier.read(work.using, idempotency_barrier.REASON, gid, CONFIRM) is not None
+    )
+    if confirmed and error.actual is ActualOutcome.HEURISTIC_ROLLBACK:
+        return BranchResult(seq=work.seq, actual=ActualOutcome.COMMITTED)
+    return BranchResult(seq=work.seq, actual=error.actual, reason=str(error))
+
+
+def _confirm(
+    work: BranchWork, rows: BarrierRows, call: StepCaller, participant: Participant
+) -> ActualOutcome:
     if not rows.is_reserved():
-        return Actual.HEURISTIC_ROLLBACK
-    if rows.put(CONFIRM, CONFIRM):
+        return ActualOutcome.HEURISTIC_ROLLBACK
+    if rows.insert(CONFIRM, CONFIRM):
         assert participant.confirm is not None
         call(participant.confirm)
-        rows.require_kept(CONFIRM)
-    return Actual.COMMITTED
+        rows.check_will_commit(CONFIRM)
+    return ActualOutcome.COMMITTED
 
 
-def cancel(work: Work, rows: Rows, call: Call, participant: Participant) -> Actual:
-    """Undo what was reserved, and refuse a reserve that is late. A step of `end`."""
-    # Never reserved, and now never will.
+def cancel(
+    work: BranchWork, rows: BarrierRows, call: StepCaller, participant: Participant
+) -> ActualOutcome:
+    """Run the participant's `cancel` at most once, and block a `reserve` that arrives late.
+
+    Pass this function to `run_finish_step`.
+    """
+    # True if the branch never reserved; from now on it cannot.
     unreserved = rows.forbid_reserve()
-    if unreserved and not participant.elsewhere:
-        return Actual.ABORTED
+    if unreserved and not participant.external_store:
+        return ActualOutcome.ABORTED
     if rows.reason(CONFIRM) is not None:
-        return Actual.HEURISTIC_COMMIT
-    if rows.put(CANCEL, CANCEL):
+        return ActualOutcome.HEURISTIC_COMMIT
+    if rows.insert(CANCEL, CANCEL):
         assert participant.cancel is not None
         call(participant.cancel)
-        rows.require_kept(CANCEL)
-    return Actual.ABORTED
+        rows.check_will_commit(CANCEL)
+    return ActualOutcome.ABORTED
 
 
-def _finding(actual: Actual) -> str:
-    if actual is Actual.HEURISTIC_ROLLBACK:
-        return "its reserve left no barrier row: somebody removed or cancelled it"
-    if actual is Actual.HEURISTIC_COMMIT:
-        return "its confirm barrier is there: somebody confirmed it"
+def _heuristic_reason(actual: ActualOutcome) -> str:
+    if actual is ActualOutcome.HEURISTIC_ROLLBACK:
+        return (
+            "the barrier row that records the participant's reserve() is missing: it was "
+            "deleted or cancelled outside Concord"
+        )
+    if actual is ActualOutcome.HEURISTIC_COMMIT:
+        return "a barrier row records the participant's confirm(): it was confirmed outside Concord"
     return ""
 
 
-def _failed(work: Work, gid: str, reason: str, participant: Participant) -> Ballot:
-    """A no. It ends the branch only if no other attempt reserved, nor this one by itself.
+def _vote_after_failure(
+    work: BranchWork, gid: str, reason: str, participant: Participant
+) -> BranchBallot:
+    """Return the branch's vote after its `reserve` raised, and block any later `reserve`.
 
-    A no without a barrier would let a repeated message reserve for a branch that has ended.
+    Without the block, a redelivered message could reserve for a branch that has finished. The vote
+    is no, unless the branch is a saga's pivot and has committed. If something was reserved, the
+    branch stays unfinished so that it is cancelled.
     """
     try:
-        unreserved = _refuse_late_reserve(work.using, gid)
+        unreserved = _block_reserve(work.using, gid)
     except InDoubt:
-        # Idempotent. A later attempt would find the barrier, but not the reason for it.
-        unreserved = _refuse_late_reserve(work.using, gid)
+        # Retry now (it is idempotent): a later attempt would find the barrier row, but would not
+        # know why the branch failed.
+        unreserved = _block_reserve(work.using, gid)
     if unreserved:
-        return _no(work, reason, participant)
+        return _no_vote(work, reason, participant)
     if work.form is Form.PIVOT:
-        return _repeated(work, gid, participant)  # by now it has acted, which nothing undoes
-    return Ballot(
-        seq=work.seq, vote=Vote.NO, reason=f"{reason} (its reserve stood and is cancelled)"
+        return _vote_from_barrier(
+            work, gid, participant
+        )  # the pivot has committed, and cannot be undone
+    return BranchBallot(
+        seq=work.seq,
+        vote=Vote.NO,
+        reason=f"{reason} (its reserve() had committed and will be cancelled)",
     )
 
 
-def _repeated(work: Work, gid: str, participant: Participant | None) -> Ballot:
-    row = barrier.read(work.using, barrier.RESERVED, gid)
+def _vote_from_barrier(work: BranchWork, gid: str, participant: Participant | None) -> BranchBallot:
+    row = idempotency_barrier.read(work.using, idempotency_barrier.RESERVED, gid)
     if row is not None and row[0] == TRY:
-        return Ballot(seq=work.seq, vote=Vote.YES, after_commit=bool(row[1]))
-    return _no(work, "it was cancelled already", participant)
+        return BranchBallot(seq=work.seq, vote=Vote.YES, after_commit=bool(row[1]))
+    return _no_vote(work, "it was already cancelled", participant)
 
 
-def _no(work: Work, reason: str, participant: Participant | None) -> Ballot:
-    """A no. It ends the branch, unless a store elsewhere has yet to be told."""
-    elsewhere = participant is None or participant.elsewhere
-    actual = None if elsewhere else Actual.ABORTED
-    return Ballot(seq=work.seq, vote=Vote.NO, actual=actual, reason=reason)
+def _no_vote(work: BranchWork, reason: str, participant: Participant | None) -> BranchBallot:
+    """Return a TCC branch's no vote, which normally also marks the branch as aborted.
+
+    The branch stays unfinished if its participant writes to an external store, or is unknown in
+    this process (None). Such a participant may have reserved something, so its `cancel` must still
+    be called.
+    """
+    external = participant is None or participant.external_store
+    actual = None if external else ActualOutcome.ABORTED
+    return BranchBallot(seq=work.seq, vote=Vote.NO, actual=actual, reason=reason)

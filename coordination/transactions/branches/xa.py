@@ -1,176 +1,232 @@
-"""`xa`: the body's database transaction is prepared by PostgreSQL and finished by the decision.
+"""XA branches: a participant's work becomes a PostgreSQL prepared transaction, which is committed
+or rolled back once the outcome is known.
 
-Source: PostgreSQL manual, PREPARE TRANSACTION and COMMIT PREPARED. What the manual leaves to us:
-PREPARE in a failed transaction answers ROLLBACK without an error, so its tag is checked; and an
-absent prepared transaction proves nothing, so the witness row is asked how it ended.
+Source: PostgreSQL manual, PREPARE TRANSACTION and COMMIT PREPARED. Two cases need extra care.
+PREPARE in a failed transaction returns ROLLBACK without an error, so the command tag is checked. A
+missing prepared transaction proves nothing, so the witness row is read to learn how it finished.
 """
 
 import re
 
-from coordination.connections import database
-from coordination.connections.database import (
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import (
     NOT_IN_PREREQUISITE_STATE,
     UNDEFINED_OBJECT,
     UNREACHABLE,
-    Exchange,
     Statement,
-    StatementRefused,
+    StatementBatch,
+    StatementError,
 )
 from coordination.failpoints import hit
-from coordination.transactions.branches import ownership, witness
-from coordination.transactions.branches.answer import Busy, InDoubt, Refusal
-from coordination.transactions.branches.body import PREPARED, Attempt
-from coordination.transactions.participants import Participant
-from coordination.transactions.types import Actual, Ballot, Form, Outcome, Result, Vote, Work
+from coordination.transactions.branches import role_ownership, witness_rows
+from coordination.transactions.branches.xa_attempt import PREPARED, XaAttempt
+from coordination.transactions.core.types import (
+    ActualOutcome,
+    BranchBallot,
+    BranchResult,
+    BranchWork,
+    Form,
+    Outcome,
+    Vote,
+)
+from coordination.transactions.errors import BranchBusy, InDoubt, NoVoteReason
+from coordination.transactions.participants.registry import Participant
 
 PREPARED_TAG = "PREPARE TRANSACTION"
-LITERAL = re.compile(r"cc:[a-z0-9-]{1,64}:[0-9]{1,5}(?::[0-9]{1,5}:[0-9]{1,7})?")
+LITERAL = re.compile(r"cc:[a-z0-9_-]{1,64}:[0-9]{1,5}(?::[0-9]{1,5}:[0-9]{1,7})?")
 
 
-def prepare(work: Work, participant: Participant) -> Ballot:
-    """Run the body, prepare it, and vote. Safe to repeat: what is durable answers for the body.
+def prepare(work: BranchWork, participant: Participant) -> BranchBallot:
+    """Run the participant's function, prepare its database transaction and return the vote.
 
-    Raises Busy when another attempt is at it, InDoubt when a reply was lost.
+    Idempotent: a repeated call gets the stored vote. Raises BranchBusy if another attempt is
+    running, and InDoubt if a reply was lost.
     """
     if work.remaining_ms <= 0 and work.form is not Form.FORWARD:
-        return too_late(work)
-    attempt = Attempt(work, participant)
+        return _vote_after_deadline(work)
+    attempt = XaAttempt(work, participant)
     try:
-        attempt.attempt()
-        return vote(attempt)
+        attempt.begin_and_run()
+        return prepare_and_vote(attempt)
     finally:
-        attempt.leave()  # a body may have been stopped by SystemExit or KeyboardInterrupt
+        attempt.close()  # SystemExit or KeyboardInterrupt may have interrupted the body
 
 
-def vote(attempt: Attempt) -> Ballot:
-    """Prepare what was run, if nothing speaks against it, and vote. Raises as `prepare`."""
-    if attempt.runs:
-        sealed(attempt, database.answered(seal(attempt)))
-    attempt.leave()
-    return ballot(attempt)
+def prepare_and_vote(attempt: XaAttempt) -> BranchBallot:
+    """Run PREPARE TRANSACTION unless the attempt has failed, and return the branch's vote.
+
+    Raises the same errors as `prepare`.
+    """
+    if attempt.can_persist:
+        read_prepare_reply(attempt, database.wait_for(start_prepare(attempt)))
+    attempt.close()
+    return vote_of(attempt)
 
 
-def seal(attempt: Attempt) -> Exchange:
-    """Send witness and PREPARE in one round trip."""
+def start_prepare(attempt: XaAttempt) -> StatementBatch:
+    """Start preparing the branch's database transaction, without waiting for the reply.
+
+    One round trip inserts the row that will prove the branch's commit (its witness row) and runs
+    PREPARE TRANSACTION.
+    """
     hit("branch.prepare.before")
-    return attempt.seal(_prepare_statement(attempt))
+    return attempt.start_seal(_prepare_statement(attempt))
 
 
-def sealed(attempt: Attempt, sealing: Exchange) -> None:
-    """Take the answer to `seal`."""
-    replies = attempt.sealed(sealing, _prepare_statement(attempt))
+def read_prepare_reply(attempt: XaAttempt, request: StatementBatch) -> None:
+    """Read the reply to the PREPARE TRANSACTION that `start_prepare` sent.
+
+    The result is stored on `attempt`. If PostgreSQL rolled back instead of preparing, the branch
+    votes no.
+    """
+    replies = attempt.finish_seal(request, _prepare_statement(attempt))
     if replies and replies[0].status != PREPARED_TAG:
-        # PostgreSQL turns PREPARE of a failed transaction into ROLLBACK and calls that success.
-        attempt.kept = False
-        attempt.refusal = Refusal(f"PREPARE TRANSACTION was answered by {replies[0].status}")
-    if attempt.kept:
+        # PostgreSQL turns PREPARE of a failed transaction into ROLLBACK and reports success.
+        attempt.persisted = False
+        attempt.refusal = NoVoteReason(
+            f"PostgreSQL answered PREPARE TRANSACTION with the status {replies[0].status}"
+        )
+    if attempt.persisted:
         hit("branch.prepare.after")
 
 
-def _prepare_statement(attempt: Attempt) -> Statement:
+def _prepare_statement(attempt: XaAttempt) -> Statement:
     return Statement(f"PREPARE TRANSACTION {literal(attempt.branch_gid)}")
 
 
-def ballot(attempt: Attempt) -> Ballot:
-    """The vote of an attempt that has been left. Raises its trouble, Busy or InDoubt."""
-    if attempt.trouble is not None:
-        raise attempt.trouble
-    if attempt.found is not None:
-        return found(attempt.work, attempt.found)
+def vote_of(attempt: XaAttempt) -> BranchBallot:
+    """Return the branch's vote after its prepare attempt has finished, or raise the attempt's error
+    (BranchBusy or InDoubt).
+    """
+    if attempt.error is not None:
+        raise attempt.error
+    if attempt.prior_state is not None:
+        return vote_from_prior_state(attempt.work, attempt.prior_state)
     if attempt.refusal is not None:
-        return refused(attempt.work, attempt.refusal)
+        return _no_vote(attempt.work, attempt.refusal)
     seq, joined = attempt.work.seq, attempt.context.joined
     if not attempt.wrote:
-        return Ballot(seq=seq, vote=Vote.READ_ONLY, actual=Actual.READ_ONLY, enlisted=joined)
-    signed = bool(attempt.context.signatures)
-    return Ballot(seq=seq, vote=Vote.YES, after_commit=signed, enlisted=joined)
-
-
-def refused(work: Work, refusal: Refusal) -> Ballot:
-    """The vote of a branch whose work was rolled back, or which got away from us."""
-    actual = Actual.HEURISTIC_COMMIT if refusal.committed_by_itself else Actual.ABORTED
-    return Ballot(seq=work.seq, vote=Vote.NO, actual=actual, reason=refusal.reason)
-
-
-def found(work: Work, kind: str) -> Ballot:
-    """The vote of a branch for which an earlier attempt answers."""
-    if kind == witness.TOMBSTONE:
-        return Ballot(
-            seq=work.seq, vote=Vote.NO, actual=Actual.ABORTED, reason="it was aborted already"
+        return BranchBallot(
+            seq=seq, vote=Vote.READ_ONLY, actual=ActualOutcome.READ_ONLY, enlisted=joined
         )
-    # Prepared or committed by an earlier attempt whose vote was lost; it may have left signatures.
-    return Ballot(seq=work.seq, vote=Vote.YES, after_commit=True)
+    has_signatures = bool(attempt.context.signatures)
+    return BranchBallot(seq=seq, vote=Vote.YES, after_commit=has_signatures, enlisted=joined)
 
 
-def too_late(work: Work) -> Ballot:
-    """The vote after the deadline: what is prepared already still counts."""
-    if witness.is_prepared(work.using, work.branch_gid):
-        return found(work, PREPARED)
-    return Ballot(seq=work.seq, vote=Vote.NO, reason="the deadline had passed before it could run")
+def _no_vote(work: BranchWork, refusal: NoVoteReason) -> BranchBallot:
+    """Build the no vote of a branch whose work was not prepared.
 
-
-def finish(work: Work, outcome: Outcome) -> Result:
-    """Commit or roll back the prepared work; if it is gone, let the witness say how it ended.
-
-    Raises InDoubt or Busy when that cannot be known yet.
+    The vote reports the branch as aborted, or as a heuristic commit if the participant's code ran
+    its own COMMIT.
     """
-    ending = start_finish(work, outcome)
-    database.wait(ending)
-    return finished(work, outcome, ending)
+    actual = (
+        ActualOutcome.HEURISTIC_COMMIT if refusal.committed_by_itself else ActualOutcome.ABORTED
+    )
+    return BranchBallot(seq=work.seq, vote=Vote.NO, actual=actual, reason=refusal.reason)
 
 
-def start_finish(work: Work, outcome: Outcome) -> Exchange:
-    """Send the end of a prepared branch without waiting for it."""
+def vote_from_prior_state(work: BranchWork, kind: str) -> BranchBallot:
+    """Return the vote of a branch that an earlier attempt already prepared, committed or aborted.
+
+    The vote is no if the branch was aborted (`kind` is TOMBSTONE), and otherwise yes.
+    """
+    if kind == witness_rows.TOMBSTONE:
+        return BranchBallot(
+            seq=work.seq,
+            vote=Vote.NO,
+            actual=ActualOutcome.ABORTED,
+            reason="it was already aborted",
+        )
+    # An earlier attempt prepared or committed and its vote was lost. It may have stored signatures.
+    return BranchBallot(seq=work.seq, vote=Vote.YES, after_commit=True)
+
+
+def _vote_after_deadline(work: BranchWork) -> BranchBallot:
+    """Return a branch's vote when the transaction's deadline has passed before it could run.
+
+    The vote is yes only if an earlier attempt has already prepared the branch.
+    """
+    if witness_rows.is_prepared(work.using, work.branch_gid):
+        return vote_from_prior_state(work, PREPARED)
+    return BranchBallot(
+        seq=work.seq,
+        vote=Vote.NO,
+        reason="the deadline had passed before the participant could run",
+    )
+
+
+def finish(work: BranchWork, outcome: Outcome) -> BranchResult:
+    """Commit or roll back the prepared transaction.
+
+    If the prepared transaction no longer exists, the witness row shows how it finished. Raises
+    InDoubt or BranchBusy if the result cannot be known yet.
+    """
+    request = start_finish(work, outcome)
+    database.wait(request)
+    return read_finish_reply(work, outcome, request)
+
+
+def start_finish(work: BranchWork, outcome: Outcome) -> StatementBatch:
+    """Send COMMIT PREPARED or ROLLBACK PREPARED without waiting for the reply."""
     return database.start(work.using, _finish_statement(work, outcome))
 
 
-def _finish_statement(work: Work, outcome: Outcome) -> Statement:
-    verb = "COMMIT" if outcome is Outcome.COMMITTED else "ROLLBACK"
-    return Statement(f"{verb} PREPARED {literal(work.branch_gid)}")
+def _finish_statement(work: BranchWork, outcome: Outcome) -> Statement:
+    command = "COMMIT" if outcome is Outcome.COMMITTED else "ROLLBACK"
+    return Statement(f"{command} PREPARED {literal(work.branch_gid)}")
 
 
-def finished(work: Work, outcome: Outcome, ending: Exchange) -> Result:
-    """Take the answer to `start_finish`. Raises as `finish` does."""
+def read_finish_reply(work: BranchWork, outcome: Outcome, request: StatementBatch) -> BranchResult:
+    """Read the reply to COMMIT PREPARED or ROLLBACK PREPARED, and return how the branch finished.
+
+    `request` comes from `start_finish`. After a rollback, a tombstone row is written so that a late
+    message cannot prepare the branch again. Raises InDoubt or BranchBusy if the result cannot be
+    known yet.
+    """
     gid = work.branch_gid
     try:
-        if getattr(ending.error, "sqlstate", None) == ownership.INSUFFICIENT_PRIVILEGE:
-            ending = ownership.finish_as_owner(work.using, gid, _finish_statement(work, outcome))
-        ending.replies()
-    except StatementRefused as error:
+        if getattr(request.error, "sqlstate", None) == role_ownership.INSUFFICIENT_PRIVILEGE:
+            request = role_ownership.finish_as_owner(
+                work.using, gid, _finish_statement(work, outcome)
+            )
+        request.replies()
+    except StatementError as error:
         if error.sqlstate == NOT_IN_PREREQUISITE_STATE:
-            raise Busy(gid) from error
+            raise BranchBusy(gid) from error
         if error.sqlstate != UNDEFINED_OBJECT:
             raise InDoubt(str(error)) from error
-        return _by_witness(work, gid, outcome)
+        return _result_from_witness(work, gid, outcome)
     except UNREACHABLE as error:
         raise InDoubt(str(error)) from error
     if outcome is Outcome.ABORTED:
-        # Without it a late message could prepare the branch again after everybody has left.
-        witness.bury(work.using, gid)
-    return Result(seq=work.seq, actual=Actual(outcome.value))
+        # Without a tombstone, a late message could prepare the branch again after the abort.
+        witness_rows.write_tombstone(work.using, gid)
+    return BranchResult(seq=work.seq, actual=ActualOutcome(outcome.value))
 
 
-def _by_witness(work: Work, gid: str, outcome: Outcome) -> Result:
+def _result_from_witness(work: BranchWork, gid: str, outcome: Outcome) -> BranchResult:
     if outcome is Outcome.COMMITTED:
-        kind = witness.read(work.using, gid)
-        if kind == witness.COMMITTED:
-            return Result(seq=work.seq, actual=Actual.COMMITTED)
-        return Result(
+        kind = witness_rows.read(work.using, gid)
+        if kind == witness_rows.COMMITTED:
+            return BranchResult(seq=work.seq, actual=ActualOutcome.COMMITTED)
+        return BranchResult(
             seq=work.seq,
-            actual=Actual.HEURISTIC_ROLLBACK,
-            reason="its prepared transaction is gone and left no witness: somebody rolled it back",
+            actual=ActualOutcome.HEURISTIC_ROLLBACK,
+            reason="the participant's prepared transaction is gone and its witness row is missing: "
+            "it was rolled back outside Concord",
         )
-    if witness.bury(work.using, gid) == witness.TOMBSTONE:
-        return Result(seq=work.seq, actual=Actual.ABORTED)
-    return Result(
+    if witness_rows.write_tombstone(work.using, gid) == witness_rows.TOMBSTONE:
+        return BranchResult(seq=work.seq, actual=ActualOutcome.ABORTED)
+    return BranchResult(
         seq=work.seq,
-        actual=Actual.HEURISTIC_COMMIT,
-        reason="its witness is visible: somebody committed its prepared transaction",
+        actual=ActualOutcome.HEURISTIC_COMMIT,
+        reason="the participant's witness row is visible: its prepared transaction was committed "
+        "outside Concord",
     )
 
 
 def literal(gid: str) -> str:
-    """The gid as an SQL literal. The utility commands take no parameters."""
+    """Quote a branch gid as an SQL literal, because utility commands take no parameters."""
     if LITERAL.fullmatch(gid) is None:
-        raise ValueError(f"not a branch gid: {gid!r}")
+        raise ValueError(f"{gid!r} is not the id of a transaction's branch")
     return f"'{gid}'"

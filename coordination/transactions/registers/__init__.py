@@ -1,1 +1,1 @@
-"""Where an outcome is decided when not in the transaction's row: write-once registers elsewhere."""
+"""External write-once registers (ZooKeeper, PostgreSQL, a Paxos quorum) that decide outcomes."""

@@ -1,1 +1,1 @@
-"""Where the rows of transactions live."""
+"""The coordinator's tables, and the store that reads and writes them."""

@@ -1,1 +1,1 @@
-"""Protocols under a seeded scheduler: virtual time, faults of every kind, failures that replay."""
+"""A deterministic simulator of the commit protocols, with virtual time and injected faults."""

@@ -1,4 +1,4 @@
-"""What a schedule was: a list of small events, to be drawn as a sequence diagram or printed."""
+"""The trace of a simulation run: events that can be printed or drawn as a sequence diagram."""
 
 import hashlib
 from collections.abc import Iterable
@@ -9,24 +9,42 @@ from coordination.verification.simulation.faults import FaultKind
 
 
 class EventKind(StrEnum):
-    """How an event is drawn."""
+    """The type of an event, which determines how it is drawn."""
 
     SENT = "sent"
-    """An arrow leaves `who` for `whom`."""
+    """`who` sent a message to `whom`."""
     RECEIVED = "received"
-    """An arrow arrives at `who`."""
+    """`who` received a message."""
     STEP = "step"
-    """`who` has had a statement performed at `whom`."""
+    """`who` ran a statement on the server `whom`."""
     STATE = "state"
-    """`who` is now in a state: the next stretch of its lane."""
-    TOLD = "told"
+    """`who` entered a new state."""
+    NOTIFIED = "told"
     """`who` learned the outcome."""
     FAULT = "fault"
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FaultDetails:
+    """The parameters of a fault that occurred, for describing it in any language."""
+
+    subject: str = ""
+    """The name of the step or message that the fault hit, if it has one."""
+    after: bool = False
+    """Whether the fault came after the step. For an operator's action, whether it was a commit."""
+    span_us: int = 0
+    message: int = 0
+    """The number of the message that the fault hit."""
+    peers: tuple[str, ...] = ()
+    """The other end of the statement or message, or the names on one side of a partition."""
+
+
+NO_DETAILS = FaultDetails()
+
+
 @dataclass(frozen=True, slots=True)
-class Event:
-    """One fact of a run. Times are virtual, in µs from the beginning."""
+class TraceEvent:
+    """One event of a run. Times are virtual microseconds since the start."""
 
     at_us: int
     kind: EventKind
@@ -34,34 +52,38 @@ class Event:
     what: str
     whom: str = ""
     number: int = 0
-    """Of a message: the same where it is sent and where it arrives. Of a step: its place among
-    those of its process. Faults are aimed by it."""
+    """The number of the message or step that this event describes, which faults use to target it.
+
+    A message has the same number when it is sent and when it is received. Steps are numbered within
+    their process.
+    """
     fault: FaultKind | None = None
+    details: FaultDetails = NO_DETAILS
 
     def __str__(self) -> str:
         at = f"{self.at_us / 1000:12.3f} ms"
         mark = "!" if self.fault is not None else " "
         match self.kind:
             case EventKind.SENT:
-                words = f"--> {self.whom}: {self.what} (message {self.number})"
+                text = f"--> {self.whom}: {self.what} (message {self.number})"
             case EventKind.RECEIVED:
-                words = f"<-- {self.whom}: {self.what} (message {self.number})"
+                text = f"<-- {self.whom}: {self.what} (message {self.number})"
             case EventKind.STEP:
-                words = f"at {self.whom}: {self.what} (step {self.number})"
+                text = f"at {self.whom}: {self.what} (step {self.number})"
             case EventKind.STATE:
-                words = f"is {self.what}"
+                text = f"is {self.what}"
             case _:
-                words = self.what
-        return f"{at} {mark} {self.who:<12} {words}"
+                text = self.what
+        return f"{at} {mark} {self.who:<12} {text}"
 
 
-def printed(events: Iterable[Event]) -> str:
-    """The events as text, one a line."""
+def format_events(events: Iterable[TraceEvent]) -> str:
+    """Format the events, one on each line."""
     return "\n".join(str(event) for event in events)
 
 
-def digest(events: Iterable[Event]) -> str:
-    """A hash of the events: equal exactly if the runs were."""
+def digest(events: Iterable[TraceEvent]) -> str:
+    """Return a hash that is equal for two runs exactly if their events are."""
     text = "\n".join(
         f"{e.at_us}|{e.kind.value}|{e.who}|{e.what}|{e.whom}|{e.number}|{e.fault}" for e in events
     )

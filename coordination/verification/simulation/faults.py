@@ -1,47 +1,55 @@
-"""What goes wrong in a schedule: a list of faults, drawn from a seed and small enough to shrink."""
+"""The faults to inject into a simulation run.
+
+They are generated from the seed as a list, so that a failing run can be reduced to fewer faults.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from coordination.verification.simulation.chance import Chance
+from coordination.verification.simulation.rng import SeededRandom
 
 FAULTS_END_US = 20_000_000
-"""From here on nothing fails: what is down is up, what is cut is whole."""
+"""No fault occurs after this time. All servers are up and all partitions have healed."""
 
 
 class FaultKind(StrEnum):
-    """How something fails."""
+    """The kinds of failure that the simulator injects."""
 
     MESSAGE_LOST = "message lost"
     MESSAGE_DUPLICATED = "message duplicated"
     MESSAGE_LATE = "message late"
     MESSAGE_REORDERED = "message reordered"
-    """Never planned: one message overtook another on its way to the same process."""
+    """A message overtook an earlier message to the same process.
+
+    This kind is only a side effect of delays, and is never injected directly.
+    """
     PARTITION = "partition"
     CRASH = "crash"
-    """Of a process, before or after one of its steps; what it held in memory is gone."""
+    """A process crashes before or after one of its steps, and loses its memory."""
     PAUSE = "pause"
-    """Of a process: it does nothing, and then goes on as if no time had passed."""
+    """A process stops, and later continues without noticing the pause."""
     STATEMENT_LOST = "statement lost"
-    """It was not performed, and its sender does not know."""
+    """A statement never reached its server. The sender does not know whether it ran."""
     REPLY_LOST = "reply lost"
-    """It was performed, and its sender does not know."""
+    """A statement ran, but its reply was lost. The sender does not know whether it ran."""
     DATABASE_CRASH = "database crash"
-    """What was not flushed is gone, sessions end, what is prepared stays."""
+    """A database crashes and loses its unflushed commits and all sessions. Prepared transactions
+    survive.
+    """
     CLOCK_JUMP = "clock jump"
     FOREIGN_ENDING = "foreign ending"
-    """Somebody ends a prepared branch by hand: the one fault after which atomicity may break."""
+    """An operator finishes a prepared branch manually. Only this fault may break atomicity."""
 
     @property
     def word(self) -> str:
-        """Its name on command lines and in addresses."""
+        """The fault kind's name on the command line and in URLs, such as `message-late`."""
         return self.value.replace(" ", "-")
 
 
-PLANNED = tuple([kind for kind in FaultKind if kind is not FaultKind.MESSAGE_REORDERED])
-KINDS = {kind.word: kind for kind in PLANNED}
-"""Those that can be planned, by their words."""
+INJECTABLE = tuple([kind for kind in FaultKind if kind is not FaultKind.MESSAGE_REORDERED])
+KINDS = {kind.word: kind for kind in INJECTABLE}
+"""The kinds that can be injected, keyed by their command-line names."""
 
 BY_MESSAGE = (FaultKind.MESSAGE_LOST, FaultKind.MESSAGE_DUPLICATED, FaultKind.MESSAGE_LATE)
 BY_STEP = (FaultKind.CRASH, FaultKind.PAUSE, FaultKind.STATEMENT_LOST, FaultKind.REPLY_LOST)
@@ -55,17 +63,25 @@ BY_TIME = (
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """One thing that goes wrong. If its place is never reached, it does not occur."""
+    """One planned fault. It does not occur if the run ends before the message, step or time
+    `at`.
+    """
 
     kind: FaultKind
     at: int
-    """The number of a message of the run or of a step of the target, from 1; else µs."""
+    """When the fault occurs. For a fault on a message or on a step of the target, the number of
+    that message or step, starting at 1. For other kinds, a time in µs.
+    """
     target: tuple[str, ...] = ()
-    """The process, the databases, or one side of a partition."""
+    """The names of what the fault affects: a process, a database, or one side of a network
+    partition.
+    """
     span_us: int = 0
-    """How long it lasts; of a clock's jump, how far, with its sign."""
+    """The duration. For a clock jump, its signed size."""
     after: bool = False
-    """Whether it comes after the step rather than before it. Of a foreign ending: a commit."""
+    """Whether the fault comes after the step instead of before. If the fault is an operator
+    finishing a branch, True means commit and False means roll back.
+    """
 
     def __str__(self) -> str:
         where = "+".join(self.target)
@@ -80,10 +96,11 @@ class Fault:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Hazards:
-    """What may fail in a world: kinds, and the names they may strike.
+class FaultSpace:
+    """The kinds of fault that are possible in a scenario, and their possible targets.
 
-    `databases` may crash, `clocks` may jump; `prepared` are those in which branches are prepared.
+    `databases` can crash, `clocks` can jump, and `prepared` lists the databases that hold prepared
+    branches.
     """
 
     kinds: tuple[FaultKind, ...]
@@ -92,16 +109,22 @@ class Hazards:
     clocks: tuple[str, ...] = ()
     prepared: tuple[str, ...] = ()
     messages: tuple[int, ...] = (3, 6, 14)
-    """Which of a run's messages fail: one of so many."""
+    """Upper bounds for choosing which message of a run a fault affects.
+
+    For each fault, one bound is picked at random, and then a message number up to that bound.
+    """
     steps: tuple[int, ...] = (2, 5, 12)
-    """Beside which of a process's steps: one of so many."""
+    """Upper bounds for choosing which step of a process a fault affects.
+
+    For each fault, one bound is picked at random, and then a step number up to that bound.
+    """
     scales_us: tuple[int, ...] = (10_000, 60_000, 1_000_000, 12_000_000)
-    """Orders of the times at which faults come and how long they last."""
-    most: tuple[int, ...] = (2, 6, 14)
-    """How many faults are planned, at most."""
+    """The upper bounds from which the times and durations of faults are drawn."""
+    count_bounds: tuple[int, ...] = (2, 6, 14)
+    """The upper bounds from which the number of faults is drawn."""
 
     def targets(self, kind: FaultKind) -> tuple[str, ...]:
-        """What a fault of the kind may strike."""
+        """Return the possible targets for a kind of fault."""
         if kind in BY_STEP:
             return self.processes
         if kind is FaultKind.DATABASE_CRASH:
@@ -109,36 +132,37 @@ class Hazards:
         return self.clocks if kind is FaultKind.CLOCK_JUMP else self.prepared
 
 
-def drawn(chance: Chance, hazards: Hazards) -> tuple[Fault, ...]:
-    """The faults of one schedule: few kinds and many, none and many, so that each is met alone."""
-    if chance.percent(4):
+def draw_faults(rng: SeededRandom, space: FaultSpace) -> tuple[Fault, ...]:
+    """Generate the random faults for one simulation run.
+
+    Their number and mix vary, so that each kind also occurs alone.
+    """
+    if rng.percent(4):
         return ()
-    kinds: Sequence[FaultKind] = hazards.kinds
-    if chance.percent(50):
-        kinds = [chance.pick(kinds) for _ in range(1 + chance.below(3))]
-    many = 1 + chance.below(chance.pick(hazards.most))
-    return tuple([_one(chance, hazards, chance.pick(kinds)) for _ in range(many)])
+    kinds: Sequence[FaultKind] = space.kinds
+    if rng.percent(50):
+        kinds = [rng.pick(kinds) for _ in range(1 + rng.below(3))]
+    count = 1 + rng.below(rng.pick(space.count_bounds))
+    return tuple([_draw_fault(rng, space, rng.pick(kinds)) for _ in range(count)])
 
 
-def _one(chance: Chance, hazards: Hazards, kind: FaultKind) -> Fault:
-    span_us = 1_000 + chance.below(chance.pick(hazards.scales_us))
+def _draw_fault(rng: SeededRandom, space: FaultSpace, kind: FaultKind) -> Fault:
+    span_us = 1_000 + rng.below(rng.pick(space.scales_us))
     if kind in BY_MESSAGE:
-        return Fault(
-            kind, 1 + chance.below(chance.pick(hazards.messages)), span_us=_if_late(kind, span_us)
-        )
+        return Fault(kind, 1 + rng.below(rng.pick(space.messages)), span_us=_if_late(kind, span_us))
     if kind is FaultKind.PARTITION:
-        names = hazards.processes + hazards.databases
-        side = tuple([name for name in names if chance.percent(50)]) or names[:1]
-        return Fault(kind, chance.below(chance.pick(hazards.scales_us)), side, span_us)
-    target = (chance.pick(hazards.targets(kind)),)
+        names = space.processes + space.databases
+        side = tuple([name for name in names if rng.percent(50)]) or names[:1]
+        return Fault(kind, rng.below(rng.pick(space.scales_us)), side, span_us)
+    target = (rng.pick(space.targets(kind)),)
     if kind in BY_STEP:
-        after = chance.percent(50)
-        return Fault(kind, 1 + chance.below(chance.pick(hazards.steps)), target, span_us, after)
-    at_us = chance.below(chance.pick(hazards.scales_us))
+        after = rng.percent(50)
+        return Fault(kind, 1 + rng.below(rng.pick(space.steps)), target, span_us, after)
+    at_us = rng.below(rng.pick(space.scales_us))
     if kind is FaultKind.CLOCK_JUMP:
-        jump_us = chance.below(chance.pick((1_000_000, 15_000_000, 600_000_000)))
-        return Fault(kind, at_us, target, jump_us if chance.percent(60) else -jump_us)
-    after = chance.percent(50)
+        jump_us = rng.below(rng.pick((1_000_000, 15_000_000, 600_000_000)))
+        return Fault(kind, at_us, target, jump_us if rng.percent(60) else -jump_us)
+    after = rng.percent(50)
     return Fault(kind, at_us, target, span_us if kind is FaultKind.DATABASE_CRASH else 0, after)
 
 

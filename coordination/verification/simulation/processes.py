@@ -1,4 +1,4 @@
-"""What a world is made of: processes that can die, places that keep things, work under way."""
+"""The parts of a simulation: processes that can crash, their tasks, and servers that store data."""
 
 from collections.abc import Callable, Generator
 from typing import Any
@@ -6,92 +6,112 @@ from typing import Any
 from coordination.verification.simulation.faults import Fault
 
 
-class Lost(Exception):
-    """What became of a statement is not known: the connection broke."""
+class ConnectionBroken(Exception):
+    """The connection broke, so the outcome of a statement is unknown."""
 
 
-class Place:
-    """Where statements are performed: a database, a store. What it keeps survives its crash.
+class SimulatedServer:
+    """A database or store that runs statements. Its flushed data survives a crash.
 
-    `generation` counts its crashes: a session of an earlier one is gone. `offset_us` is how far
-    its clock is off. `power_cut` undoes what was not flushed.
+    `generation` counts its crashes, each of which ends all sessions. `offset_us` is its clock's
+    error. `on_crash` discards the unflushed data.
     """
 
-    __slots__ = ("generation", "jumped", "name", "offset_us", "power_cut", "up")
+    __slots__ = ("generation", "name", "offset_us", "on_clock_jump", "on_crash", "up")
 
     def __init__(self, name: str) -> None:
         self.name = name
         self.up = True
         self.generation = 0
         self.offset_us = 0
-        self.power_cut: Callable[[], None] | None = None
-        self.jumped: Callable[[], None] | None = None
+        self.on_crash: Callable[[], None] | None = None
+        self.on_clock_jump: Callable[[], None] | None = None
 
 
-Request = tuple[Place, str, Callable[..., Any], tuple[Any, ...]]
-"""A statement: where it is performed, the name of the step, what it does there."""
+StatementRequest = tuple[SimulatedServer, str, Callable[..., Any], tuple[Any, ...]]
+"""A task's request to run a statement on a simulated server.
 
-Work = Generator[Request | int, Any, Any]
-"""What a process does: yields statements, to be sent their answers or thrown `Lost`; or µs, to
-sleep. Every yield is a step at which the process may die."""
+The tuple holds the server, the name of the step, the function to call and its arguments.
+"""
+
+TaskSteps = Generator[StatementRequest | int, Any, Any]
+"""The generator that implements a simulated task.
+
+It yields a `StatementRequest` and receives the result or `ConnectionBroken`, or it yields a number
+of microseconds to sleep. The task's process can crash at any yield.
+"""
 
 
-class Task:
-    """One piece of work of a process. `message` is delivered again if it dies, when it has one."""
+class SimulatedTask:
+    """One unit of work that is running in a simulated process.
 
-    __slots__ = ("asking", "dead", "lands", "message", "process", "step", "work")
+    `message` is the message that started the task, if any. If the process crashes, that message may
+    be delivered again.
+    """
 
-    def __init__(self, process: "Process", work: Work, message: object) -> None:
+    __slots__ = (
+        "dead",
+        "message",
+        "process",
+        "runs_after_crash",
+        "statement_in_flight",
+        "step",
+        "work",
+    )
+
+    def __init__(self, process: "SimulatedProcess", work: TaskSteps, message: object) -> None:
         self.process = process
         self.work = work
         self.message = message
         self.dead = False
-        self.asking = False
-        """Whether a statement of it is on its way."""
-        self.lands = False
-        """Whether that statement is performed though the process has died meanwhile."""
+        self.statement_in_flight = False
+        """Whether the task has sent a statement that has not run yet."""
+        self.runs_after_crash = False
+        """Whether the statement in flight will still run although the process has crashed."""
         self.step = 0
-        """The number of that statement among the steps of the process."""
+        """The position of the task's latest statement among the steps of its process."""
 
     @property
     def gone(self) -> bool:
-        """Whether nothing of it can happen any more."""
-        return self.dead and not self.lands
+        """Whether the task can have no further effect."""
+        return self.dead and not self.runs_after_crash
 
 
-class Process:
-    """Runs tasks and receives messages; loses all of it when it dies.
+class SimulatedProcess:
+    """A process that runs tasks and receives messages. A crash loses all its tasks.
 
-    `keeps` tells whether messages wait for it while it is down, as at a broker, or are lost, as on
-    a bare network.
+    With `buffers_messages`, messages wait while the process is down, as they do at a broker.
+    Otherwise they are lost.
     """
 
     __slots__ = (
-        "armed",
         "boot",
+        "buffered",
+        "buffers_messages",
         "generation",
-        "held",
-        "keeps",
-        "latest",
+        "latest_message",
         "name",
         "paused_until_us",
+        "planned_faults",
         "receive",
         "steps",
         "tasks",
         "up",
     )
 
-    def __init__(self, name: str, receive: Callable[[Any], None], *, keeps: bool = True) -> None:
+    def __init__(
+        self, name: str, receive: Callable[[Any], None], *, buffers_messages: bool = True
+    ) -> None:
         self.name = name
         self.receive = receive
         self.boot: Callable[[], None] | None = None
-        self.keeps = keeps
+        self.buffers_messages = buffers_messages
         self.up = True
         self.paused_until_us = 0
         self.generation = 0
         self.steps = 0
-        self.armed: dict[int, Fault] = {}
-        self.tasks: dict[Task, None] = {}
-        self.held: list[Any] = []
-        self.latest = 0
-        """The greatest number of a message that has arrived."""
+        self.planned_faults: dict[int, Fault] = {}
+        self.tasks: dict[SimulatedTask, None] = {}
+        self.buffered: list[Any] = []
+        self.latest_message = 0
+        """The highest message number that has arrived."""

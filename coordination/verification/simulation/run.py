@@ -1,32 +1,35 @@
-"""One schedule: a world and its faults from a seed, run until all has ended or a promise broke."""
+"""Run one simulation: build a scenario and its faults from a seed, and run it to the end."""
 
 from dataclasses import dataclass
 from typing import Protocol
 
 from coordination.verification.simulation import events
-from coordination.verification.simulation.chance import Chance
-from coordination.verification.simulation.events import Event
+from coordination.verification.simulation.events import TraceEvent
 from coordination.verification.simulation.faults import (
     FAULTS_END_US,
     Fault,
     FaultKind,
-    Hazards,
-    drawn,
+    FaultSpace,
+    draw_faults,
 )
-from coordination.verification.simulation.scheduler import Hops, Simulation, World
+from coordination.verification.simulation.rng import SeededRandom
+from coordination.verification.simulation.scheduler import Hops, SimulatedWorld, Simulation
 
 WORLD, FAULTS, TIMES = 1, 2, 3
-"""Streams of chance: what a fault changes in one, no other notices."""
+"""The ids of the independent random number streams that are derived from a run's seed.
+
+They are separate so that changing a fault does not change the scenario.
+"""
 
 
-class Adapter(Protocol):
-    """A protocol as the simulator takes it: one file of `protocols/`.
+class ProtocolAdapter(Protocol):
+    """The interface between a protocol in `protocols/` and the simulator.
 
     Attributes:
-        name: what it is called on the command line and in traces.
-        hops_us: how long messages and statements are on their way.
-        bound_us: how long after the last fault everything must have ended.
-        kinds: the faults that must have occurred for a number of runs to count.
+        name: The protocol's name on the command line and in traces.
+        hops_us: The latencies of messages and statements.
+        bound_us: The time after the last fault within which everything must finish.
+        kinds: The faults that must all occur for a campaign to be conclusive.
     """
 
     @property
@@ -38,26 +41,26 @@ class Adapter(Protocol):
     @property
     def kinds(self) -> frozenset[FaultKind]: ...
 
-    def build(self, sim: Simulation, chance: Chance) -> World:
-        """Put processes and places into a simulation, and what they begin with into its queue."""
+    def build(self, sim: Simulation, rng: SeededRandom) -> SimulatedWorld:
+        """Add the processes and servers to a simulation, and schedule their first events."""
 
-    def hazards(self, sim: Simulation) -> Hazards:
-        """What may fail there."""
+    def fault_space(self, sim: Simulation) -> FaultSpace:
+        """Return the faults that are possible in the scenario."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Run:
-    """What one schedule was. `broken` names the first promise that did not hold."""
+class SimulationRun:
+    """The result of one simulation run. `broken` describes the first violated invariant, if any."""
 
     protocol: str
     seed: int
     faults: tuple[Fault, ...]
     broken: str | None
-    struck: dict[FaultKind, int]
+    fault_counts: dict[FaultKind, int]
     crashes: tuple[tuple[str, str, bool], ...]
     events: int
     ended_us: int
-    trace: tuple[Event, ...] = ()
+    trace: tuple[TraceEvent, ...] = ()
 
     @property
     def digest(self) -> str:
@@ -65,34 +68,39 @@ class Run:
         return events.digest(self.trace)
 
     def __str__(self) -> str:
-        lines = [f"{self.protocol}, seed {self.seed}: {self.broken or 'every promise held'}"]
+        lines = [f"{self.protocol}, seed {self.seed}: {self.broken or 'every invariant held'}"]
         lines += [f"  {fault}" for fault in self.faults]
         if self.trace:
-            lines.append(events.printed(self.trace))
+            lines.append(events.format_events(self.trace))
         return "\n".join(lines)
 
 
 def run(
-    adapter: Adapter,
+    adapter: ProtocolAdapter,
     seed: int,
     *,
     faults: tuple[Fault, ...] | None = None,
     tracing: bool = False,
-) -> Run:
-    """Run one schedule; `faults` replace those of the seed, for a shrunk counterexample."""
-    sim = Simulation(Chance(seed, stream=TIMES), tracing=tracing, hops_us=adapter.hops_us)
-    sim.world = adapter.build(sim, Chance(seed, stream=WORLD))
-    planned = drawn(Chance(seed, stream=FAULTS), adapter.hazards(sim)) if faults is None else faults
-    sim.arm(planned)
+) -> SimulationRun:
+    """Run one simulation. If `faults` is given, it replaces the faults generated from the seed."""
+    sim = Simulation(SeededRandom(seed, stream=TIMES), tracing=tracing, hops_us=adapter.hops_us)
+    sim.world = adapter.build(sim, SeededRandom(seed, stream=WORLD))
+    planned = (
+        draw_faults(SeededRandom(seed, stream=FAULTS), adapter.fault_space(sim))
+        if faults is None
+        else faults
+    )
+    sim.plan_faults(planned)
     until_us = FAULTS_END_US + adapter.bound_us
     if not sim.run(until_us) and sim.broken is None:
-        sim.broken = f"no end within {adapter.bound_us // 1_000_000} s: {sim.world.missing()}"
-    return Run(
+        state = sim.world.describe_unfinished()
+        sim.broken = f"did not finish within {adapter.bound_us // 1_000_000} s: {state}"
+    return SimulationRun(
         protocol=adapter.name,
         seed=seed,
         faults=planned,
         broken=sim.broken,
-        struck=sim.struck,
+        fault_counts=sim.fault_counts,
         crashes=tuple(sim.crashes),
         events=sim.events,
         ended_us=sim.now_us,

@@ -1,15 +1,19 @@
-"""Virtual time: one queue of what is due, a network between processes and places, and its faults.
+"""The simulator's core: an event queue in virtual time, a network, and fault injection.
 
-A statement and its reply are one event at the time it is performed: between the two nothing of the
-asking process can be seen by others, so no order of events is lost, only their number halved.
+A statement and its reply are a single event. No other process can observe the sender between the
+two, so this halves the number of events without losing any interleaving.
 """
 
 from collections.abc import Callable, Sequence
 from heapq import heappop, heappush
 from typing import Any, Protocol
 
-from coordination.verification.simulation.chance import Chance
-from coordination.verification.simulation.events import Event, EventKind
+from coordination.verification.simulation.events import (
+    NO_DETAILS,
+    EventKind,
+    FaultDetails,
+    TraceEvent,
+)
 from coordination.verification.simulation.faults import (
     BY_MESSAGE,
     BY_STEP,
@@ -17,86 +21,109 @@ from coordination.verification.simulation.faults import (
     Fault,
     FaultKind,
 )
-from coordination.verification.simulation.processes import Lost, Place, Process, Task, Work
+from coordination.verification.simulation.processes import (
+    ConnectionBroken,
+    SimulatedProcess,
+    SimulatedServer,
+    SimulatedTask,
+    TaskSteps,
+)
+from coordination.verification.simulation.rng import SeededRandom
 
 Hops = tuple[tuple[int, int], ...]
-PATIENCE_US = 30_000
-"""How long a client waits for an answer that does not come."""
-AGAIN_US = (0, 0, 10_000, 50_000, 2_000_000)
-"""How long after the first the second delivery of a message sets out."""
+REPLY_TIMEOUT_US = 30_000
+"""How long a client waits for a reply before it gives up."""
+DUPLICATE_DELAYS_US = (0, 0, 10_000, 50_000, 2_000_000)
+"""The possible delays of a duplicate message."""
 HOPS_US = ((200, 1_000), (200, 5_000), (200, 60_000))
-"""The least time of a hop and how much longer it may take, in calm and in busy networks."""
+"""The network profiles from which each run picks one, ordered from fast to busy.
+
+Each is the minimum latency and the maximum extra latency of one message or statement, in
+microseconds.
+"""
 
 
-class World(Protocol):
-    """What an adapter builds upon a simulation."""
+class SimulatedWorld(Protocol):
+    """The scenario that an adapter builds in a simulation."""
 
-    def broken(self) -> str | None:
-        """The first promise that does not hold now. Asked whenever `changed` was set."""
+    def find_violation(self) -> str | None:
+        """Return the first invariant that is violated now, or None.
+
+        Called after each event that sets `Simulation.changed`.
+        """
 
     def done(self) -> bool:
-        """Whether all has ended as it should. Asked when nothing is under way."""
+        """Return whether the transaction has finished. Called when nothing is in progress."""
 
-    def missing(self) -> str:
-        """What keeps it from its end."""
+    def describe_unfinished(self) -> str:
+        """Describe what keeps the transaction from finishing."""
 
-    def end_by_hand(self, place: str, *, commit: bool) -> bool:
-        """Let somebody end what is prepared at a place; False where nothing is."""
+    def finish_manually(self, server: str, *, commit: bool) -> bool:
+        """Finish a prepared branch on a server, as an operator would.
+
+        Return False if there is none.
+        """
 
 
 class Simulation:
-    """One run. `struck` counts the faults that occurred, `broken` says which promise did not hold.
+    """The state of one run.
 
-    `changed` is set by whoever changes what promises are about. `crashes` are the steps beside
-    which a process died.
+    `fault_counts` counts the faults that occurred, `crashes` lists the steps at which a process
+    crashed, and `broken` describes the first violated invariant. Any code that changes state that
+    the invariants depend on must set `changed`.
     """
 
-    def __init__(self, chance: Chance, *, tracing: bool = False, hops_us: Hops = HOPS_US):
-        self.chance = chance
+    def __init__(self, rng: SeededRandom, *, tracing: bool = False, hops_us: Hops = HOPS_US):
+        self.rng = rng
         self.now_us = 0
         self.tracing = tracing
-        self.trace: list[Event] = []
-        self.processes: dict[str, Process] = {}
-        self.places: dict[str, Place] = {}
-        self.struck: dict[FaultKind, int] = {}
+        self.trace: list[TraceEvent] = []
+        self.processes: dict[str, SimulatedProcess] = {}
+        self.servers: dict[str, SimulatedServer] = {}
+        self.fault_counts: dict[FaultKind, int] = {}
         self.crashes: list[tuple[str, str, bool]] = []
         self.changed = False
         self.broken: str | None = None
         self.busy = 0
-        """Tasks that run and messages under way."""
+        """The number of running tasks and undelivered messages."""
         self.events = 0
-        self.current: Task | None = None
-        """Whose statement is being performed."""
+        self.current: SimulatedTask | None = None
+        """The task whose statement is running."""
         self.set_back_us = 0
-        """How far clocks were set back, which is how much longer a deadline may take."""
-        self.world: World
-        self._hop_least_us, self._hop_more_us = chance.pick(hops_us)
+        """The total time by which injected faults have set clocks back. Deadlines can expire this
+        much later.
+        """
+        self.world: SimulatedWorld
+        self._hop_min_us, self._hop_extra_us = rng.pick(hops_us)
         self._queue: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
         self._order = 0
         self._messages = 0
         self._message_faults: dict[int, Fault] = {}
-        self._cut: frozenset[str] | None = None
+        self._partition_side: frozenset[str] | None = None
 
     # Time
 
-    def at(self, at_us: int, act: Callable[..., None], *args: Any) -> None:
-        """Let something happen at a time."""
+    def at(self, at_us: int, operation: Callable[..., None], *args: Any) -> None:
+        """Schedule a call at a virtual time."""
         self._order += 1
-        heappush(self._queue, (at_us, self._order, act, args))
+        heappush(self._queue, (at_us, self._order, operation, args))
 
     def run(self, until_us: int) -> bool:
-        """Let time pass until the world is done, a promise breaks or time is over; is it done?"""
+        """Run until the scenario is done, an invariant fails or time runs out.
+
+        Return True if done.
+        """
         queue, world = self._queue, self.world
         while queue:
-            at_us, _, act, args = heappop(queue)
+            at_us, _, operation, args = heappop(queue)
             if at_us > until_us + self.set_back_us:
                 return False
             self.now_us = at_us
             self.events += 1
-            act(*args)
+            operation(*args)
             if self.changed:
                 self.changed = False
-                self.broken = self.broken or world.broken()
+                self.broken = self.broken or world.find_violation()
             if self.broken is not None:
                 return False
             if not self.busy and world.done():
@@ -104,262 +131,324 @@ class Simulation:
         return False
 
     def hop_us(self) -> int:
-        """How long the next hop takes."""
-        return self._hop_least_us + self.chance.below(self._hop_more_us)
+        """Return a random network latency for the next message or statement."""
+        return self._hop_min_us + self.rng.below(self._hop_extra_us)
 
-    def note(self, kind: EventKind, who: str, what: str, whom: str = "", number: int = 0) -> None:
-        """Put an event on record. Call it where `tracing`."""
-        self.trace.append(Event(self.now_us, kind, who, what, whom, number))
+    def record_event(
+        self,
+        kind: EventKind,
+        who: str,
+        what: str,
+        whom: str = "",
+        number: int = 0,
+        *,
+        details: FaultDetails = NO_DETAILS,
+    ) -> None:
+        """Add an event to the trace. Call this only if `tracing` is set."""
+        self.trace.append(TraceEvent(self.now_us, kind, who, what, whom, number, details=details))
 
     # Tasks
 
-    def start(self, process: Process, work: Work, message: object = None) -> None:
-        """Let a process begin a task."""
-        task = Task(process, work, message)
+    def start(self, process: SimulatedProcess, work: TaskSteps, message: object = None) -> None:
+        """Start a task in a process."""
+        task = SimulatedTask(process, work, message)
         process.tasks[task] = None
         self.busy += 1
-        self._go_on(task, None, None)
+        self._resume(task, None, None)
 
-    def _go_on(self, task: Task, answer: Any, error: Exception | None) -> None:
+    def _resume(self, task: SimulatedTask, result: Any, error: Exception | None) -> None:
         if task.dead:
             return
         process = task.process
         if process.paused_until_us > self.now_us:
-            self.at(process.paused_until_us, self._go_on, task, answer, error)
+            self.at(process.paused_until_us, self._resume, task, result, error)
             return
         try:
-            wanted = task.work.send(answer) if error is None else task.work.throw(error)
-        except (StopIteration, Lost):
-            self._over(task)
+            request = task.work.send(result) if error is None else task.work.throw(error)
+        except (StopIteration, ConnectionBroken):
+            self._end_task(task)
             return
-        if isinstance(wanted, int):
-            self.at(self.now_us + wanted, self._go_on, task, None, None)
+        if isinstance(request, int):
+            self.at(self.now_us + request, self._resume, task, None, None)
             return
         process.steps = task.step = process.steps + 1
-        fault = process.armed.get(task.step) if process.armed else None
+        fault = process.planned_faults.get(task.step) if process.planned_faults else None
         delay_us = self.hop_us()
         if fault is not None and not fault.after and self.now_us < FAULTS_END_US:
             if fault.kind is FaultKind.CRASH:
-                self.crashes.append((process.name, wanted[1], False))
-                self.crash(process, fault.span_us, f"before {wanted[1]}")
+                self.crashes.append((process.name, request[1], False))
+                self.crash(process, fault, request[1])
                 return
             if fault.kind is FaultKind.PAUSE:
-                delay_us += self.pause(process, fault.span_us, f"before {wanted[1]}")
-        task.asking = True
-        self.at(self.now_us + delay_us, self._performed, task, wanted, fault)
+                delay_us += self.pause(process, fault, request[1])
+        task.statement_in_flight = True
+        self.at(self.now_us + delay_us, self._execute, task, request, fault)
 
-    def _over(self, task: Task) -> None:
+    def _end_task(self, task: SimulatedTask) -> None:
         if not task.dead:
             task.dead = True
             self.busy -= 1
             del task.process.tasks[task]
 
-    def _performed(self, task: Task, wanted: Any, fault: Fault | None) -> None:
-        place, name, act, args = wanted
-        lands, task.asking, task.lands = task.lands, False, False
-        if task.dead and not lands:
+    def _execute(self, task: SimulatedTask, request: Any, fault: Fault | None) -> None:
+        server, name, operation, args = request
+        completes, task.statement_in_flight, task.runs_after_crash = (
+            task.runs_after_crash,
+            False,
+            False,
+        )
+        if task.dead and not completes:
             return
         if fault is not None and self.now_us >= FAULTS_END_US:
             fault = None
         process = task.process
         lost = fault is not None and fault.kind is FaultKind.STATEMENT_LOST
-        if lost or not place.up or (self._cut is not None and self._parted(process.name, place)):
-            self._unanswered(task, place, name, FaultKind.STATEMENT_LOST if lost else None)
+        if (
+            lost
+            or not server.up
+            or (self._partition_side is not None and self._is_partitioned(process.name, server))
+        ):
+            self._time_out(task, server, name, FaultKind.STATEMENT_LOST if lost else None)
             return
         self.current = task
-        error, answer = None, None
+        error, result = None, None
         try:
-            answer = act(*args)
-        except Exception as refused:  # noqa: BLE001 - whatever a place answers is its client's
-            error = refused
+            result = operation(*args)
+        except Exception as raised:  # noqa: BLE001 - any error is passed to the statement's sender
+            error = raised
         self.current = None
         if self.tracing:
             what = name if error is None else f"{name}: {type(error).__name__}"
-            self.note(EventKind.STEP, process.name, what, place.name, task.step)
+            self.record_event(EventKind.STEP, process.name, what, server.name, task.step)
         if task.dead:
             return
-        if fault is not None and self._strikes_after(task, place, name, fault):
+        if fault is not None and self._inject_after_step(task, server, name, fault):
             return
-        self._go_on(task, answer, error)
+        self._resume(task, result, error)
 
-    def _strikes_after(self, task: Task, place: Place, name: str, fault: Fault) -> bool:
-        """Whether a fault after a step keeps its answer away."""
+    def _inject_after_step(
+        self, task: SimulatedTask, server: SimulatedServer, name: str, fault: Fault
+    ) -> bool:
+        """Inject a fault that takes effect after a task's statement has run on its server.
+
+        Return True if the task never receives the reply, because the reply is lost or the process
+        crashes.
+        """
         if fault.kind is FaultKind.REPLY_LOST:
-            self._unanswered(task, place, name, fault.kind)
+            self._time_out(task, server, name, fault.kind)
             return True
         if fault.after and fault.kind is FaultKind.CRASH:
             self.crashes.append((task.process.name, name, True))
-            self.crash(task.process, fault.span_us, f"after {name}")
+            self.crash(task.process, fault, name)
             return True
         if fault.after and fault.kind is FaultKind.PAUSE:
-            self.pause(task.process, fault.span_us, f"after {name}")
+            self.pause(task.process, fault, name)
         return False
 
-    def _unanswered(self, task: Task, place: Place, name: str, kind: FaultKind | None) -> None:
+    def _time_out(
+        self, task: SimulatedTask, server: SimulatedServer, name: str, kind: FaultKind | None
+    ) -> None:
         if kind is not None:
-            self.strike(kind, task.process.name, f"{kind}: {name} at {place.name}")
+            details = FaultDetails(subject=name, peers=(server.name,))
+            self.record_fault(kind, task.process.name, f"{kind}: {name} at {server.name}", details)
         elif self.tracing:
             what = f"{name}: no connection"
-            self.note(EventKind.STEP, task.process.name, what, place.name, task.step)
-        self.at(self.now_us + PATIENCE_US, self._go_on, task, None, Lost())
+            self.record_event(EventKind.STEP, task.process.name, what, server.name, task.step)
+        self.at(self.now_us + REPLY_TIMEOUT_US, self._resume, task, None, ConnectionBroken())
 
     # Messages
 
-    def send(self, sender: str, to: Sequence[str], message: Any, words: str) -> None:
-        """Send a message to one of several processes, whichever takes it.
-
-        It may fail to arrive, come late, or come twice.
+    def send(self, sender: str, to: Sequence[str], message: Any, label: str) -> None:
+        """Send a message to one process, chosen at random from `to`. A fault may lose, delay or
+        duplicate the message.
         """
         self._messages += 1
         number = self._messages
         fault = self._message_faults.get(number) if self._message_faults else None
         late_us = 0
         if fault is not None and self.now_us < FAULTS_END_US:
-            self.strike(fault.kind, sender, f"{fault.kind}: message {number}, {words}")
+            details = FaultDetails(
+                subject=label, span_us=fault.span_us, message=number, peers=tuple(to)
+            )
+            self.record_fault(
+                fault.kind, sender, f"{fault.kind}: message {number}, {label}", details
+            )
             if fault.kind is FaultKind.MESSAGE_LOST:
                 return
             late_us = fault.span_us
             if fault.kind is FaultKind.MESSAGE_DUPLICATED:
-                self._post(sender, to, message, words, number, self.chance.pick(AGAIN_US))
-        self._post(sender, to, message, words, number, late_us)
+                self._post(sender, to, message, label, number, self.rng.pick(DUPLICATE_DELAYS_US))
+        self._post(sender, to, message, label, number, late_us)
 
     def _post(
         self,
         sender: str,
-        several: Sequence[str],
+        recipients: Sequence[str],
         message: Any,
-        words: str,
+        label: str,
         number: int,
         late_us: int,
     ) -> None:
-        to = several[0] if len(several) == 1 else self.chance.pick(several)
+        to = recipients[0] if len(recipients) == 1 else self.rng.pick(recipients)
         if self.tracing:
-            self.note(EventKind.SENT, sender, words, to, number)
+            self.record_event(EventKind.SENT, sender, label, to, number)
         self.busy += 1
         late_us += self.hop_us()
-        self.at(self.now_us + late_us, self._delivered, sender, to, message, words, number)
+        self.at(self.now_us + late_us, self._deliver, sender, to, message, label, number)
 
-    def _delivered(self, sender: str, to: str, message: Any, words: str, number: int) -> None:
+    def _deliver(self, sender: str, to: str, message: Any, label: str, number: int) -> None:
         self.busy -= 1
         process = self.processes[to]
-        if self._cut is not None and (sender in self._cut) != (to in self._cut):
+        if self._partition_side is not None and (sender in self._partition_side) != (
+            to in self._partition_side
+        ):
             if self.tracing:
-                self.note(EventKind.FAULT, to, f"cut off from {sender}: message {number} is lost")
+                what = f"cut off from {sender}: message {number} is lost"
+                details = FaultDetails(subject=label, message=number, peers=(sender,))
+                self.record_event(EventKind.FAULT, to, what, details=details)
             return
         if not process.up:
-            if process.keeps:
-                self._hold(process, message)
+            if process.buffers_messages:
+                self._buffer(process, message)
             return
         if process.paused_until_us > self.now_us:
             self.busy += 1
-            self.at(process.paused_until_us, self._delivered, sender, to, message, words, number)
+            self.at(process.paused_until_us, self._deliver, sender, to, message, label, number)
             return
-        if number < process.latest:
-            self.strike(FaultKind.MESSAGE_REORDERED, to, f"message {number} was overtaken")
+        if number < process.latest_message:
+            self.record_fault(
+                FaultKind.MESSAGE_REORDERED,
+                to,
+                f"message {number} was overtaken",
+                FaultDetails(subject=label, message=number),
+            )
         else:
-            process.latest = number
+            process.latest_message = number
         if self.tracing:
-            self.note(EventKind.RECEIVED, to, words, sender, number)
+            self.record_event(EventKind.RECEIVED, to, label, sender, number)
         process.receive(message)
 
     # Faults
 
-    def arm(self, faults: tuple[Fault, ...]) -> None:
-        """Let faults strike where they are planned. Of two at one place the first one does."""
+    def plan_faults(self, faults: tuple[Fault, ...]) -> None:
+        """Schedule the faults. If two target the same message or step, the first one is used."""
         for fault in faults:
             if fault.kind in BY_MESSAGE:
                 self._message_faults.setdefault(fault.at, fault)
             elif fault.kind in BY_STEP:
-                self.processes[fault.target[0]].armed.setdefault(fault.at, fault)
+                self.processes[fault.target[0]].planned_faults.setdefault(fault.at, fault)
             else:
-                self.at(fault.at, self._strike_at, fault)
+                self.at(fault.at, self._inject_timed_fault, fault)
 
-    def strike(self, kind: FaultKind, who: str, words: str) -> None:
-        """Count a fault that occurred."""
-        self.struck[kind] = self.struck.get(kind, 0) + 1
+    def record_fault(self, kind: FaultKind, who: str, label: str, details: FaultDetails) -> None:
+        """Record that a fault occurred."""
+        self.fault_counts[kind] = self.fault_counts.get(kind, 0) + 1
         if self.tracing:
-            self.trace.append(Event(self.now_us, EventKind.FAULT, who, words, fault=kind))
+            self.trace.append(
+                TraceEvent(self.now_us, EventKind.FAULT, who, label, fault=kind, details=details)
+            )
 
-    def _strike_at(self, fault: Fault) -> None:
+    def _inject_timed_fault(self, fault: Fault) -> None:
         name = fault.target[0]
         if fault.kind is FaultKind.PARTITION:
-            self._part(fault)
+            self._partition(fault)
         elif fault.kind is FaultKind.DATABASE_CRASH:
-            self._crash_place(self.places[name], fault.span_us)
+            self._crash_server(self.servers[name], fault.span_us)
         elif fault.kind is FaultKind.CLOCK_JUMP:
-            self._jump(self.places[name], fault.span_us)
-        elif self.world.end_by_hand(name, commit=fault.after):
-            words = f"somebody {'commits' if fault.after else 'rolls back'} by hand"
-            self.strike(fault.kind, name, words)
+            self._jump_clock(self.servers[name], fault.span_us)
+        elif self.world.finish_manually(name, commit=fault.after):
+            label = f"an operator {'commits' if fault.after else 'rolls back'} the branch manually"
+            self.record_fault(fault.kind, name, label, FaultDetails(after=fault.after))
 
-    def _part(self, fault: Fault) -> None:
-        if self._cut is None:
-            self._cut = frozenset(fault.target)
-            self.strike(fault.kind, "network", f"{' + '.join(fault.target)} | the rest")
+    def _partition(self, fault: Fault) -> None:
+        if self._partition_side is None:
+            self._partition_side = frozenset(fault.target)
+            details = FaultDetails(span_us=fault.span_us, peers=fault.target)
+            self.record_fault(
+                fault.kind, "network", f"{' + '.join(fault.target)} | the rest", details
+            )
             self.at(min(self.now_us + fault.span_us, FAULTS_END_US), self._heal)
 
     def _heal(self) -> None:
-        self._cut = None
+        self._partition_side = None
         if self.tracing:
-            self.note(EventKind.FAULT, "network", "heals")
+            self.record_event(EventKind.FAULT, "network", "heals")
 
-    def _parted(self, process: str, place: Place) -> bool:
-        return self._cut is not None and (process in self._cut) != (place.name in self._cut)
+    def _is_partitioned(self, process: str, server: SimulatedServer) -> bool:
+        return self._partition_side is not None and (process in self._partition_side) != (
+            server.name in self._partition_side
+        )
 
-    def _jump(self, place: Place, jump_us: int) -> None:
-        place.offset_us += jump_us
+    def _jump_clock(self, server: SimulatedServer, jump_us: int) -> None:
+        server.offset_us += jump_us
         self.set_back_us += max(0, -jump_us)
-        self.strike(FaultKind.CLOCK_JUMP, place.name, f"its clock jumps by {jump_us / 1000:g} ms")
-        if place.jumped is not None:
-            place.jumped()
+        self.record_fault(
+            FaultKind.CLOCK_JUMP,
+            server.name,
+            f"its clock jumps by {jump_us / 1000:g} ms",
+            FaultDetails(span_us=jump_us),
+        )
+        if server.on_clock_jump is not None:
+            server.on_clock_jump()
 
-    def pause(self, process: Process, span_us: int, words: str) -> int:
-        """Stop a process for a while; returns how long."""
-        until_us = min(self.now_us + span_us, FAULTS_END_US)
+    def pause(self, process: SimulatedProcess, fault: Fault, step: str) -> int:
+        """Pause a process before or after a step, and return the length of the pause."""
+        until_us = min(self.now_us + fault.span_us, FAULTS_END_US)
         process.paused_until_us = max(process.paused_until_us, until_us)
-        self.strike(FaultKind.PAUSE, process.name, f"pauses {words}, {span_us / 1000:g} ms")
+        label = f"pauses {_position(fault, step)}, {fault.span_us / 1000:g} ms"
+        details = FaultDetails(subject=step, after=fault.after, span_us=fault.span_us)
+        self.record_fault(FaultKind.PAUSE, process.name, label, details)
         return until_us - self.now_us
 
-    def crash(self, process: Process, span_us: int, words: str) -> None:
-        """Kill a process; it is started again after a while."""
-        self.strike(FaultKind.CRASH, process.name, f"dies {words}")
+    def crash(self, process: SimulatedProcess, fault: Fault, step: str) -> None:
+        """Crash a process before or after a step, and schedule its restart."""
+        details = FaultDetails(subject=step, after=fault.after, span_us=fault.span_us)
+        self.record_fault(
+            FaultKind.CRASH, process.name, f"crashes {_position(fault, step)}", details
+        )
         process.up = False
         process.generation += 1
         for task in list(process.tasks):
-            self._over(task)
-            # What was sent may still be performed; what was not acknowledged may come again.
-            task.lands = task.asking and self.chance.percent(50)
-            if task.message is not None and self.chance.percent(70):
-                self._hold(process, task.message)
-        self.at(min(self.now_us + span_us, FAULTS_END_US), self._restart, process)
+            self._end_task(task)
+            # A statement in flight may still run, and an unacknowledged message may be redelivered.
+            task.runs_after_crash = task.statement_in_flight and self.rng.percent(50)
+            if task.message is not None and self.rng.percent(70):
+                self._buffer(process, task.message)
+        self.at(min(self.now_us + fault.span_us, FAULTS_END_US), self._restart, process)
 
-    def _hold(self, process: Process, message: Any) -> None:
-        process.held.append(message)
+    def _buffer(self, process: SimulatedProcess, message: Any) -> None:
+        process.buffered.append(message)
         self.busy += 1
 
-    def _restart(self, process: Process) -> None:
+    def _restart(self, process: SimulatedProcess) -> None:
         process.up = True
         process.paused_until_us = 0
         if self.tracing:
-            self.note(EventKind.STATE, process.name, "up again")
+            self.record_event(EventKind.STATE, process.name, "up again")
         if process.boot is not None:
             process.boot()
-        held, process.held = process.held, []
-        self.busy -= len(held)
-        for message in held:
+        buffered, process.buffered = process.buffered, []
+        self.busy -= len(buffered)
+        for message in buffered:
             process.receive(message)
 
-    def _crash_place(self, place: Place, span_us: int) -> None:
-        if not place.up:
+    def _crash_server(self, server: SimulatedServer, span_us: int) -> None:
+        if not server.up:
             return
-        place.up = False
-        place.generation += 1
-        self.strike(FaultKind.DATABASE_CRASH, place.name, "crashes")
-        if place.power_cut is not None:
-            place.power_cut()
-        self.at(min(self.now_us + span_us, FAULTS_END_US), self._up_again, place)
+        server.up = False
+        server.generation += 1
+        self.record_fault(
+            FaultKind.DATABASE_CRASH, server.name, "crashes", FaultDetails(span_us=span_us)
+        )
+        if server.on_crash is not None:
+            server.on_crash()
+        self.at(min(self.now_us + span_us, FAULTS_END_US), self._restart_server, server)
 
-    def _up_again(self, place: Place) -> None:
-        place.up = True
+    def _restart_server(self, server: SimulatedServer) -> None:
+        server.up = True
         if self.tracing:
-            self.note(EventKind.STATE, place.name, "up again")
+            self.record_event(EventKind.STATE, server.name, "up again")
+
+
+def _position(fault: Fault, step: str) -> str:
+    return f"{'after' if fault.after else 'before'} {step or 'a step'}"

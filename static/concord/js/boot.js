@@ -1,4 +1,4 @@
-// What the server put into the page: the shell's facts and the page's first data.
+// The JSON that the server embeds in each page: shared settings and the page's initial data.
 const read = (id) => JSON.parse(document.getElementById(id).textContent);
 
 export const shell = read("shell-data");

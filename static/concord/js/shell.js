@@ -1,24 +1,85 @@
-// What every page does: the live pill, the rail's counts, dialogs, keys.
+// Behaviour shared by all pages: the connection indicator, the notice about stale data, navigation
+// counts, dialogs and shortcuts.
 import { effect } from "@preact/signals-core";
-import { age, lag, rail, seq, standing } from "./live/socket.js";
-import { number } from "./format.js";
-import { html, render, Fragment, Icon } from "./ui.js";
+import { data, shell } from "./boot.js";
+import { dataAgeMs, dataStale } from "./live/freshness.js";
+import { health } from "./live/health.js";
+import { age, lag, observer, polling, rail, seq, feedStatus } from "./live/socket.js";
+import { capped, duration, number, span, TIME_FORMATS } from "./format.js";
+import { t } from "./i18n.js";
+import "./parts/palette.js";
+import { html, render, Icon } from "./ui.js";
 
-const WORDS = { live: "Live", connecting: "Connecting", paused: "Paused" };
-const TYPING = "input, textarea, select, [contenteditable]";
+const TYPING = "input:not([type=checkbox]), textarea, select, [contenteditable]";
 
-const pill = document.getElementById("live");
-pill.replaceChildren();
-effect(() => {
-  const state = standing.value;
-  const word = WORDS[state] ?? `Stale ${Math.floor(age.value / 1000)} s`;
+// The server renders times in UTC.
+for (const time of document.querySelectorAll("time[data-format]")) {
+  time.textContent = TIME_FORMATS[time.dataset.format](Date.parse(time.dateTime));
+}
+const zone = new Intl.DateTimeFormat("en-US", { timeZoneName: "shortOffset" });
+for (const spot of document.querySelectorAll("[data-zone]")) {
+  spot.textContent = zone.formatToParts().find(({ type }) => type === "timeZoneName").value.replace("GMT", "UTC").replace(/\+0$/, "");
+  spot.title = t("Times are in your time zone, {zone}", { zone: zone.resolvedOptions().timeZone });
+}
+
+// Replace the content of the elements that match `selector` with `view(element)`, and keep it
+// current.
+function show(selector, view) {
+  for (const spot of document.querySelectorAll(selector)) {
+    spot.replaceChildren();
+    effect(() => { render(view(spot), spot); });
+  }
+}
+
+// Return the indicator's state and label.
+function describeFeed() {
+  if (shell.simulated) return ["simulated", t("Simulated")];
+  if (feedStatus.value === "stale") return ["stale", t("Stale {seconds} s", { seconds: number(Math.floor(age.value / 1000)) })];
+  if (feedStatus.value === "paused") return ["paused", t("Paused")];
+  if (dataStale.value) return ["delayed", dataAgeMs.value === null ? t("No data") : t("Delayed {duration}", { duration: duration(dataAgeMs.value) })];
+  if (feedStatus.value === "connecting") return ["connecting", t("Connecting")];
+  if (data?.snapshot) return ["live", t("Snapshot")];
+  return ["live", polling.value ? t("Polling") : t("Live")];
+}
+
+show("#live", (pill) => {
+  const [state, label] = describeFeed();
+  const detail = (content) => html`<span class="sep"></span><span class="opt2">${content}</span>`;
   pill.dataset.s = state;
-  document.documentElement.dataset.feed = state;
-  render(html`<${Fragment}><span class="dot"></span><b>${word}</b><span class="sep"></span>
-    <span class="opt2">seq <span class="mono">${number(seq.value)}</span></span>
-    ${lag.value != null && html`<span class="sep"></span><span class="opt2">${number(lag.value)} ms</span>`}<//>`, pill);
+  pill.toggleAttribute("data-snapshot", state === "live" && Boolean(data?.snapshot));
+  pill.dataset.transport = polling.value ? "polling" : "socket";
+  pill.title = polling.value ? t("No WebSocket is available, so this page asks for updates every {seconds} s.", { seconds: shell.poll_ms / 1000 }) : "";
+  document.documentElement.dataset.feed = feedStatus.value;
+  return html`<span class="dot"></span><b>${label}</b>
+    ${state !== "simulated" && seq.value > 0 && detail(t("seq {number}", { number: html`<span class="mono">${number(seq.value)}</span>` }))}
+    ${state === "live" && lag.value != null && detail(span(lag.value))}`;
 });
 
+// Return the notice's headline and explanation. Mirrors `_stale_notice.html`.
+function describeStaleness() {
+  if (!observer.value.is_stale) {
+    return [t("This page has received no updates for {duration}.", { duration: duration(age.value) }), t("It reconnects automatically.")];
+  }
+  if (dataAgeMs.value === null) return [t("The age of the data is unknown."), t("No observer has run yet, or its records cannot be read.")];
+  const cause = observer.value.is_lagging ? t("The observer is catching up, so current rates are unknown.") : t("The observer is making no progress, so current rates are unknown.");
+  return [t("The data is {duration} old.", { duration: duration(dataAgeMs.value) }), cause];
+}
+
+show("#stale-notice", (notice) => {
+  notice.hidden = !dataStale.value;
+  if (notice.hidden) return null;
+  const [headline, explanation] = describeStaleness();
+  const hasLink = observer.value.is_stale && location.pathname !== shell.overview;
+  return html`<${Icon} name="clock" /><p><b>${headline}</b> ${explanation} ${hasLink && html`<a class="link" href=${shell.overview}>${t("See how to fix it")}</a>`}</p>`;
+});
+
+show("[data-rail-health]", (spot) => {
+  const [label, icon, hue] = shell.labels.health[health.value.status];
+  spot.dataset.railHealth = health.value.status;
+  return html`<span class="st" data-s=${hue}><${Icon} name=${icon} /><span class="lbl">${label}</span></span>`;
+});
+
+// The server has rendered the first counts.
 effect(() => {
   const counts = rail.value;
   if (counts === null) return;
@@ -27,8 +88,11 @@ effect(() => {
     if (spot.dataset.count === String(count)) continue;
     if (spot.dataset.count === undefined) spot.replaceChildren();
     spot.dataset.count = String(count);
-    const shown = count === 0 ? null : html`<${Fragment}>${spot.dataset.icon && html`<${Icon} name=${spot.dataset.icon} />`}${number(count)}<span class="vh"> need attention</span><//>`;
-    render(shown, spot);
+    render(count === 0 ? null : html`${spot.dataset.icon && html`<${Icon} name=${spot.dataset.icon} />`}${capped(count, shell.count_max)}<span class="vh"> ${t("need attention")}</span>`, spot);
+  }
+  for (const spot of document.querySelectorAll("[data-total]")) {
+    const total = counts[spot.dataset.total];
+    spot.textContent = total ? capped(total, shell.count_max) : "";
   }
 });
 
@@ -43,24 +107,20 @@ document.addEventListener("click", (event) => {
   }
 });
 
+// The letter after `g` → the key of a navigation entry.
 const GO = {
-  o: '.rail [title="Overview"]',
-  l: '.rail [title="Locks"]',
-  c: '.rail [title="Counters"]',
-  q: '.rail [title="Queues"]',
-  a: '.rail [title="Caches"]',
-  t: '.rail [title="Transactions"]',
-  v: '.rail [title="Verdicts"]',
-  w: '.rail [title="Wait-for"]',
-  k: '.rail [title="Workers"]',
+  o: "overview", i: "incidents", h: "history", k: "workers", l: "locks", c: "counters", q: "queues", a: "caches",
+  t: "transactions", v: "verdicts", w: "waits",
 };
 let going = 0;
 
+// This listener captures, so that the `k` of `g k` does not also move a list's selection.
 addEventListener("keydown", (event) => {
   if (event.metaKey || event.ctrlKey || event.altKey || event.target.matches(TYPING)) return;
   if (document.querySelector("dialog[open]") !== null) return;
-  if (going > event.timeStamp && GO[event.key]) {
-    document.querySelector(GO[event.key]).click();
+  if (going > event.timeStamp && Object.hasOwn(GO, event.key)) {
+    event.stopImmediatePropagation();
+    document.querySelector(`.rail [data-page="${GO[event.key]}"]`)?.click();
   } else if (event.key === "g") {
     going = event.timeStamp + 1000;
     return;
@@ -73,4 +133,4 @@ addEventListener("keydown", (event) => {
     document.getElementById("hold")?.click();
   }
   going = 0;
-});
+}, { capture: true });

@@ -1,11 +1,8 @@
-"""Locks in ZooKeeper.
+"""The ZooKeeper lock store. Start reading at `store`.
 
-verbs ─▶ taking, giving, keeping, seeing ─▶ line (the claims of a name, in order)
-                    │                        ├▶ claims, paths, calls: what stands where
-                    └▶ journal (log, tokens) └▶ turn ─▶ the connection
-chores: what is done behind a call, again until it is done · reconciling: what nobody told
+A *claim* is the ephemeral node of one holder or waiter. `acquisition`, `release`, `renewal` and
+`lock_info` implement the operations. They read a resource's claims through `wait_queue` and commit
+changes through `event_log`, which also issues tokens. `paths` and the `*_nodes` modules define what
+is stored. `background_jobs` retries cleanup work, and `session_reconciler` records the claims that
+ended with a session.
 """
-
-from coordination.locks.stores.zookeeper.verbs import ZooKeeperLocks
-
-__all__ = ["ZooKeeperLocks"]

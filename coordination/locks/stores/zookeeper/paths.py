@@ -1,99 +1,105 @@
-"""Where things lie in ZooKeeper's tree, and what a claim's name says of it. Pure.
+"""The ZooKeeper paths of locks, and the encoding of claim names.
 
-/concord/clock                     written to learn the leader's time
-/concord/log                       the present segment of events and the base of tokens
-/concord/events/<segment>/<n>      one node an event
-/concord/done/<id>                 what became of a call, for its repetitions
-/concord/<kind>/<name>             a container: there while somebody holds the name or waits
-/concord/<kind>/<name>/<claim>     one ephemeral node each who holds or waits
+/concord/clock                     written to read the leader's time
+/concord/log                       the log header: current segment and token base
+/concord/events/<segment>/<n>      one node per event
+/concord/done/<id>                 the result of a finished request, for retries
+/concord/<kind>/<name>             a container that exists while there are claims
+/concord/<kind>/<name>/<claim>     one ephemeral node per holder or waiter
 """
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from urllib.parse import quote, unquote
 
-from coordination.locks.types import Kind, Mode, Resource
+from coordination.connections.zookeeper.paths import quote_node_name, unquote_node_name
+from coordination.locks.core.types import LockMode, Resource, ResourceKind
 
-WORN_OUT = 2**31 - 2**20
-"""ZooKeeper numbers children up to 2^31 - 1, and beyond that gives the same number for ever. Their
-parent goes whenever nobody holds or waits, and the numbers begin anew with the next."""
+SEQUENCE_MAX = 2**31 - 2**20
+"""ZooKeeper numbers sequential nodes up to 2^31 - 1 and then repeats that number forever. The
+numbers restart when the resource is idle and its parent node is deleted.
+"""
 
-_LETTERS = {Mode.EXCLUSIVE: "x", Mode.SHARED: "s", Mode.PERMIT: "p", Mode.PARTY: "b"}
+_LETTERS = {
+    LockMode.EXCLUSIVE: "x",
+    LockMode.SHARED: "s",
+    LockMode.PERMIT: "p",
+    LockMode.PARTY: "b",
+}
 _MODES = {letter: mode for mode, letter in _LETTERS.items()}
 
 
-class Tree:
-    """The paths below one root."""
+class LockPaths:
+    """Builds the paths below one root node."""
 
     def __init__(self, root: str) -> None:
         self.top = f"{root}/concord"
         self.clock = f"{self.top}/clock"
         self.log = f"{self.top}/log"
         self.events = f"{self.top}/events"
-        self.calls = f"{self.top}/done"
+        self.results = f"{self.top}/done"
         ancestors = self.top.split("/")[1:]
-        self.lasting = (
+        self.persistent = (
             *("/" + "/".join(ancestors[:depth]) for depth in range(1, len(ancestors) + 1)),
-            *(self.clock, self.events, self.calls),
-            *(f"{self.top}/{kind}" for kind in Kind),
+            *(self.clock, self.events, self.results),
+            *(f"{self.top}/{kind}" for kind in ResourceKind),
         )
-        """What has to be there before anything else, parents first."""
+        """The persistent nodes that must exist before any operation, parents first."""
 
-    def kind(self, kind: Kind) -> str:
-        """The parent of all names of one kind."""
+    def kind(self, kind: ResourceKind) -> str:
+        """Return the path of the parent node of all resources of one kind, such as all
+        semaphores.
+        """
         return f"{self.top}/{kind}"
 
     def name(self, resource: Resource) -> str:
-        """The parent of a name's claims."""
-        return f"{self.top}/{resource.kind}/{quoted(resource.name)}"
+        """Return the path of the node whose children are a resource's holders and waiters."""
+        return f"{self.top}/{resource.kind}/{quote_node_name(resource.name)}"
 
-    def call(self, id_: str) -> str:
-        """Where it stands what became of a call."""
-        return f"{self.calls}/{quoted(id_)}"
+    def result(self, id_: str) -> str:
+        """Return the path of the node that stores a finished request's result for its retries."""
+        return f"{self.results}/{quote_node_name(id_)}"
 
     def segment(self, number: int) -> str:
-        """The parent of one segment's events."""
+        """Return the path of an event log segment, the node whose children are a batch of
+        events.
+        """
         return f"{self.events}/{number}"
-
-
-def quoted(text: str) -> str:
-    """As a node's name; a name of dots alone would be refused."""
-    return quote(text, safe=":@+,=").replace(".", "%2E")
-
-
-def unquoted(name: str) -> str:
-    """The text of a node's name."""
-    return unquote(name)
 
 
 @dataclass(frozen=True, slots=True)
 class ClaimName:
-    """What the rule of `machine` has to know of a claim, without reading its node."""
+    """The parsed node name of a holder or waiter. It is enough to decide whether the request may
+    hold the lock, without reading the node's data.
+    """
 
     node: str
-    mode: Mode
+    mode: LockMode
     limit: int
     id: str
     number: int
-    """Its place among all claims of its parent: given by the server, in the order of asking."""
+    """The sequence number that the server assigned, which gives the order of arrival."""
 
 
-def claim_prefix(id_: str, mode: Mode, limit: int) -> str:
-    """A claim's name before the server puts its number behind it.
+def claim_prefix(id_: str, mode: LockMode, limit: int) -> str:
+    """Return the node name of a holder or waiter, without the sequence number that ZooKeeper
+    appends.
 
-    With the id in it, a claim whose answer was lost is found again.
+    The name includes the request id, so the node can be found again after a lost reply.
     """
-    return f"{_LETTERS[mode]}{limit}-{quoted(id_)}-"
+    return f"{_LETTERS[mode]}{limit}-{quote_node_name(id_)}-"
 
 
-def in_order(nodes: Iterable[str]) -> list[ClaimName]:
-    """Claims by their arrival; other nodes are not looked at."""
+def sorted_claim_names(nodes: Iterable[str]) -> list[ClaimName]:
+    """Parse the node names of holders and waiters, in order of arrival. Other nodes are ignored."""
     return sorted(filter(None, map(_claim_name, nodes)), key=lambda each: each.number)
 
 
-def worn_out(claims: Sequence[ClaimName]) -> bool:
-    """Whether the numbers below this parent come to their end."""
-    return bool(claims) and not 0 <= claims[-1].number < WORN_OUT
+def sequence_exhausted(claims: Sequence[ClaimName]) -> bool:
+    """Return whether a resource's wait queue has almost run out of ZooKeeper sequence numbers.
+
+    `claims` are the node names of its holders and waiters, in order of arrival.
+    """
+    return bool(claims) and not 0 <= claims[-1].number < SEQUENCE_MAX
 
 
 def _claim_name(node: str) -> ClaimName | None:
@@ -101,4 +107,4 @@ def _claim_name(node: str) -> ClaimName | None:
     id_, number = tail[:-11], tail[-10:]
     if head[:1] not in _MODES or not head[1:].isdigit() or not number.isdigit() or not id_:
         return None
-    return ClaimName(node, _MODES[head[0]], int(head[1:]), unquoted(id_), int(number))
+    return ClaimName(node, _MODES[head[0]], int(head[1:]), unquote_node_name(id_), int(number))

@@ -1,1 +1,1 @@
-"""The surroundings of the project's own engine: rows, databases, callers, workers, sweepers."""
+"""A model of the transaction engine's environment: databases, callers, workers and sweepers."""

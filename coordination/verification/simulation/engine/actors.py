@@ -1,50 +1,55 @@
-"""Who acts: the caller, workers that reach the rows, sweepers, an operator who cancels."""
+"""The simulated processes: the caller, workers, sweepers, and an operator who aborts."""
 
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from coordination.transactions.machine import Local
-from coordination.transactions.types import Mode, Outcome, Phase
-from coordination.verification.simulation.engine.answering import Claimed, Steps
-from coordination.verification.simulation.engine.branch import Branch, Busy
-from coordination.verification.simulation.engine.coordinating import PEER, Coordinating, Message
-from coordination.verification.simulation.engine.rows import View
+from coordination.transactions.core.state_machines import LocalState
+from coordination.transactions.core.types import Mode, Outcome, Phase
+from coordination.verification.simulation.engine.branch import BranchLocked, SimulatedBranch
+from coordination.verification.simulation.engine.branch_executor import ClaimedBranch, Steps
+from coordination.verification.simulation.engine.coordinator import (
+    PEER,
+    Message,
+    SimulatedCoordinator,
+)
+from coordination.verification.simulation.engine.coordinator_database import RowSnapshot
 from coordination.verification.simulation.events import EventKind
-from coordination.verification.simulation.processes import Lost, Process
+from coordination.verification.simulation.processes import ConnectionBroken, SimulatedProcess
 
-OVERTAKEN_US = (2_000, 50_000, 100_000)
-"""How a message waits for its rows."""
+ROW_WAITS_US = (2_000, 50_000, 100_000)
+"""The pauses between retries when a message arrives before its transaction's rows exist."""
 POLL_US = 1_000_000
 ORPHANS_EVERY_US = 5_000_000
 ORPHAN_AGE_US = 10_000_000
 
 
-class Caller:
-    """Begins the transaction, runs branches in its own process, and waits to be told.
+class SimulatedCaller:
+    """The simulated process that starts the transaction and waits for its outcome.
 
-    With `redelivered` it is a worker whose message comes again if it dies, else it dies for good.
+    It runs the `inline` branches itself. With `redelivered`, the caller is a task that the broker
+    delivers again after a crash. Otherwise a crashed caller does not resume.
     """
 
     def __init__(
         self,
-        doing: Coordinating,
+        coordinator: SimulatedCoordinator,
         *,
         inline: Sequence[int],
-        elsewhere: Sequence[int],
+        remote: Sequence[int],
         deadline_us: int,
         redelivered: bool,
     ) -> None:
-        self.doing, self.sim = doing, doing.sim
-        self.inline, self.elsewhere = inline, elsewhere
+        self.coordinator, self.sim = coordinator, coordinator.sim
+        self.inline, self.remote = inline, remote
         self.deadline_us = deadline_us
         self.redelivered = redelivered
-        self.told: list[Outcome] = []
-        self.process = Process("caller", self._receive, keeps=redelivered)
+        self.reported: list[Outcome] = []
+        self.process = SimulatedProcess("caller", self._receive, buffers_messages=redelivered)
         self.sim.processes["caller"] = self.process
 
     def begin(self) -> None:
-        """Start."""
+        """Start the transaction."""
         message = "begin" if self.redelivered else None
         self.sim.start(self.process, self._submit(), message)
 
@@ -55,207 +60,221 @@ class Caller:
             self._learn(message)
 
     def _learn(self, outcome: Outcome) -> None:
-        self.told.append(outcome)
+        self.reported.append(outcome)
         self.sim.changed = True
         if self.sim.tracing:
-            self.sim.note(EventKind.TOLD, "caller", f"is told: {outcome}")
+            self.sim.record_event(EventKind.NOTIFIED, "caller", f"learns the outcome: {outcome}")
 
     def _submit(self) -> Steps:
-        doing, rules = self.doing, self.doing.rules
-        rows, process = doing.rows, self.process
-        near = [seq for seq in self.elsewhere if doing.nodes[seq - 1] != PEER]
-        peers = [seq for seq in self.elsewhere if doing.nodes[seq - 1] == PEER]
-        early = self.sim.chance.percent(50)
+        coordinator, rules = self.coordinator, self.coordinator.rules
+        rows, process = coordinator.rows, self.process
+        local_seqs = [seq for seq in self.remote if coordinator.nodes[seq - 1] != PEER]
+        peers = [seq for seq in self.remote if coordinator.nodes[seq - 1] == PEER]
+        early = self.sim.rng.percent(50)
         if early:
-            doing.send_first(process, near, self.deadline_us)  # may overtake the rows
+            coordinator.send_first(
+                process, local_seqs, self.deadline_us
+            )  # may arrive before the rows exist
         if rules.begins_before_prepare:
-            yield from doing.asked("tx.begin", rows.begin, self.deadline_us)
-        doing.send_first(process, peers if early else self.elsewhere, self.deadline_us)
+            yield from coordinator.execute("tx.begin", rows.begin, self.deadline_us)
+        coordinator.send_first(process, peers if early else self.remote, self.deadline_us)
         if self.inline:
-            with suppress(Busy, Lost):  # it goes on without its caller
+            with suppress(
+                BranchLocked, ConnectionBroken
+            ):  # the transaction continues without its caller
                 yield from self._run_inline()
         yield from self._wait()
 
     def _run_inline(self) -> Steps:
-        doing = self.doing
+        coordinator = self.coordinator
         works = [
-            Claimed(doing.branches[seq - 1], self.deadline_us, 1, self.sim.now_us)
+            ClaimedBranch(coordinator.branches[seq - 1], self.deadline_us, 1, self.sim.now_us)
             for seq in self.inline
         ]
-        standing = yield from doing.run_inline(self.process, works)
-        if standing is not None and standing[0] is not None:
-            self._learn(standing[0])
+        decision = yield from coordinator.run_inline(self.process, works)
+        if decision is not None and decision[0] is not None:
+            self._learn(decision[0])
 
     def _wait(self) -> Steps:
         until_us = self.sim.now_us + self.deadline_us + 2 * POLL_US
-        while not self.told and self.sim.now_us < until_us:
+        while not self.reported and self.sim.now_us < until_us:
             yield POLL_US
-            if self.told:
+            if self.reported:
                 return
             try:
-                outcome = yield (self.doing.rows.place, "tx.standing", self.doing.rows.standing, ())
-            except Lost:
+                outcome = yield (
+                    self.coordinator.rows.server,
+                    "tx.outcome",
+                    self.coordinator.rows.read_outcome,
+                    (),
+                )
+            except ConnectionBroken:
                 continue
             if outcome is not None:
                 self._learn(outcome)
-        if not self.told and self.doing.rules.unknown_is_aborted:
+        if not self.reported and self.coordinator.rules.unknown_is_aborted:
             self._learn(Outcome.ABORTED)
 
 
-class Worker:
-    """One process that takes messages of a phase for a node."""
+class SimulatedWorker:
+    """A simulated worker that consumes one service's messages for one phase, such as prepare."""
 
-    def __init__(self, doing: Coordinating, name: str, node: str) -> None:
-        self.doing, self.sim, self.node = doing, doing.sim, node
-        self.process = Process(name, self._receive)
+    def __init__(self, coordinator: SimulatedCoordinator, name: str, node: str) -> None:
+        self.coordinator, self.sim, self.node = coordinator, coordinator.sim, node
+        self.process = SimulatedProcess(name, self._receive)
         self.sim.processes[name] = self.process
 
     def _receive(self, message: Message) -> None:
         self.sim.start(self.process, self._attempt(message), message)
 
     def _attempt(self, message: Message) -> Steps:
-        doing, (phase, seqs, _) = self.doing, message
-        claimed = yield from doing.asked("branch.claim", doing.rows.claim, seqs)
-        for pause_us in OVERTAKEN_US:
+        coordinator, (phase, seqs, _) = self.coordinator, message
+        claimed = yield from coordinator.execute("branch.claim", coordinator.rows.claim, seqs)
+        for pause_us in ROW_WAITS_US:
             if claimed is not None:
                 break
             yield pause_us
-            claimed = yield from doing.asked("branch.claim", doing.rows.claim, seqs)
+            claimed = yield from coordinator.execute("branch.claim", coordinator.rows.claim, seqs)
         if claimed is None:
             return
         facts, left_us, attempts = claimed
         if facts.outcome is not None:
-            if phase is Phase.PREPARE and not doing.ends_overtaken:
+            if phase is Phase.PREPARE and not coordinator.finishes_on_late_prepare:
                 return
-            unended = [seq for seq in seqs if facts.actuals[seq - 1] is None]
-            if unended:
-                yield from doing.finish_here(self.process, unended, facts.outcome, self.node)
+            unfinished = [seq for seq in seqs if facts.actuals[seq - 1] is None]
+            if unfinished:
+                yield from coordinator.finish_here(
+                    self.process, unfinished, facts.outcome, self.node
+                )
             return
         if phase is not Phase.PREPARE:
-            yield from doing.tell_here(self.process, phase, seqs, self.node)
+            yield from coordinator.precommit_here(self.process, phase, seqs, self.node)
             return
         works = [
-            Claimed(doing.branches[seq - 1], left_us, attempts[seq], self.sim.now_us)
+            ClaimedBranch(coordinator.branches[seq - 1], left_us, attempts[seq], self.sim.now_us)
             for seq in seqs
             if facts.votes[seq - 1] is None
         ]
         if works:
-            yield from doing.prepare_here(self.process, works, self.node)
+            yield from coordinator.prepare_here(self.process, works, self.node)
 
 
-class Sweeper:
-    """Brings forward what is due, and ends what was left prepared. Its own clock may be off.
+class SimulatedSweeper:
+    """A simulated sweeper, which resumes overdue transactions and finishes orphaned branches.
 
-    It does not look while nothing can be due: such a look would find and change nothing.
+    Its clock may be wrong. It only polls when something can be due, because any other poll would
+    change nothing.
     """
 
-    def __init__(self, doing: Coordinating, number: int, idle_us: int) -> None:
-        self.doing, self.sim, self._idle_us = doing, doing.sim, idle_us
+    def __init__(self, coordinator: SimulatedCoordinator, number: int, idle_us: int) -> None:
+        self.coordinator, self.sim, self._idle_us = coordinator, coordinator.sim, idle_us
         self.name = f"sweeper {number}"
-        self.process = Process(self.name, _nothing, keeps=False)
+        self.process = SimulatedProcess(self.name, _ignore, buffers_messages=False)
         self.process.boot = self._booted
         self.sim.processes[self.name] = self.process
         self._next_us: int | None = None
         self._orphans_armed = False
 
-    def rang(self, due_us: int) -> None:
-        """Be told when something will be due next."""
-        at_us = max(due_us, self.sim.now_us) + self.sim.chance.below(self._idle_us)
+    def on_due(self, due_us: int) -> None:
+        """Schedule a poll for the time at which the transaction is next due."""
+        at_us = max(due_us, self.sim.now_us) + self.sim.rng.below(self._idle_us)
         if self._next_us is None or at_us < self._next_us or self._next_us <= self.sim.now_us:
             self._next_us = at_us
-            self.sim.at(at_us, self._look, at_us)
+            self.sim.at(at_us, self._poll, at_us)
 
-    def prepared(self, branch: Branch) -> None:
-        """Be told that something is prepared, which may be left so."""
-        if not self._orphans_armed and self.doing.rules.orphan_sweep:
+    def on_prepared(self, branch: SimulatedBranch) -> None:
+        """Schedule an orphan check, because a prepared branch may be left behind."""
+        if not self._orphans_armed and self.coordinator.rules.orphan_sweep:
             self._orphans_armed = True
-            prepared_us = branch.prepared_at_us - branch.place.offset_us
-            wait_us = ORPHAN_AGE_US + self.sim.chance.below(ORPHANS_EVERY_US)
-            self.sim.at(max(prepared_us + wait_us, self.sim.now_us), self._look_for_orphans)
+            prepared_us = branch.prepared_at_us - branch.server.offset_us
+            wait_us = ORPHAN_AGE_US + self.sim.rng.below(ORPHANS_EVERY_US)
+            self.sim.at(max(prepared_us + wait_us, self.sim.now_us), self._check_for_orphans)
 
     def _booted(self) -> None:
         self._next_us = None
         self._rearm()
 
     def _rearm(self) -> None:
-        due_us = self.doing.rows.due_us
+        due_us = self.coordinator.rows.due_us
         if due_us is not None:
-            self.rang(due_us)
+            self.on_due(due_us)
 
-    def _look(self, at_us: int) -> None:
+    def _poll(self, at_us: int) -> None:
         if at_us == self._next_us and self.process.up:
             self._next_us = None
             self.sim.start(self.process, self._sweep())
 
     def _sweep(self) -> Steps:
-        doing = self.doing
-        share = self.sim.chance.below(1 << 40)
+        coordinator = self.coordinator
+        share = self.sim.rng.below(1 << 40)
         try:
-            leased = yield from doing.asked("sweep.lease", doing.rows.lease, share)
+            leased = yield from coordinator.execute("sweep.lease", coordinator.rows.lease, share)
             if leased:
-                yield from doing.advance(self.process)
-        except Lost:
+                yield from coordinator.advance(self.process)
+        except ConnectionBroken:
             yield self._idle_us
         self._rearm()
 
-    def _look_for_orphans(self) -> None:
+    def _check_for_orphans(self) -> None:
         self._orphans_armed = False
-        branches = zip(self.doing.branches, self.doing.nodes, strict=True)
-        left = [branch for branch, node in branches if _left(branch) and node != PEER]
-        if left:
+        branches = zip(self.coordinator.branches, self.coordinator.nodes, strict=True)
+        prepared = [branch for branch, node in branches if _is_prepared_xa(branch) and node != PEER]
+        if prepared:
             if self.process.up:
-                self.sim.start(self.process, self._sweep_orphans(left))
+                self.sim.start(self.process, self._sweep_orphans(prepared))
             self._orphans_armed = True
-            self.sim.at(self.sim.now_us + ORPHANS_EVERY_US, self._look_for_orphans)
+            self.sim.at(self.sim.now_us + ORPHANS_EVERY_US, self._check_for_orphans)
 
-    def _sweep_orphans(self, left: Sequence[Branch]) -> Steps:
-        doing = self.doing
-        for branch in left:
-            look = (branch.place, "orphan.look", branch.is_left_prepared, (ORPHAN_AGE_US,))
-            if not (yield look):
+    def _sweep_orphans(self, prepared: Sequence[SimulatedBranch]) -> Steps:
+        coordinator = self.coordinator
+        for branch in prepared:
+            inspect = (branch.server, "orphan.inspect", branch.is_left_prepared, (ORPHAN_AGE_US,))
+            if not (yield inspect):
                 continue
             try:
-                view: View | None = yield from doing.asked("tx.snapshot", doing.rows.snapshot)
-            except Lost:
-                yield from doing.end_without_rows(branch)
+                view: RowSnapshot | None = yield from coordinator.execute(
+                    "tx.snapshot", coordinator.rows.snapshot
+                )
+            except ConnectionBroken:
+                yield from coordinator.finish_without_rows(branch)
                 continue
             if view is None:
                 continue
             outcome = view.facts.outcome
-            if outcome is None and not doing.rules.orphans_need_outcome:
+            if outcome is None and not coordinator.rules.orphans_need_outcome:
                 outcome = Outcome.ABORTED
-            if not (yield look) or outcome is None:
+            if not (yield inspect) or outcome is None:
                 continue
             try:
                 if view.facts.actuals[branch.seq - 1] is None:
-                    yield from doing.conclude([branch.seq], outcome)
+                    yield from coordinator.finish_branches([branch.seq], outcome)
                 else:
-                    yield from doing.end_alone(branch, outcome)
-            except (Busy, Lost):
+                    yield from coordinator.finish_locally(branch, outcome)
+            except (BranchLocked, ConnectionBroken):
                 continue
 
 
-class Operator:
-    """Somebody who asks for an abort, at any time."""
+class SimulatedOperator:
+    """An operator who can request an abort at any time."""
 
-    def __init__(self, doing: Coordinating) -> None:
-        self.doing, self.sim = doing, doing.sim
-        self.process = Process("operator", _nothing, keeps=False)
+    def __init__(self, coordinator: SimulatedCoordinator) -> None:
+        self.coordinator, self.sim = coordinator, coordinator.sim
+        self.process = SimulatedProcess("operator", _ignore, buffers_messages=False)
         self.sim.processes["operator"] = self.process
 
     def cancel(self) -> None:
-        """Ask the register for an abort and see to what follows."""
+        """Request an abort. If the abort becomes the outcome, start rolling back the branches."""
         self.sim.start(self.process, self._cancel())
 
     def _cancel(self) -> Steps:
-        standing = yield from self.doing.decide(self.process, Outcome.ABORTED)
-        if standing is not None and standing[1]:
-            yield from self.doing.advance(self.process)
+        decision = yield from self.coordinator.decide(self.process, Outcome.ABORTED)
+        if decision is not None and decision[1]:
+            yield from self.coordinator.advance(self.process)
 
 
-def _left(branch: Branch) -> bool:
-    return branch.local is Local.PREPARED and branch.kind.mode is Mode.XA
+def _is_prepared_xa(branch: SimulatedBranch) -> bool:
+    return branch.local is LocalState.PREPARED and branch.kind.mode is Mode.XA
 
 
-def _nothing(_message: Any) -> None:
-    """What a process does with messages that are not for it."""
+def _ignore(_message: Any) -> None:
+    """Ignore a message. For processes that consume none."""

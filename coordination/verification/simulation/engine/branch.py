@@ -1,32 +1,37 @@
-"""One branch in its participant's own database: sessions, prepared work, witness and tombstone.
+"""A simulated branch's state in its participant's database.
 
-What is prepared or committed survives a crash; a body that runs, and the lock that keeps other
-attempts out meanwhile, do not.
+Prepared and committed work survives a crash. Work in progress does not, and neither does the lock
+that keeps other attempts out. A tombstone marks an aborted branch, so that a late prepare cannot
+run it.
 """
 
-from coordination.transactions.machine import Local
-from coordination.transactions.types import Actual, Form, Mode, Outcome, Vote
-from coordination.verification.simulation.engine.book import (
+from coordination.transactions.core.state_machines import LocalState
+from coordination.transactions.core.types import ActualOutcome, Form, Mode, Outcome, Vote
+from coordination.verification.simulation.engine.rules import EngineRules
+from coordination.verification.simulation.engine.transaction_shapes import BranchKind
+from coordination.verification.simulation.engine.transition_cache import (
     NO_ABORTED,
     READ_ONLY,
     YES,
     YES_COMMITTED,
 )
-from coordination.verification.simulation.engine.kinds import Kind
-from coordination.verification.simulation.engine.rules import Rules
 from coordination.verification.simulation.events import EventKind
-from coordination.verification.simulation.processes import Lost, Place, Task
+from coordination.verification.simulation.processes import (
+    ConnectionBroken,
+    SimulatedServer,
+    SimulatedTask,
+)
 from coordination.verification.simulation.scheduler import Simulation
 
-LOCALS = {local: number for number, local in enumerate(Local)}
+STATE_NUMBERS = {local: number for number, local in enumerate(LocalState)}
 
 
-class Busy(Exception):
-    """Another attempt is at the branch."""
+class BranchLocked(Exception):
+    """Another attempt holds the branch's lock."""
 
 
-class Branch:
-    """`amount` is what its work moves; `applied` how often it became visible."""
+class SimulatedBranch:
+    """A branch's state. `amount` is the money it moves, and `applied` counts its commits."""
 
     __slots__ = (
         "_generation",
@@ -34,211 +39,260 @@ class Branch:
         "amount",
         "applied",
         "body",
-        "buried",
-        "fault",
-        "foreign",
-        "foreign_orphan",
+        "finished_manually",
+        "has_after_commit_task",
+        "has_tombstone",
         "kind",
+        "label",
         "local",
-        "place",
+        "no_vote_percent",
         "prepared_at_us",
-        "refuses",
         "rules",
         "seq",
-        "signature",
-        "signed",
+        "server",
         "sim",
-        "where",
+        "state_code",
+        "violation",
+        "was_orphan",
     )
 
-    def __init__(self, sim: Simulation, rules: Rules, seq: int, kind: Kind, place: Place) -> None:
+    def __init__(
+        self,
+        sim: Simulation,
+        rules: EngineRules,
+        seq: int,
+        kind: BranchKind,
+        server: SimulatedServer,
+    ) -> None:
         self.sim, self.rules = sim, rules
-        self.seq, self.kind, self.place = seq, kind, place
-        self.where = f"branch {seq}"
-        self.local = Local.IDLE
+        self.seq, self.kind, self.server = seq, kind, server
+        self.label = f"branch {seq}"
+        self.local = LocalState.IDLE
         self.amount = 0
         self.applied = 0
         self.body = Vote.YES
-        """What its body says, unless it refuses, which it does in `refuses` of 100 attempts."""
-        self.refuses = 0
-        self.buried = False
-        self.foreign = False
-        """Whether somebody ended it by hand."""
-        self.foreign_orphan = False
-        """Whether its end was on record by then: it was left prepared by an attempt that was late,
-        and only the auditor, who reads its witness, sees what was done to it."""
-        self.fault: str | None = None
+        """The vote that the participant's code normally gives. It votes no instead in
+        `no_vote_percent` percent of its attempts.
+        """
+        self.no_vote_percent = 0
+        self.has_tombstone = False
+        self.finished_manually = False
+        """Whether an operator finished the branch manually."""
+        self.was_orphan = False
+        """Whether the coordinator had already recorded the branch as finished when an operator
+        finished it manually. A late attempt had left the branch prepared, so only the auditor,
+        which reads the witness row, can detect the intervention.
+        """
+        self.violation: str | None = None
         self.prepared_at_us = 0
-        self.signed = False
-        """Whether its body leaves something to be started after its commit."""
-        self.signature = 0
-        """A number for all that promises are about."""
-        self._holder: Task | None = None
+        self.has_after_commit_task = False
+        """Whether the participant's code schedules a task to run after its commit."""
+        self.state_code = 0
+        """The branch's state, encoded as one number. It covers all that the invariant checks
+        read.
+        """
+        self._holder: SimulatedTask | None = None
         self._generation = 0
 
     # Sessions
 
     @property
-    def held(self) -> bool:
-        """Whether an attempt that may still do something has its lock."""
+    def is_locked(self) -> bool:
+        """Whether an attempt that is still alive holds the branch's lock."""
         holder = self._holder
         if holder is None or not self.rules.takes_branch_lock:
             return False
-        if holder.gone or self._generation != self.place.generation:
+        if holder.gone or self._generation != self.server.generation:
             self._holder = None
             return False
         return True
 
-    def enter(self) -> Local:
-        """Take the lock and say what an earlier attempt left. Raises Busy."""
-        known = self.rules.known(self.local)
-        if known is Local.IDLE:
-            if self.held:
-                raise Busy
-            self._holder, self._generation = self.sim.current, self.place.generation
+    def enter(self) -> LocalState:
+        """Begin an attempt to run the branch, and return the state that earlier attempts left.
+
+        If the branch has not run yet, acquire its lock. Raises BranchLocked if another attempt
+        holds the lock.
+        """
+        known = self.rules.recorded_state(self.local)
+        if known is LocalState.IDLE:
+            if self.is_locked:
+                raise BranchLocked
+            self._holder, self._generation = self.sim.current, self.server.generation
         return known
 
-    def leave(self) -> None:
-        """Roll back what the body did."""
+    def roll_back(self) -> None:
+        """Roll back the participant's unprepared work, and release the branch's lock."""
         if self._holder is self.sim.current:
             self._holder = None
 
     def require_session(self) -> None:
-        """End the attempt's session if it is whole. Raises Lost."""
-        # The session ended with the database, or with a connection that broke.
-        whole = self._holder is self.sim.current and self._generation == self.place.generation
-        if not whole and self.rules.takes_branch_lock:
-            raise Lost
+        """Check that this attempt's database session is still alive, and release the branch's lock.
+
+        Raises ConnectionBroken if the session was lost.
+        """
+        # A database crash or a broken connection ends the session.
+        is_alive = self._holder is self.sim.current and self._generation == self.server.generation
+        if not is_alive and self.rules.takes_branch_lock:
+            raise ConnectionBroken
         self._holder = None
 
     # Statements
 
-    def seal(self, body: Vote) -> str:
-        """Make the work durable that the body has done; the ballot. Raises Lost."""
-        self.require_session()
-        return self.keep(body)
+    def prepare(self, body: Vote) -> str:
+        """Prepare the participant's work and return the branch's vote.
 
-    def keep(self, body: Vote) -> str:
-        """As `seal`, where the session is known to be whole."""
-        ran = self.local is Local.IDLE
+        `body` is the vote that the participant's code gave. Raises ConnectionBroken.
+        """
+        self.require_session()
+        return self.prepare_in_session(body)
+
+    def prepare_in_session(self, body: Vote) -> str:
+        """Prepare the participant's work and return the branch's vote, without a connection check.
+
+        `body` is the vote that the participant's code gave. Unlike `prepare`, this assumes that the
+        simulated database session is still alive.
+        """
+        ran = self.local is LocalState.IDLE
         after, vote = self.rules.prepare(self.kind, self.local, body)
         if vote is Vote.READ_ONLY:
             return READ_ONLY
         if vote is Vote.NO:
             return NO_ABORTED
-        if (ran or after is not self.local) and self.buried:
-            self.fault = "its body ran after the tombstone"
-        self._to(after)
+        if (ran or after is not self.local) and self.has_tombstone:
+            self.violation = "the participant ran although its branch was already marked as aborted"
+        self._set_state(after)
         return YES
 
     def commit(self, body: Vote) -> str:
-        """One phase: commit the work that the body has done; the ballot. Raises Lost."""
-        self.require_session()
-        return self.keep_committed(body)
+        """Commit the participant's work without preparing it first, and return the branch's vote.
 
-    def keep_committed(self, body: Vote) -> str:
-        """As `commit`, where the session is known to be whole."""
-        ballot = self.keep(body)
+        `body` is the vote that the participant's code gave. Raises ConnectionBroken.
+        """
+        self.require_session()
+        return self.commit_in_session(body)
+
+    def commit_in_session(self, body: Vote) -> str:
+        """Commit the participant's work at once and return its vote, without a connection check.
+
+        `body` is the vote that the participant's code gave; only a yes commits. Unlike `commit`,
+        this assumes that the simulated database session is still alive.
+        """
+        ballot = self.prepare_in_session(body)
         if ballot != YES:
             return ballot
         self._apply(self.rules.finish(self.kind, self.local, Outcome.COMMITTED)[0])
-        return YES if self.signed else YES_COMMITTED
+        return YES if self.has_after_commit_task else YES_COMMITTED
 
     def is_prepared(self) -> bool:
-        """Whether it is prepared and undecided."""
-        return self.local is Local.PREPARED
+        """Return whether the branch is prepared and not yet finished."""
+        return self.local is LocalState.PREPARED
 
     def is_left_prepared(self, age_us: int) -> bool:
-        """Whether it is prepared for so long, by its database's clock."""
-        now_us = self.sim.now_us + self.place.offset_us
-        return self.local is Local.PREPARED and now_us - self.prepared_at_us >= age_us
+        """Return whether the branch has been prepared for `age_us`, by its database's clock."""
+        now_us = self.sim.now_us + self.server.offset_us
+        return self.local is LocalState.PREPARED and now_us - self.prepared_at_us >= age_us
 
-    def bury(self) -> Local:
-        """Put a tombstone unless something stands there; what stands there. Raises Busy."""
-        if self.held or (self.local is Local.PREPARED and self.kind.mode is Mode.XA):
-            raise Busy
-        if self.local is Local.IDLE:
-            self._bury()
+    def write_tombstone(self) -> LocalState:
+        """Mark a branch that has not run as aborted, so that it never runs. Return its state.
+
+        Raises BranchLocked.
+        """
+        if self.is_locked or (self.local is LocalState.PREPARED and self.kind.mode is Mode.XA):
+            raise BranchLocked
+        if self.local is LocalState.IDLE:
+            self._set_tombstone()
         return self.local
 
-    def end(self, outcome: Outcome) -> Actual | None:
-        """Commit or roll back what is prepared, or say how it ended; None: it is to be buried.
+    def finish(self, outcome: Outcome) -> ActualOutcome | None:
+        """Commit or roll back the branch and return how it finished.
 
-        Raises Busy where a body runs.
+        Return None if it was rolled back and the caller must still call `tombstone_after_rollback`.
+        Raises BranchLocked while the participant's code is running.
         """
-        if outcome is Outcome.ABORTED and self._in_two_steps and self.local is Local.PREPARED:
-            self._to(Local.IDLE)
+        if outcome is Outcome.ABORTED and self._in_two_steps and self.local is LocalState.PREPARED:
+            self._set_state(LocalState.IDLE)
             return None
-        if self.held and self.local is Local.IDLE:
-            raise Busy
-        return self._end(outcome)
+        if self.is_locked and self.local is LocalState.IDLE:
+            raise BranchLocked
+        return self._finish(outcome)
 
-    def bury_after_rollback(self) -> Actual:
-        """The second step of a rollback. Raises Busy."""
-        if self.held or self.local is Local.PREPARED:
-            raise Busy
-        return self._end(Outcome.ABORTED)
+    def tombstone_after_rollback(self) -> ActualOutcome:
+        """Mark a rolled-back branch as aborted, so that it never runs again. Raises
+        BranchLocked.
+        """
+        if self.is_locked or self.local is LocalState.PREPARED:
+            raise BranchLocked
+        return self._finish(Outcome.ABORTED)
 
     @property
     def _in_two_steps(self) -> bool:
         return self.kind.mode is Mode.XA
 
-    def _end(self, outcome: Outcome) -> Actual:
+    def _finish(self, outcome: Outcome) -> ActualOutcome:
         local, actual = self.rules.finish(self.kind, self.local, outcome)
-        confirmed = self.local is Local.COMMITTED and self.rules.confirms_once
-        if local is Local.COMMITTED and not confirmed:
+        confirmed = self.local is LocalState.COMMITTED and self.rules.confirms_once
+        if local is LocalState.COMMITTED and not confirmed:
             self._apply(local)
-        elif local is Local.TOMBSTONE:
-            self._bury()
+        elif local is LocalState.TOMBSTONE:
+            self._set_tombstone()
         elif local is not self.local:
-            self._to(local)
+            self._set_state(local)
         return actual
 
-    # By hand, and by mutants
+    # Manual intervention and deliberate bugs
 
-    def end_by_hand(self, *, commit: bool) -> bool:
-        """Let somebody end it who is not us; False unless it is prepared in PostgreSQL."""
-        if self.local is not Local.PREPARED or self.kind.mode is not Mode.XA:
+    def finish_manually(self, *, commit: bool) -> bool:
+        """Finish the branch as an operator would.
+
+        Return False unless it is a prepared xa branch.
+        """
+        if self.local is not LocalState.PREPARED or self.kind.mode is not Mode.XA:
             return False
-        self.foreign = True
+        self.finished_manually = True
         if commit:
-            self._apply(Local.COMMITTED)
+            self._apply(LocalState.COMMITTED)
         else:
-            self._to(Local.IDLE)
+            self._set_state(LocalState.IDLE)
         return True
 
-    def give_up_waiting(self) -> None:
-        """Roll back what is prepared without asking anybody: what must never happen."""
-        if self.local is Local.PREPARED:
-            self._to(Local.IDLE)
+    def presume_abort(self) -> None:
+        """Roll back a prepared branch before the outcome is known.
+
+        This is a deliberate bug, which tests enable to check that the simulator detects it.
+        """
+        if self.local is LocalState.PREPARED:
+            self._set_state(LocalState.IDLE)
 
     # State
 
-    def _apply(self, local: Local) -> None:
+    def _apply(self, local: LocalState) -> None:
         self.applied += 1
         if self.applied > 1:
-            self.fault = "its work was applied twice"
-        self._to(local)
+            self.violation = "the participant's work was applied twice"
+        self._set_state(local)
 
-    def _bury(self) -> None:
-        self.buried = True
-        self._to(Local.TOMBSTONE if self.rules.buries else Local.IDLE)
+    def _set_tombstone(self) -> None:
+        self.has_tombstone = True
+        self._set_state(LocalState.TOMBSTONE if self.rules.writes_tombstone else LocalState.IDLE)
 
-    def _to(self, local: Local) -> None:
-        if local is Local.PREPARED and self.local is not Local.PREPARED:
-            self.prepared_at_us = self.sim.now_us + self.place.offset_us
+    def _set_state(self, local: LocalState) -> None:
+        if local is LocalState.PREPARED and self.local is not LocalState.PREPARED:
+            self.prepared_at_us = self.sim.now_us + self.server.offset_us
         if self.sim.tracing and local is not self.local:
-            self.sim.note(EventKind.STATE, self.where, local.value)
+            self.sim.record_event(EventKind.STATE, self.label, local.value)
         self.local = local
-        self.signature = (
-            LOCALS[local]
+        self.state_code = (
+            STATE_NUMBERS[local]
             + 8 * min(self.applied, 2)
-            + 32 * self.foreign
-            + (64 if self.fault is not None else 0)
+            + 32 * self.finished_manually
+            + (64 if self.violation is not None else 0)
         )
         self.sim.changed = True
 
     @property
-    def alone(self) -> bool:
-        """Whether its own commit comes before the register."""
+    def commits_alone(self) -> bool:
+        """Whether this is the single branch of a one-phase commit.
+
+        Such a branch commits before the transaction's outcome is written.
+        """
         return self.kind.form is Form.ONE_PHASE

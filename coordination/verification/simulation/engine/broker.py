@@ -1,25 +1,27 @@
-"""What is to run after a decision or a commit is handed to a broker, which may be away."""
+"""A simulated broker, which can be down. It receives the tasks that follow a transaction."""
 
 from coordination.verification.simulation.events import EventKind
-from coordination.verification.simulation.processes import Place
+from coordination.verification.simulation.processes import SimulatedServer
 from coordination.verification.simulation.scheduler import Simulation
 
 CONTINUATION = 0
-"""Where a branch's signatures have its seq."""
+"""The key of the task that runs after the transaction is decided. A branch's after-commit task uses
+the branch's sequence number as its key.
+"""
 
 
-class Broker:
-    """Takes what is to be started, and counts how often it was."""
+class SimulatedBroker:
+    """Receives tasks and counts how often each was sent."""
 
     def __init__(self, sim: Simulation) -> None:
         self.sim = sim
-        self.place = Place("broker")
-        sim.places["broker"] = self.place
+        self.server = SimulatedServer("broker")
+        sim.servers["broker"] = self.server
         self.started: dict[int, int] = {}
 
-    def start(self, what: int) -> None:
-        """Start the continuation, or what a branch left to be sent after its commit."""
-        self.started[what] = self.started.get(what, 0) + 1
+    def start(self, key: int) -> None:
+        """Count one delivery of a follow-up task. `key` is CONTINUATION or a branch's number."""
+        self.started[key] = self.started.get(key, 0) + 1
         if self.sim.tracing:
-            words = f"after the commit of branch {what}" if what else "the continuation"
-            self.sim.note(EventKind.STATE, "broker", f"given {words}")
+            label = f"the after-commit task of branch {key}" if key else "the continuation"
+            self.sim.record_event(EventKind.STATE, "broker", f"sent {label}")

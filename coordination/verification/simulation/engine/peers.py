@@ -1,29 +1,30 @@
-"""A node of another project: its workers go by what they are told, and report by message.
+"""Simulated workers of another project (a peer), which cannot read the coordinator's database.
 
-After `worker.py` (what has a brief) and `remote.py`.
+They act only on the outcome and remaining time in each message, and report back by message. This
+models how `transactions/execution` handles such messages.
 """
 
 from typing import Any
 
-from coordination.transactions.types import Actual, Outcome, Phase
-from coordination.verification.simulation.engine.answering import Claimed, Steps
-from coordination.verification.simulation.engine.book import NO, NO_ABORTED
-from coordination.verification.simulation.engine.branch import Busy
-from coordination.verification.simulation.engine.coordinating import (
-    Coordinating,
+from coordination.transactions.core.types import ActualOutcome, Outcome, Phase
+from coordination.verification.simulation.engine.branch import BranchLocked
+from coordination.verification.simulation.engine.branch_executor import ClaimedBranch, Steps
+from coordination.verification.simulation.engine.coordinator import (
     Message,
+    SimulatedCoordinator,
 )
-from coordination.verification.simulation.processes import Lost, Process
+from coordination.verification.simulation.engine.transition_cache import NO, NO_ABORTED
+from coordination.verification.simulation.processes import ConnectionBroken, SimulatedProcess
 
-DECIDERS = ("decide a1", "decide a2")
+REPORT_WORKERS = ("decide a1", "decide a2")
 
 
 class PeerWorker:
-    """One process of the peer that takes messages of a phase."""
+    """A simulated worker of another project, which consumes the messages of one phase."""
 
-    def __init__(self, doing: Coordinating, name: str) -> None:
-        self.doing, self.sim = doing, doing.sim
-        self.process = Process(name, self._receive)
+    def __init__(self, coordinator: SimulatedCoordinator, name: str) -> None:
+        self.coordinator, self.sim = coordinator, coordinator.sim
+        self.process = SimulatedProcess(name, self._receive)
         self.sim.processes[name] = self.process
 
     def _receive(self, message: Message) -> None:
@@ -39,43 +40,46 @@ class PeerWorker:
                     yield from self._finish(seq, outcome)
                 elif phase is Phase.PREPARE:
                     yield from self._prepare(seq, left_us)
-            except (Busy, Lost):
+            except (BranchLocked, ConnectionBroken):
                 return
 
     def _prepare(self, seq: int, left_us: int) -> Steps:
-        # The time left is counted from the message's arrival, and attempts are not counted at all.
-        work = Claimed(self.doing.branches[seq - 1], left_us, 1, self.sim.now_us)
-        ballot = yield from self.doing.answering.answer(work)
-        if ballot == NO_ABORTED and not self.doing.rules.peer_no_ends_branch:
+        # A peer measures the remaining time from the message's arrival, and does not count
+        # attempts.
+        work = ClaimedBranch(self.coordinator.branches[seq - 1], left_us, 1, self.sim.now_us)
+        ballot = yield from self.coordinator.executor.run(work)
+        if ballot == NO_ABORTED and not self.coordinator.rules.peer_no_is_final:
             ballot = NO
         self._report(("vote", seq, ballot))
 
     def _finish(self, seq: int, outcome: Outcome) -> Steps:
-        actual = yield from self.doing.end(self.doing.branches[seq - 1], outcome)
+        actual = yield from self.coordinator.finish_branch(
+            self.coordinator.branches[seq - 1], outcome
+        )
         self._report(("result", seq, actual))
 
     def _report(self, report: tuple[str, int, Any]) -> None:
-        words = f"{report[0]} of branch {report[1]}: {report[2]}"
-        self.sim.send(self.process.name, DECIDERS, report, words)
+        label = f"{report[0]} of branch {report[1]}: {report[2]}"
+        self.sim.send(self.process.name, REPORT_WORKERS, report, label)
 
 
-class Decider:
-    """One process of the coordinator's node that takes what peers report."""
+class PeerReportWorker:
+    """A simulated worker that records the votes and results that other projects report."""
 
-    def __init__(self, doing: Coordinating, name: str) -> None:
-        self.doing, self.sim = doing, doing.sim
-        self.process = Process(name, self._receive)
+    def __init__(self, coordinator: SimulatedCoordinator, name: str) -> None:
+        self.coordinator, self.sim = coordinator, coordinator.sim
+        self.process = SimulatedProcess(name, self._receive)
         self.sim.processes[name] = self.process
 
     def _receive(self, report: tuple[str, int, Any]) -> None:
         self.sim.start(self.process, self._record(report), report)
 
     def _record(self, report: tuple[str, int, Any]) -> Steps:
-        doing, (kind, seq, fact) = self.doing, report
+        coordinator, (kind, seq, value) = self.coordinator, report
         if kind == "result":
-            assert isinstance(fact, Actual)
-            yield from doing.asked("branch.ack", doing.rows.finish, ((seq, fact),))
+            assert isinstance(value, ActualOutcome)
+            yield from coordinator.execute("branch.ack", coordinator.rows.finish, ((seq, value),))
             return
-        standing = yield from doing.cast(self.process, ((seq, fact),))
-        if standing is not None and standing[0] is not None:
-            yield from doing.advance(self.process, here="a")
+        decision = yield from coordinator.cast(self.process, ((seq, value),))
+        if decision is not None and decision[0] is not None:
+            yield from coordinator.advance(self.process, here="a")

@@ -1,115 +1,135 @@
-"""Write-once registers of a quorum: three acceptors that keep what they promised and accepted.
+"""Simulated write-once registers on three Paxos acceptors.
 
-The rules are those of `consensus`: `acceptor` and `proposer`. After `attempting.py`, but that a
-proposer here asks one acceptor after another.
+The rules are the real ones from `consensus.core`. The flow follows `proposal_progress`,
+except that this proposer contacts the acceptors one at a time.
 """
 
 from collections.abc import Callable, Generator
 from dataclasses import dataclass, field
 from typing import Any
 
-from coordination.consensus import acceptor, proposer
-from coordination.consensus.acceptor import Kept
-from coordination.consensus.proposer import Attempt, Phase
-from coordination.consensus.types import Agreed, Ballot, Promised, Refused
+from coordination.consensus.core import acceptor, proposer
+from coordination.consensus.core.acceptor import AcceptorState
+from coordination.consensus.core.proposer import BallotAttempt, ProposerPhase
+from coordination.consensus.core.types import (
+    AcceptedReply,
+    BallotNumber,
+    PromiseReply,
+    RejectedReply,
+)
 from coordination.verification.simulation.events import EventKind
-from coordination.verification.simulation.processes import Lost, Place, Request
+from coordination.verification.simulation.processes import (
+    ConnectionBroken,
+    SimulatedServer,
+    StatementRequest,
+)
 from coordination.verification.simulation.scheduler import Simulation
 
 ACCEPTORS = 3
 ATTEMPTS = 4
-"""Ballots of one call before it says that it does not know."""
+"""How many Paxos ballots one read or write tries before it reports an unknown outcome."""
 PAUSE_US = 20_000
 
 
 @dataclass(slots=True)
-class Acceptor:
-    """One acceptor. What it keeps is flushed before it answers."""
+class SimulatedAcceptor:
+    """One acceptor. Its state is durable before it replies."""
 
-    place: Place
-    accepted: Callable[[int, Ballot, str], None]
-    kept: dict[int, Kept] = field(default_factory=dict)
+    server: SimulatedServer
+    accepted: Callable[[int, BallotNumber, str], None]
+    states: dict[int, AcceptorState] = field(default_factory=dict)
 
-    def prepare(self, key: int, ballot: Ballot) -> Promised | Refused:
-        """The first phase."""
-        self.kept[key], reply = acceptor.prepare(self.kept.get(key, Kept()), ballot)
+    def prepare(self, key: int, ballot: BallotNumber) -> PromiseReply | RejectedReply:
+        """Handle Paxos phase 1."""
+        self.states[key], reply = acceptor.prepare(self.states.get(key, AcceptorState()), ballot)
         return reply
 
-    def accept(self, key: int, ballot: Ballot, value: str) -> Agreed | Refused:
-        """The second phase."""
-        before = self.kept.get(key, Kept())
-        self.kept[key], reply = acceptor.accept(before, ballot, value)
-        if self.kept[key].accepted != before.accepted:
+    def accept(self, key: int, ballot: BallotNumber, value: str) -> AcceptedReply | RejectedReply:
+        """Handle Paxos phase 2."""
+        before = self.states.get(key, AcceptorState())
+        self.states[key], reply = acceptor.accept(before, ballot, value)
+        if self.states[key].accepted != before.accepted:
             self.accepted(key, ballot, value)
         return reply
 
 
-class Quorum:
-    """The registers of one transaction, by seq."""
+class SimulatedQuorum:
+    """Three simulated Paxos acceptors that hold one write-once register for each branch's vote."""
 
     def __init__(self, sim: Simulation) -> None:
         self.sim = sim
         self.acceptors = [
-            Acceptor(Place(f"acceptor {number}"), self._accepted)
+            SimulatedAcceptor(SimulatedServer(f"acceptor {number}"), self._accepted)
             for number in range(1, ACCEPTORS + 1)
         ]
         for each in self.acceptors:
-            sim.places[each.place.name] = each.place
+            sim.servers[each.server.name] = each.server
         self.chosen: dict[int, str] = {}
-        self.fault: str | None = None
-        self._agreed: dict[tuple[int, Ballot], int] = {}
+        self.violation: str | None = None
+        self._acceptances: dict[tuple[int, BallotNumber], int] = {}
         self._ballots = 0
 
-    def _accepted(self, key: int, ballot: Ballot, value: str) -> None:
-        """See whether a value is chosen by that, as only an onlooker of all acceptors can."""
-        count = self._agreed[key, ballot] = self._agreed.get((key, ballot), 0) + 1
+    def _accepted(self, key: int, ballot: BallotNumber, value: str) -> None:
+        """Count that one Paxos acceptor has accepted `value` for register `key` in this ballot.
+
+        Once a majority has, record the value as chosen. Record a violation if a different value was
+        chosen before.
+        """
+        count = self._acceptances[key, ballot] = self._acceptances.get((key, ballot), 0) + 1
         if count < ACCEPTORS // 2 + 1:
             return
         self.sim.changed = True
         before = self.chosen.setdefault(key, value)
         if before != value:
-            self.fault = f"register {key} held {before}, and holds {value}"
+            self.violation = f"register {key} changed from {before} to {value}"
         if self.sim.tracing:
-            self.sim.note(EventKind.STATE, f"register {key}", value)
+            self.sim.record_event(EventKind.STATE, f"register {key}", value)
 
     def write(
-        self, key: int, wish: str | None, *, opening: str
-    ) -> Generator[Request | int, Any, str | None]:
-        """What the register holds; None: nothing, and nothing was wished. Raises Lost."""
+        self, key: int, proposed_value: str | None, *, opening: str
+    ) -> Generator[StatementRequest | int, Any, str | None]:
+        """Run Paxos on the register `key`, and return the value that the register holds afterwards.
+
+        Propose `proposed_value`, or only read if it is None; a read of an empty register returns
+        None. Proposing the value `opening` skips the first phase of Paxos on the first try. Raises
+        ConnectionBroken if no ballot succeeds.
+        """
         highest = 0
         for number in range(ATTEMPTS):
-            if wish == opening and not number:
+            if proposed_value == opening and not number:
                 attempt = proposer.begin_opening(opening, acceptors=ACCEPTORS)
             else:
                 self._ballots += 1
-                ballot = Ballot(highest + 1, f"{self._ballots:016d}")
-                attempt = proposer.begin(ballot, acceptors=ACCEPTORS, wish=wish)
+                ballot = BallotNumber(highest + 1, f"{self._ballots:016d}")
+                attempt = proposer.begin(ballot, acceptors=ACCEPTORS, proposed_value=proposed_value)
                 attempt = yield from self._round(key, attempt)
-            if attempt.phase is Phase.OFFERING:
+            if attempt.phase is ProposerPhase.OFFERING:
                 attempt = yield from self._round(key, attempt)
-            if attempt.phase is Phase.LEARNED:
+            if attempt.phase is ProposerPhase.LEARNED:
                 return attempt.value
-            if attempt.phase is Phase.EMPTY:
+            if attempt.phase is ProposerPhase.EMPTY:
                 return None
             highest = max(highest, attempt.highest.round)
-            yield 1 + self.sim.chance.below(PAUSE_US)
-        raise Lost
+            yield 1 + self.sim.rng.below(PAUSE_US)
+        raise ConnectionBroken
 
-    def _round(self, key: int, attempt: Attempt) -> Generator[Request | int, Any, Attempt]:
-        phase, begun = attempt.phase, self.sim.chance.below(ACCEPTORS)
+    def _round(
+        self, key: int, attempt: BallotAttempt
+    ) -> Generator[StatementRequest | int, Any, BallotAttempt]:
+        phase, first = attempt.phase, self.sim.rng.below(ACCEPTORS)
         for number in range(ACCEPTORS):
-            each = self.acceptors[(begun + number) % ACCEPTORS]
+            each = self.acceptors[(first + number) % ACCEPTORS]
             try:
-                if phase is Phase.PREPARING:
-                    what, args = each.prepare, (key, attempt.ballot)
-                    reply = yield (each.place, "register.prepare", what, args)
+                if phase is ProposerPhase.PREPARING:
+                    operation, args = each.prepare, (key, attempt.ballot)
+                    reply = yield (each.server, "register.prepare", operation, args)
                 else:
                     assert attempt.value is not None
                     offer = (key, attempt.ballot, attempt.value)
-                    reply = yield (each.place, "register.accept", each.accept, offer)
-            except Lost:
+                    reply = yield (each.server, "register.accept", each.accept, offer)
+            except ConnectionBroken:
                 continue
-            attempt = proposer.step(attempt, each.place.name, reply)
+            attempt = proposer.step(attempt, each.server.name, reply)
             if attempt.phase is not phase:
                 break
         return attempt

@@ -1,97 +1,148 @@
-"""What runs: the project's own functions, and the habits of those who call them.
+"""The rules of the simulation: the engine's real functions, and flags for the code around them.
 
-The functions are the engine's `step` and the reference machines'. The habits are what `runner.py`,
-`together.py`, `worker.py`, `finishing.py`, `sweeper.py`, `orphans.py` and `branches/` do around
-them, as far as it is a choice that can be got wrong. A mutant overrides one of either.
+The methods call the engine's `step` and the reference state machines. The flags describe choices in
+`transactions/execution`, `recovery` and `branches` that could be made wrongly. A test injects a bug
+by overriding one method or flag.
 """
 
-from coordination.transactions import engine, machine
-from coordination.transactions.machine import Local, Row
-from coordination.transactions.types import Actual, Ballot, Outcome, Result, Snapshot, Vote
-from coordination.verification.simulation.engine.kinds import Kind
+from coordination.transactions.core import engine, state_machines
+from coordination.transactions.core.state_machines import LocalState, ModelTransaction
+from coordination.transactions.core.types import (
+    ActualOutcome,
+    BranchBallot,
+    BranchResult,
+    Outcome,
+    TransactionSnapshot,
+    Vote,
+)
+from coordination.verification.simulation.engine.transaction_shapes import BranchKind
 
 
-class Rules:
-    """The functions as methods, the habits as attributes."""
+class EngineRules:
+    """The correct behaviour of the simulated engine. Flags that default to False enable bugs."""
 
-    asks_witness_when_late = True
-    """After the deadline, what is prepared or committed already still counts as a yes."""
+    checks_witness_when_late = True
+    """Whether a prepare request that arrives after the deadline checks the branch's state first.
+
+    A branch that is already prepared or committed then still votes yes.
+    """
     begins_before_prepare = True
-    """Nothing is prepared before the rows are durable."""
-    buries = True
-    """An abort leaves a tombstone."""
-    buries_before_no = True
-    """A tcc or one-phase body that refused leaves a tombstone before its no is cast."""
-    casts_last_with_work = True
-    """A last agent's vote, the outcome and its work are one commit."""
-    casts_lost_votes = False
-    """A vote of a branch whose answer was lost is taken for a yes."""
+    """Whether the coordinator stores the transaction's rows durably before any branch is
+    prepared.
+    """
+    writes_tombstone = True
+    """Whether an abort leaves a marker (a tombstone) that stops a late prepare request from running
+    the branch.
+    """
+    tombstone_before_no = True
+    """Whether a TCC or one-phase branch writes a tombstone before it votes no.
+
+    The tombstone is a marker that stops a late prepare request from running the branch.
+    """
+    last_agent_is_atomic = True
+    """Whether the last agent commits its work, its vote and the outcome together.
+
+    The last agent is the branch that runs last, in the coordinator's database.
+    """
+    lost_vote_is_yes = False
+    """If True, injects a bug: a prepare request whose reply was lost counts as a yes vote."""
     confirms_once = True
-    """A confirm that comes again finds its barrier."""
-    ends_unrun = True
-    """A tcc branch that was not run because of another's no is not ended by that."""
+    """A TCC branch records its confirm, so a repeated confirm does nothing."""
+    cancels_skipped_branches = True
+    """Whether a TCC branch is still cancelled if it was skipped because another branch voted no."""
     finishes_before_ack = True
     finishes_by_register = True
-    """Branches are ended by the register's answer, not by the wish it was asked with."""
+    """Whether branches commit or roll back according to the stored outcome, not the outcome that a
+    process proposed.
+    """
     finishes_on_own_vote = False
-    """A participant ends its branch with its own yes, and does not wait for the decision."""
+    """If True, injects a bug: a participant commits once it has voted yes, without waiting for the
+    transaction's outcome.
+    """
     flushes_decision = True
     gives_up_after = 10
-    """Attempts at a branch."""
-    looks_before_giving_up = True
+    """The number of attempts to prepare a branch, after which the worker gives up.
+
+    The branch then votes no, unless an earlier attempt already prepared or committed it.
+    """
+    checks_before_giving_up = True
     orphan_sweep = True
     orphans_need_outcome = True
-    """What is prepared without a decision is left alone."""
-    peer_no_ends_branch = False
-    """A peer's no after a body that refused is told as the end of its branch."""
+    """Whether the sweeper leaves an orphaned branch prepared while its transaction has no
+    outcome.
+    """
+    peer_no_is_final = False
+    """If True, injects a bug: when a branch in another project votes no, the vote also reports that
+    branch as already rolled back.
+    """
     prepares_before_vote = True
     records_on_own_vote = False
-    """A branch is recorded as ended with its own yes."""
+    """If True, injects a bug: a branch is recorded as committed as soon as it votes yes."""
     retries = True
-    """What could not be ended is tried again."""
+    """Whether a branch's commit or rollback is retried after a failure."""
     sends_last_early = False
-    signs_after_ack = False
-    """What a branch left for after its commit is started when its end is on record."""
-    signs_before_commit = False
-    """What a branch left for after its commit is started before it."""
+    sends_task_after_ack = False
+    """If True, injects a bug: a branch's after-commit task is sent only after the branch's result
+    has been recorded.
+    """
+    sends_task_before_commit = False
+    """If True, injects a bug: a branch's after-commit task is sent before the commit."""
     starts_before_record = True
-    """The continuation is started, and then recorded as started."""
-    takes_branch_lock = True
-    """Of two attempts at a branch one is turned away."""
-    tells_after_vote = True
-    tells_by_register = True
-    """Outcomes told are the register's, not the wish it was asked with."""
-    turned_away_is_no = False
-    """Whoever meets another attempt at a branch takes that for a no."""
-    unknown_is_aborted = False
-    """Who waits in vain for the outcome takes that for an abort."""
-    waits_for_register = True
-    """A prepared participant does nothing by itself."""
+    """Whether the transaction's follow-up task is sent before it is recorded as sent.
 
-    def step(self, snapshot: Snapshot) -> tuple[engine.Effect, ...]:
-        """What is next for a transaction."""
+    This order ensures that the task is sent at least once.
+    """
+    takes_branch_lock = True
+    """Whether a lock prevents two attempts from running the same branch concurrently."""
+    reports_after_vote = True
+    reports_register_outcome = True
+    """Whether the caller is told the transaction's stored outcome, not the outcome that was
+    proposed.
+    """
+    locked_branch_is_no = False
+    """If True, injects a bug: an attempt votes no when another attempt holds the branch's lock."""
+    unknown_is_aborted = False
+    """If True, injects a bug: a caller that times out assumes that the transaction aborted."""
+    waits_for_register = True
+    """Whether a prepared branch waits for the transaction's outcome, instead of presuming an abort
+    after a timeout.
+    """
+
+    def step(self, snapshot: TransactionSnapshot) -> tuple[engine.EngineEffect, ...]:
+        """Return the actions that the engine wants to take next for this transaction."""
         return engine.step(snapshot)
 
-    def known(self, local: Local) -> Local:
-        """What an attempt reads of what earlier ones left: all of it."""
+    def recorded_state(self, local: LocalState) -> LocalState:
+        """Return the state that a new attempt to run a branch reads, given the branch's real state.
+
+        The correct rules return the real state unchanged. A test can override this to inject a bug.
+        """
         return local
 
-    def prepare(self, kind: Kind, local: Local, body: Vote) -> tuple[Local, Vote]:
-        """What a prepare does to a branch in its own database."""
-        return machine.prepare(local, body, mode=kind.mode)
+    def prepare(self, kind: BranchKind, local: LocalState, body: Vote) -> tuple[LocalState, Vote]:
+        """Return a branch's local state and vote after a prepare."""
+        return state_machines.prepare(local, body, mode=kind.mode)
 
-    def finish(self, kind: Kind, local: Local, outcome: Outcome) -> tuple[Local, Actual]:
-        """What a finish does to a branch in its own database."""
-        return machine.finish(local, outcome, mode=kind.mode, form=kind.form)
+    def finish(
+        self, kind: BranchKind, local: LocalState, outcome: Outcome
+    ) -> tuple[LocalState, ActualOutcome]:
+        """Return a branch's local state and result after a commit or rollback."""
+        return state_machines.finish(local, outcome, mode=kind.mode, form=kind.form)
 
-    def record_votes(self, row: Row, ballots: tuple[Ballot, ...]) -> Row:
-        """The row after votes, with the outcome they decide."""
-        return machine.record_votes(row, ballots)
+    def record_votes(
+        self, row: ModelTransaction, ballots: tuple[BranchBallot, ...]
+    ) -> ModelTransaction:
+        """Return the transaction's row with these votes added, and with the outcome if the votes
+        decide it.
+        """
+        return state_machines.record_votes(row, ballots)
 
-    def decide(self, row: Row, outcome: Outcome) -> Row:
-        """The row after the register was asked."""
-        return machine.decide(row, outcome)
+    def decide(self, row: ModelTransaction, outcome: Outcome) -> ModelTransaction:
+        """Return the transaction's row after an outcome is proposed."""
+        return state_machines.decide(row, outcome)
 
-    def record_results(self, row: Row, results: tuple[Result, ...]) -> Row:
-        """The row after branches ended."""
-        return machine.record_results(row, results)
+    def record_results(
+        self, row: ModelTransaction, results: tuple[BranchResult, ...]
+    ) -> ModelTransaction:
+        """Return the transaction's row after these branches have finished."""
+        return state_machines.record_results(row, results)

@@ -1,108 +1,131 @@
-"""A transaction of the engine with all that surrounds it, drawn from a seed."""
+"""Build one transaction, with its databases and processes, from a seed."""
 
 from collections.abc import Hashable
 
-from coordination.transactions.machine import Local
-from coordination.transactions.types import Form, Mode, Outcome, Phase, Vote
-from coordination.verification.simulation.chance import Chance
-from coordination.verification.simulation.engine.actors import Caller, Operator, Sweeper, Worker
-from coordination.verification.simulation.engine.book import Book, Facts
-from coordination.verification.simulation.engine.branch import Branch
-from coordination.verification.simulation.engine.broker import Broker
-from coordination.verification.simulation.engine.coordinating import PEER, WORKERS, Coordinating
-from coordination.verification.simulation.engine.kinds import Kind
-from coordination.verification.simulation.engine.peers import DECIDERS, Decider, PeerWorker
-from coordination.verification.simulation.engine.promises import broken_in, unkept_at_the_end
-from coordination.verification.simulation.engine.rows import Rows
-from coordination.verification.simulation.processes import Place
+from coordination.transactions.core.state_machines import LocalState
+from coordination.transactions.core.types import Form, Mode, Outcome, Phase, Vote
+from coordination.verification.simulation.engine.actors import (
+    SimulatedCaller,
+    SimulatedOperator,
+    SimulatedSweeper,
+    SimulatedWorker,
+)
+from coordination.verification.simulation.engine.branch import SimulatedBranch
+from coordination.verification.simulation.engine.broker import SimulatedBroker
+from coordination.verification.simulation.engine.coordinator import (
+    PEER,
+    WORKERS,
+    SimulatedCoordinator,
+)
+from coordination.verification.simulation.engine.coordinator_database import CoordinatorDatabase
+from coordination.verification.simulation.engine.invariants import final_violation, state_violation
+from coordination.verification.simulation.engine.peers import (
+    REPORT_WORKERS,
+    PeerReportWorker,
+    PeerWorker,
+)
+from coordination.verification.simulation.engine.transaction_shapes import BranchKind
+from coordination.verification.simulation.engine.transition_cache import RowFacts, TransitionCache
+from coordination.verification.simulation.processes import SimulatedServer
+from coordination.verification.simulation.rng import SeededRandom
 from coordination.verification.simulation.scheduler import Simulation
 
 DEADLINES_US = (100_000, 2_000_000, 10_000_000)
-PATIENCES_US = (10_000, 50_000, 2_000_000)
-"""How long a sweeper leaves a transaction to those who began it: `PATIENCE` of the settings."""
+SWEEP_DELAYS_US = (10_000, 50_000, 2_000_000)
+"""Possible values of the `PATIENCE` setting: how long the sweeper waits for a transaction's workers
+before it resends a message.
+"""
 IDLE_US = (5_000, 5_000, 500_000)
-"""The pause of sweepers that have found nothing."""
-REFUSES_PERCENT = (0, 3, 40, 60)
+"""The pause of a sweeper that has found nothing to do."""
+NO_VOTE_PERCENTS = (0, 3, 40, 60)
 
 
 class EngineWorld:
-    """One transaction under the real `step`.
+    """One transaction that is driven by the real engine's `step`.
 
-    A protocol that adds to the engine overrides `coordinating`, how its coordinators vote, decide
-    and go on; `branch` and `keeping`, what a branch is in its own database and what the rows are;
-    `look`, what must hold in a state; and, where the row is not the register, `outcome` and
-    `elsewhere`.
+    A protocol that extends the engine can override:
+
+    - `coordinator_class`: how coordinators vote, decide and advance.
+    - `branch_class` and `database_class`: the state of a branch and of the coordinator's rows.
+    - `check_state`: the invariants.
+    - `outcome` and `external_state`: for a protocol whose outcome is not stored in the row.
     """
 
     phases: tuple[Phase, ...] = (Phase.PREPARE, Phase.FINISH)
-    """What workers are there for."""
+    """The protocol phases (such as prepare and finish) for which simulated workers are created."""
 
-    coordinating: type[Coordinating] = Coordinating
-    branch: type[Branch] = Branch
-    keeping: type[Rows] = Rows
+    coordinator_class: type[SimulatedCoordinator] = SimulatedCoordinator
+    branch_class: type[SimulatedBranch] = SimulatedBranch
+    database_class: type[CoordinatorDatabase] = CoordinatorDatabase
 
     def __init__(
-        self, sim: Simulation, chance: Chance, book: Book, *, inline: bool, peers: bool = False
+        self,
+        sim: Simulation,
+        rng: SeededRandom,
+        cache: TransitionCache,
+        *,
+        inline: bool,
+        peers: bool = False,
     ) -> None:
-        self.sim, self.book, self.rules = sim, book, book.rules
-        deadline_us = chance.pick(DEADLINES_US)
-        self.continues = chance.percent(20)
-        rows = self.rows = self.keeping(
-            sim, book, deadline_us=deadline_us, continues=self.continues
+        self.sim, self.cache, self.rules = sim, cache, cache.rules
+        deadline_us = rng.pick(DEADLINES_US)
+        self.continues = rng.percent(20)
+        rows = self.rows = self.database_class(
+            sim, cache, deadline_us=deadline_us, continues=self.continues
         )
-        self.broker = Broker(sim)
-        rows.patience_us = chance.pick(PATIENCES_US)
+        self.broker = SimulatedBroker(sim)
+        rows.sweep_delay_us = rng.pick(SWEEP_DELAYS_US)
         self.branches = [
-            self.branch(sim, book.rules, seq, kind, self._place(seq, kind))
-            for seq, kind in enumerate(book.kinds, 1)
+            self.branch_class(sim, cache.rules, seq, kind, self._server_for(seq, kind))
+            for seq, kind in enumerate(cache.kinds, 1)
         ]
-        self._draw_work(chance)
-        apart = chance.percent(40)
-        nodes = ["b" if apart and seq % 2 else "a" for seq in range(len(self.branches))]
+        self._draw_work(rng)
+        two_nodes = rng.percent(40)
+        nodes = ["b" if two_nodes and seq % 2 else "a" for seq in range(len(self.branches))]
         if peers:
-            nodes = [PEER if chance.percent(60) else node for node in nodes]
-        doing = self.coordinating(
-            sim, book.rules, rows, self.broker, self.branches, nodes, bundled=chance.percent(60)
+            nodes = [PEER if rng.percent(60) else node for node in nodes]
+        coordinator = self.coordinator_class(
+            sim, cache.rules, rows, self.broker, self.branches, nodes, bundled=rng.percent(60)
         )
         seqs = list(range(1, len(self.branches) + 1))
-        near = [seq for seq in seqs if nodes[seq - 1] != PEER]
-        here = near if inline else [seq for seq in near if chance.percent(35)]
-        self.caller = Caller(
-            doing,
-            inline=here,
-            elsewhere=[seq for seq in seqs if seq not in here],
+        local_seqs = [seq for seq in seqs if nodes[seq - 1] != PEER]
+        inline_seqs = local_seqs if inline else [seq for seq in local_seqs if rng.percent(35)]
+        self.caller = SimulatedCaller(
+            coordinator,
+            inline=inline_seqs,
+            remote=[seq for seq in seqs if seq not in inline_seqs],
             deadline_us=deadline_us,
-            redelivered=chance.percent(40),
+            redelivered=rng.percent(40),
         )
         for node in sorted(set(nodes)):
             for phase in self.phases:
                 for name in WORKERS[phase, node]:
                     if node == PEER:
-                        PeerWorker(doing, name)
+                        PeerWorker(coordinator, name)
                     else:
-                        Worker(doing, name, node)
+                        SimulatedWorker(coordinator, name, node)
         if PEER in nodes:
-            for name in DECIDERS:
-                Decider(doing, name)
-        idle_us = chance.pick(IDLE_US)
-        self.sweepers = [Sweeper(doing, number, idle_us) for number in (1, 2)]
-        rows.rang = self._rang
-        self._begin(chance, doing)
+            for name in REPORT_WORKERS:
+                PeerReportWorker(coordinator, name)
+        idle_us = rng.pick(IDLE_US)
+        self.sweepers = [SimulatedSweeper(coordinator, number, idle_us) for number in (1, 2)]
+        rows.on_due = self._on_due
+        self._begin(rng, coordinator)
 
-    def _place(self, seq: int, kind: Kind) -> Place:
+    def _server_for(self, seq: int, kind: BranchKind) -> SimulatedServer:
         if kind.form is Form.LAST:
-            return self.rows.place
-        place = Place(f"database {seq}")
-        self.sim.places[place.name] = place
-        return place
+            return self.rows.server
+        server = SimulatedServer(f"database {seq}")
+        self.sim.servers[server.name] = server
+        return server
 
-    def _draw_work(self, chance: Chance) -> None:
+    def _draw_work(self, rng: SeededRandom) -> None:
         writers = []
-        refuses, signed = chance.pick(REFUSES_PERCENT), chance.percent(25)
+        no_vote_percent, has_tasks = rng.pick(NO_VOTE_PERCENTS), rng.percent(25)
         for branch in self.branches:
-            branch.refuses = refuses
-            branch.signed = signed and chance.percent(50)
-            share = chance.below(100)
+            branch.no_vote_percent = no_vote_percent
+            branch.has_after_commit_task = has_tasks and rng.percent(50)
+            share = rng.below(100)
             if share < 8 and branch.kind.mode is Mode.XA:
                 branch.body = Vote.READ_ONLY
                 continue
@@ -113,69 +136,71 @@ class EngineWorld:
                 branch.amount = 10 * branch.seq
             writers[0].amount = -sum(branch.amount for branch in writers)
 
-    def _begin(self, chance: Chance, doing: Coordinating) -> None:
-        self.sim.at(chance.below(1_000), self.caller.begin)
-        if chance.percent(20):
-            self.sim.at(chance.below(40_000), Operator(doing).cancel)
+    def _begin(self, rng: SeededRandom, coordinator: SimulatedCoordinator) -> None:
+        self.sim.at(rng.below(1_000), self.caller.begin)
+        if rng.percent(20):
+            self.sim.at(rng.below(40_000), SimulatedOperator(coordinator).cancel)
         if not self.rules.waits_for_register:
             for branch in self.branches:
-                self.sim.at(3_000_000, branch.give_up_waiting)
+                self.sim.at(3_000_000, branch.presume_abort)
 
-    def _rang(self, at_us: int) -> None:
+    def _on_due(self, at_us: int) -> None:
         for sweeper in self.sweepers:
-            sweeper.rang(at_us)
+            sweeper.on_due(at_us)
 
-    # World
+    # The SimulatedWorld protocol
 
-    def broken(self) -> str | None:
-        """The first promise that does not hold now."""
+    def find_violation(self) -> str | None:
+        """Return the first invariant that is violated now, or None."""
         rows = self.rows
-        if rows.fault is not None:
-            return rows.fault
+        if rows.violation is not None:
+            return rows.violation
         outcome = self.outcome()
-        for told in self.caller.told:
-            if told is not outcome:
-                return f"told {told} while the register says {outcome or 'nothing'}"
-        key: list[object] = [rows.row, self.elsewhere()]
+        for reported in self.caller.reported:
+            if reported is not outcome:
+                return f"reported {reported} while the register says {outcome or 'nothing'}"
+        key: list[object] = [rows.row, self.external_state()]
         for branch in self.branches:
-            key.append(branch.signature)
-            if branch.local is Local.PREPARED:
+            key.append(branch.state_code)
+            if branch.local is LocalState.PREPARED:
                 for sweeper in self.sweepers:
-                    sweeper.prepared(branch)
+                    sweeper.on_prepared(branch)
         facts = None if rows.row < 0 else rows.facts
-        return self.book.found(tuple(key), lambda: self.look(facts))
+        return self.cache.check_once(tuple(key), lambda: self.check_state(facts))
 
     def outcome(self) -> Outcome | None:
-        """What is decided."""
+        """Return the decided outcome, or None."""
         return self.rows.outcome
 
-    def elsewhere(self) -> Hashable:
-        """What promises are about besides rows and branches: registers that are not the row's."""
+    def external_state(self) -> Hashable:
+        """Return any protocol-specific state that the invariants depend on, such as Paxos
+        registers.
+        """
         return None
 
-    def look(self, facts: Facts | None) -> str | None:
-        """The first promise that a state breaks; asked once of each state of rows and branches."""
-        return broken_in(facts, self.branches)
+    def check_state(self, facts: RowFacts | None) -> str | None:
+        """Return the first invariant that a state violates. Called once for each distinct state."""
+        return state_violation(facts, self.branches)
 
     def done(self) -> bool:
-        """Whether the transaction has ended and nothing is left prepared."""
+        """Return whether the transaction has finished and no branch is left prepared."""
         rows = self.rows
         if rows.row < 0:
-            # Nobody has begun it, or ever will: the caller died before.
+            # The caller crashed before it began the transaction, and will not come back.
             return not self.caller.process.tasks and self.caller.process.up
-        if not rows.ended or any(branch.local is Local.PREPARED for branch in self.branches):
+        if not rows.ended or any(branch.local is LocalState.PREPARED for branch in self.branches):
             return False
-        self.sim.broken = unkept_at_the_end(
+        self.sim.broken = final_violation(
             rows.facts, self.branches, self.broker.started, continues=self.continues
         )
         return self.sim.broken is None
 
-    def missing(self) -> str:
-        """What keeps it from its end."""
+    def describe_unfinished(self) -> str:
+        """Describe what keeps the transaction from finishing."""
         rows = self.rows
-        states = ", ".join(f"{branch.where} {branch.local}" for branch in self.branches)
+        states = ", ".join(f"{branch.label} {branch.local}" for branch in self.branches)
         if rows.row < 0:
-            return f"it has not begun: {states}"
+            return f"the transaction has not begun: {states}"
         facts = rows.facts
         due = ", the continuation is due" if rows.continue_due else ""
         return (
@@ -183,11 +208,11 @@ class EngineWorld:
             f"{facts.unfinished} branches unfinished{due}; {states}"
         )
 
-    def end_by_hand(self, place: str, *, commit: bool) -> bool:
-        """Let somebody end a prepared branch."""
+    def finish_manually(self, server: str, *, commit: bool) -> bool:
+        """Finish a prepared branch on this server, as an operator would."""
         for branch in self.branches:
-            if branch.place.name == place and branch.end_by_hand(commit=commit):
-                on_record = self.rows.row >= 0 and self.rows.facts.actuals[branch.seq - 1]
-                branch.foreign_orphan = bool(on_record)
+            if branch.server.name == server and branch.finish_manually(commit=commit):
+                is_recorded = self.rows.row >= 0 and self.rows.facts.actuals[branch.seq - 1]
+                branch.was_orphan = bool(is_recorded)
                 return True
         return False

@@ -1,157 +1,169 @@
-"""Classic three-phase commit with timeouts, on a bare network: safe among crashes, not when parted.
+"""Textbook three-phase commit with timeouts. It survives crashes, but not network partitions.
 
-What it needs to be safe, all of it: messages arrive within a bound, once, and are not lost; a site
-that is silent has crashed; a broadcast goes out as a whole. Sites that recover ask the others.
+It is only safe if all of these hold: messages arrive exactly once and within a time limit, a silent
+site has crashed, and a broadcast is atomic. A recovered site asks the others for the outcome.
 """
 
+from dataclasses import replace
 from typing import Any
 
-from coordination.verification.simulation.chance import Chance
 from coordination.verification.simulation.events import EventKind
-from coordination.verification.simulation.faults import FAULTS_END_US, FaultKind, Hazards
-from coordination.verification.simulation.processes import Process
-from coordination.verification.simulation.protocols.classic_tables import (
+from coordination.verification.simulation.faults import FAULTS_END_US, FaultKind, FaultSpace
+from coordination.verification.simulation.processes import SimulatedProcess
+from coordination.verification.simulation.protocols.classic_three_phase_states import (
     COORDINATOR,
     FINAL,
     PARTICIPANT,
-    Cause,
-    Move,
-    State,
+    SiteState,
+    SiteTransition,
+    SiteTrigger,
 )
+from coordination.verification.simulation.rng import SeededRandom
 from coordination.verification.simulation.scheduler import Simulation
 
 HOPS_US = ((5_000, 10_000),)
-VOTES_US = 60_000
-"""How long the coordinator waits for votes and acks: more than two hops."""
-SILENCE_US = 100_000
-"""How long a participant waits for the coordinator: more than that and a hop."""
+COORDINATOR_TIMEOUT_US = 60_000
+"""The coordinator's timeout for votes and acks, which is more than one round trip."""
+PARTICIPANT_TIMEOUT_US = 100_000
+"""How long a participant waits for the coordinator. This exceeds the coordinator's own timeout by
+more than the latency of one message.
+"""
 ASK_AGAIN_US = 200_000
 MESSAGES = (FaultKind.MESSAGE_LOST, FaultKind.MESSAGE_DUPLICATED, FaultKind.MESSAGE_LATE)
 KINDS = (FaultKind.CRASH, FaultKind.PAUSE, FaultKind.PARTITION, *MESSAGES)
 
 
-class Site:
-    """One site: its durable state, and what it has heard since it is up."""
+class ClassicSite:
+    """The coordinator or one participant of textbook three-phase commit.
 
-    def __init__(self, world: "ClassicWorld", name: str, state: State) -> None:
+    It has a durable state, and remembers the messages it has received since it last started.
+    """
+
+    def __init__(self, world: "ClassicWorld", name: str, state: SiteState) -> None:
         self.world, self.sim = world, world.sim
         self.name, self.state = name, state
         self.first = True
-        """The coordinator: it has not asked anybody yet."""
+        """For the coordinator: whether it has yet to request the votes."""
         self.recovering = False
-        self.heard: dict[str, set[str]] = {"yes": set(), "ack": set()}
-        self.process = Process(name, self._receive, keeps=False)
+        self.received: dict[str, set[str]] = {"yes": set(), "ack": set()}
+        self.process = SimulatedProcess(name, self._receive, buffers_messages=False)
         self.process.boot = self._booted
         world.sim.processes[name] = self.process
 
     @property
-    def table(self) -> dict[tuple[State, Cause], Move]:
-        """What it goes by."""
+    def table(self) -> dict[tuple[SiteState, SiteTrigger], SiteTransition]:
+        """The state machine of this site's role, coordinator or participant: the transition for
+        each state and trigger.
+        """
         return COORDINATOR if self.name == "c" else PARTICIPANT
 
-    # What happens to it
+    # Events
 
     def begin(self) -> None:
-        """The coordinator: ask everybody to vote."""
+        """For the coordinator: request the votes."""
         if self.process.up and self.first:
-            self.step(self._open)
+            self.step(self._request_votes)
 
-    def _open(self) -> list[tuple[str, str]]:
+    def _request_votes(self) -> list[tuple[str, str]]:
         self.first = False
-        self._wait(VOTES_US)
-        return [(name, Cause.CAN_COMMIT) for name in self.world.others(self.name)]
+        self._wait(COORDINATOR_TIMEOUT_US)
+        return [(name, SiteTrigger.CAN_COMMIT) for name in self.world.others(self.name)]
 
     def _receive(self, message: tuple[str, str]) -> None:
-        sender, word = message
-        self.step(lambda: self._hear(sender, word))
+        sender, text = message
+        self.step(lambda: self._handle_message(sender, text))
 
     def _booted(self) -> None:
-        self.heard = {"yes": set(), "ack": set()}
+        self.received = {"yes": set(), "ack": set()}
         self.first = False
         self.recovering = True
         self.step(self._recover)
 
-    def _timeout(self, generation: int, state: State) -> None:
+    def _timeout(self, generation: int, state: SiteState) -> None:
         if generation != self.process.generation or state is not self.state:
             return
         if self.process.paused_until_us > self.sim.now_us:
             self.sim.at(self.process.paused_until_us, self._timeout, generation, state)
         else:
-            self.step(lambda: self._move(Cause.TIMEOUT))
+            self.step(lambda: self._transition(SiteTrigger.TIMEOUT))
 
     # Steps
 
     def step(self, act: Any) -> None:
-        """One atomic step, beside which it may die: what it does, then what it sends."""
+        """Run one atomic step and send its messages. The site can crash before or after it."""
         process = self.process
         process.steps += 1
-        fault = process.armed.get(process.steps)
+        fault = process.planned_faults.get(process.steps)
         if fault is not None and self.sim.now_us >= FAULTS_END_US:
             fault = None
         if fault is not None and not fault.after and fault.kind is FaultKind.CRASH:
-            self.sim.crash(process, fault.span_us, "before a step")
+            self.sim.crash(process, fault, "")
             return
         sends = act()
         if fault is not None and fault.kind is FaultKind.CRASH:
-            self._send(sends[: self.world.sent_before_death(len(sends))])
-            self.sim.crash(process, fault.span_us, "after a step")
+            self._send(sends[: self.world.sent_before_crash(len(sends))])
+            self.sim.crash(process, fault, "")
             return
         self._send(sends)
         if fault is not None:
-            self.sim.pause(process, fault.span_us, "after a step")
+            self.sim.pause(
+                process, replace(fault, after=True), ""
+            )  # a site only pauses between steps
 
     def _send(self, sends: list[tuple[str, str]]) -> None:
-        for to, word in sends:
-            self.sim.send(self.name, (to,), (self.name, word), word)
+        for to, text in sends:
+            self.sim.send(self.name, (to,), (self.name, text), text)
 
-    def _hear(self, sender: str, word: str) -> list[tuple[str, str]]:
-        if word == Cause.ASKED:
-            return [(sender, self._answer())] if self.state in FINAL else []
-        if word in self.heard:
-            self.heard[word].add(sender)
-            cause = Cause.ALL_YES if word == "yes" else Cause.ALL_ACKS
-            all_heard = len(self.heard[word]) == len(self.world.others("c"))
-            return self._move(cause) if all_heard else []
-        cause = Cause(word)
-        if cause is Cause.CAN_COMMIT and self.name in self.world.unwilling:
-            cause = Cause.CAN_COMMIT_NO
-        return self._move(cause)
+    def _handle_message(self, sender: str, text: str) -> list[tuple[str, str]]:
+        if text == SiteTrigger.OUTCOME_QUERY:
+            return [(sender, self._outcome_message())] if self.state in FINAL else []
+        if text in self.received:
+            self.received[text].add(sender)
+            cause = SiteTrigger.ALL_YES if text == "yes" else SiteTrigger.ALL_ACKS
+            is_complete = len(self.received[text]) == len(self.world.others("c"))
+            return self._transition(cause) if is_complete else []
+        cause = SiteTrigger(text)
+        if cause is SiteTrigger.CAN_COMMIT and self.name in self.world.no_voters:
+            cause = SiteTrigger.CAN_COMMIT_NO
+        return self._transition(cause)
 
-    def _answer(self) -> str:
-        return Cause.DO_COMMIT if self.state is State.COMMITTED else Cause.ABORT
+    def _outcome_message(self) -> str:
+        return SiteTrigger.DO_COMMIT if self.state is SiteState.COMMITTED else SiteTrigger.ABORT
 
     def _recover(self) -> list[tuple[str, str]]:
         if self.name != "c" and self.state not in FINAL:
             generation = self.process.generation
             self.sim.at(self.sim.now_us + ASK_AGAIN_US, self._ask_again, generation)
-        return self._move(Cause.RECOVERED)
+        return self._transition(SiteTrigger.RECOVERED)
 
     def _ask_again(self, generation: int) -> None:
         if generation == self.process.generation and self.state not in FINAL:
             self.step(self._recover)
 
-    def _move(self, cause: Cause) -> list[tuple[str, str]]:
+    def _transition(self, cause: SiteTrigger) -> list[tuple[str, str]]:
         move = self.table.get((self.state, cause))
         if move is None:
             return []
-        self._to(move.to)
+        self._set_state(move.to)
         if not move.send:
             return []
         to = ["c"] if move.send in ("yes", "no", "ack") else self.world.others(self.name)
         return [(name, str(move.send)) for name in to]
 
-    def _to(self, state: State) -> None:
+    def _set_state(self, state: SiteState) -> None:
         if state is self.state:
             return
-        self.world.fault = self.world.fault or self._fault(state)
+        self.world.violation = self.world.violation or self._transition_violation(state)
         self.state = state
         self.sim.changed = True
         if self.sim.tracing:
-            self.sim.note(EventKind.STATE, self.name, state.value, number=self.process.steps)
+            self.sim.record_event(
+                EventKind.STATE, self.name, state.value, number=self.process.steps
+            )
         if state not in FINAL and not self.recovering:
-            self._wait(VOTES_US if self.name == "c" else SILENCE_US)
+            self._wait(COORDINATOR_TIMEOUT_US if self.name == "c" else PARTICIPANT_TIMEOUT_US)
 
-    def _fault(self, state: State) -> str | None:
+    def _transition_violation(self, state: SiteState) -> str | None:
         return f"{self.name} went from {self.state} to {state}" if self.state in FINAL else None
 
     def _wait(self, wait_us: int) -> None:
@@ -160,59 +172,63 @@ class Site:
 
 
 class ClassicWorld:
-    """A coordinator `c` and participants `p1`, `p2`, ... on a network that keeps nothing."""
+    """One simulated transaction of textbook three-phase commit.
 
-    def __init__(self, sim: Simulation, chance: Chance, *, whole_broadcasts: bool) -> None:
-        self.sim, self.chance = sim, chance
-        self.whole_broadcasts = whole_broadcasts
-        self.fault: str | None = None
-        self.coordinator = Site(self, "c", State.WAITING)
-        names = [f"p{number}" for number in range(1, 3 + chance.below(2))]
-        self.participants = [Site(self, name, State.IDLE) for name in names]
+    It has a coordinator `c` and participants `p1`, `p2`, ... The network does not buffer messages
+    for a site that is down.
+    """
+
+    def __init__(self, sim: Simulation, rng: SeededRandom, *, atomic_broadcasts: bool) -> None:
+        self.sim, self.rng = sim, rng
+        self.atomic_broadcasts = atomic_broadcasts
+        self.violation: str | None = None
+        self.coordinator = ClassicSite(self, "c", SiteState.WAITING)
+        names = [f"p{number}" for number in range(1, 3 + rng.below(2))]
+        self.participants = [ClassicSite(self, name, SiteState.IDLE) for name in names]
         self.sites = [self.coordinator, *self.participants]
-        self.unwilling = {name for name in names if chance.percent(5)}
+        self.no_voters = {name for name in names if rng.percent(5)}
         sim.at(0, self.coordinator.begin)
 
     def others(self, name: str) -> list[str]:
-        """Every other site; of the coordinator, the participants."""
+        """Return the names of all sites (the coordinator and the participants) except `name`."""
         return [site.name for site in self.sites if site.name != name]
 
-    def sent_before_death(self, sends: int) -> int:
-        """How many messages of a broadcast go out before its sender dies."""
-        return sends if self.whole_broadcasts else self.chance.below(sends + 1)
+    def sent_before_crash(self, sends: int) -> int:
+        """Return how many messages of a broadcast are sent before the sender crashes."""
+        return sends if self.atomic_broadcasts else self.rng.below(sends + 1)
 
-    def broken(self) -> str | None:
-        """The first promise that does not hold now."""
-        if self.fault is not None:
-            return self.fault
-        committed = [site.name for site in self.sites if site.state is State.COMMITTED]
-        aborted = [site.name for site in self.sites if site.state is State.ABORTED]
+    def find_violation(self) -> str | None:
+        """Return the first invariant that is violated now, or None."""
+        if self.violation is not None:
+            return self.violation
+        committed = [site.name for site in self.sites if site.state is SiteState.COMMITTED]
+        aborted = [site.name for site in self.sites if site.state is SiteState.ABORTED]
         if committed and aborted:
             return f"{' and '.join(committed)} committed, {' and '.join(aborted)} aborted"
-        if committed and self.unwilling:
-            return f"committed though {' and '.join(sorted(self.unwilling))} said no"
+        if committed and self.no_voters:
+            return f"committed although {' and '.join(sorted(self.no_voters))} voted no"
         return None
 
     def done(self) -> bool:
-        """Whether every site has ended, or was never asked."""
-        return all(site.state in FINAL or site.state is State.IDLE for site in self.sites)
+        """Return whether every site has finished or was never contacted."""
+        return all(site.state in FINAL or site.state is SiteState.IDLE for site in self.sites)
 
-    def missing(self) -> str:
-        """What keeps it from its end."""
+    def describe_unfinished(self) -> str:
+        """Describe what keeps the transaction from finishing."""
         return ", ".join(f"{site.name} {site.state}" for site in self.sites)
 
-    def end_by_hand(self, place: str, *, commit: bool) -> bool:
-        """Nobody does that here."""
-        del place, commit
+    def finish_manually(self, server: str, *, commit: bool) -> bool:
+        """Return False. This protocol does not model manual intervention."""
+        del server, commit
         return False
 
 
-class ClassicThreePhase:
-    """Adapter of `3pc-classic`.
+class ClassicThreePhaseAdapter:
+    """The adapter for `3pc-classic`.
 
     Args:
-        kinds: what may fail; everything that it knows, where none is given.
-        whole_broadcasts: whether a site that dies has sent all of a broadcast or nothing.
+        kinds: The faults to inject. The default is every kind that this protocol models.
+        atomic_broadcasts: Whether a crashing site sends either all of a broadcast or none of it.
     """
 
     name = "3pc-classic"
@@ -220,19 +236,19 @@ class ClassicThreePhase:
     bound_us = 2_000_000
 
     def __init__(
-        self, kinds: tuple[FaultKind, ...] | None = None, *, whole_broadcasts: bool = True
+        self, kinds: tuple[FaultKind, ...] | None = None, *, atomic_broadcasts: bool = True
     ) -> None:
         self.kinds = frozenset((*KINDS, FaultKind.MESSAGE_REORDERED) if kinds is None else kinds)
-        self.whole_broadcasts = whole_broadcasts
+        self.atomic_broadcasts = atomic_broadcasts
         self._planned = KINDS if kinds is None else kinds
 
-    def build(self, sim: Simulation, chance: Chance) -> ClassicWorld:
-        """A transaction drawn from the seed."""
-        return ClassicWorld(sim, chance, whole_broadcasts=self.whole_broadcasts)
+    def build(self, sim: Simulation, rng: SeededRandom) -> ClassicWorld:
+        """Build a random transaction."""
+        return ClassicWorld(sim, rng, atomic_broadcasts=self.atomic_broadcasts)
 
-    def hazards(self, sim: Simulation) -> Hazards:
-        """What may fail in the world that was built."""
-        return Hazards(
+    def fault_space(self, sim: Simulation) -> FaultSpace:
+        """Return the faults that are possible in the scenario."""
+        return FaultSpace(
             kinds=self._planned,
             processes=tuple(sim.processes),
             messages=(6, 14),

@@ -1,125 +1,164 @@
-"""Paxos commit: a register a vote, in a quorum of three acceptors, and a row that copies them."""
+"""Simulated Paxos commit: each vote is stored in a write-once register on three acceptors.
+
+The coordinator's database holds only a copy of the votes.
+"""
 
 from dataclasses import replace
 from typing import Any
 
-from coordination.transactions.protocols import paxos
-from coordination.transactions.types import Ballot, Outcome, Protocol, Vote
-from coordination.verification.simulation.engine.answering import Steps
-from coordination.verification.simulation.engine.book import BALLOTS, Book, Cast, Facts
-from coordination.verification.simulation.engine.branch import Branch, Busy
-from coordination.verification.simulation.engine.coordinating import Coordinating
-from coordination.verification.simulation.engine.kinds import Shape
-from coordination.verification.simulation.engine.quorum import Quorum
+from coordination.transactions.core.protocols import paxos
+from coordination.transactions.core.types import BranchBallot, Outcome, Protocol, Vote
+from coordination.verification.simulation.engine.branch import BranchLocked, SimulatedBranch
+from coordination.verification.simulation.engine.branch_executor import Steps
+from coordination.verification.simulation.engine.coordinator import SimulatedCoordinator
+from coordination.verification.simulation.engine.quorum import SimulatedQuorum
+from coordination.verification.simulation.engine.transaction_shapes import TransactionShape
+from coordination.verification.simulation.engine.transition_cache import (
+    BALLOTS,
+    RowFacts,
+    TransitionCache,
+    VoteBatch,
+)
 from coordination.verification.simulation.engine.world import EngineWorld
-from coordination.verification.simulation.processes import Lost, Process
-from coordination.verification.simulation.protocols.two_phase import TCC, XA, TwoPhase
+from coordination.verification.simulation.processes import ConnectionBroken, SimulatedProcess
+from coordination.verification.simulation.protocols.two_phase import TCC, XA, TwoPhaseAdapter
 from coordination.verification.simulation.scheduler import Simulation
 
-SHAPES = (Shape((XA, XA)), Shape((XA, TCC)), Shape((XA, XA, XA)), Shape((TCC, TCC)))
+SHAPES = (
+    TransactionShape((XA, XA)),
+    TransactionShape((XA, TCC)),
+    TransactionShape((XA, XA, XA)),
+    TransactionShape((TCC, TCC)),
+)
 KINDS = {ballot: kind for kind, ballot in BALLOTS.items()}
 GIVE_UP_US = 15_000_000
-"""Age of a branch at which its missing votes are given up without the rows."""
+"""How long a branch may stay prepared before the sweeper gives up on the transaction's missing
+votes.
+
+The sweeper then proposes a no vote for each of them to the Paxos quorum, which does not need the
+coordinator's database.
+"""
 
 
-class Voting(Coordinating):
-    """Votes last in their registers before the row has them: after `registers/`."""
+class PaxosCoordinator(SimulatedCoordinator):
+    """Writes each vote to the Paxos quorum first, and then to the coordinator's database.
+
+    This models `transactions/registers`.
+    """
 
     def __init__(self, sim: Simulation, *args: Any, **options: Any) -> None:
         super().__init__(sim, *args, **options)
-        self.quorum = Quorum(sim)
+        self.quorum = SimulatedQuorum(sim)
 
-    def cast(self, process: Process, cast: Cast) -> Steps:
-        """Let the registers hold the votes, then record what they hold."""
-        held: list[tuple[int, str]] = []
+    def cast(self, process: SimulatedProcess, cast: VoteBatch) -> Steps:
+        """Propose the votes to the quorum, then copy the chosen votes to the transaction's row."""
+        chosen: list[tuple[int, str]] = []
         for seq, kind in cast:
             vote, actual = BALLOTS[kind]
             value = yield from self.quorum.write(seq, vote.value, opening=paxos.YES)
             assert value is not None
-            counted = paxos.counted(Ballot(seq=seq, vote=vote, actual=actual), value)
-            held.append((seq, KINDS[counted.vote, counted.actual]))
-        return (yield from super().cast(process, tuple(held)))
+            counted = paxos.reconcile(BranchBallot(seq=seq, vote=vote, actual=actual), value)
+            chosen.append((seq, KINDS[counted.vote, counted.actual]))
+        return (yield from super().cast(process, tuple(chosen)))
 
-    def decide(self, process: Process, outcome: Outcome) -> Steps:
-        """Write no where a vote is missing; one that is there since may win."""
-        view = yield from self.asked("tx.snapshot", self.rows.snapshot)
+    def decide(self, process: SimulatedProcess, outcome: Outcome) -> Steps:
+        """Try to abort the transaction by proposing a no vote to the quorum for each branch that
+        has not voted.
+
+        A vote that the quorum accepted in the meantime wins. If the transaction is already decided,
+        or `outcome` is a commit, the base class handles the call.
+        """
+        view = yield from self.execute("tx.snapshot", self.rows.snapshot)
         if view is None:
             return None
         if view.facts.outcome is not None or outcome is Outcome.COMMITTED:
             return (yield from super().decide(process, outcome))
         missing = [seq for seq, vote in enumerate(view.facts.votes, 1) if vote is None]
-        held: list[tuple[int, str]] = []
+        chosen: list[tuple[int, str]] = []
         for seq in missing:
             value = yield from self.quorum.write(seq, paxos.NO, opening=paxos.YES)
             assert value is not None
-            found = paxos.found(seq, value, "")
-            held.append((seq, KINDS[found.vote, found.actual]))
-        standing = yield from self.asked("branch.vote", self.rows.vote, tuple(held))
-        self._told(process, standing)
-        return standing
+            ballot = paxos.ballot_from_register(seq, value, "")
+            chosen.append((seq, KINDS[ballot.vote, ballot.actual]))
+        decision = yield from self.execute("branch.vote", self.rows.vote, tuple(chosen))
+        self._notify_caller(process, decision)
+        return decision
 
-    def end_without_rows(self, branch: Branch) -> Steps:
-        """By the registers alone."""
-        old = branch.is_left_prepared(GIVE_UP_US)
-        held: list[str | None] = []
+    def finish_without_rows(self, branch: SimulatedBranch) -> Steps:
+        """Commit or roll back an orphaned branch according to the votes stored in the Paxos quorum.
+
+        The coordinator's database is not used. If the branch has been prepared for `GIVE_UP_US`, a
+        no vote is proposed for each missing vote.
+        """
+        is_overdue = branch.is_left_prepared(GIVE_UP_US)
+        chosen: list[str | None] = []
         try:
             for other in self.branches:
-                wish = paxos.NO if old else None
-                held.append((yield from self.quorum.write(other.seq, wish, opening=paxos.YES)))
-            outcome = paxos.outcome(held)
+                proposed_value = paxos.NO if is_overdue else None
+                chosen.append(
+                    (yield from self.quorum.write(other.seq, proposed_value, opening=paxos.YES))
+                )
+            outcome = paxos.outcome(chosen)
             if outcome is not None:
-                yield from self.end_alone(branch, outcome)
-        except (Busy, Lost):
+                yield from self.finish_locally(branch, outcome)
+        except (BranchLocked, ConnectionBroken):
             return
 
 
-class PaxosBook(Book):
-    """A row that is a copy."""
+class PaxosTransitionCache(TransitionCache):
+    """The transition cache for Paxos commit, where the transaction's row only copies the votes."""
 
     is_register = False
 
 
 class PaxosWorld(EngineWorld):
-    """One transaction whose votes decide by themselves."""
+    """One transaction whose vote registers determine the outcome."""
 
-    coordinating = Voting
+    coordinator_class = PaxosCoordinator
 
     @property
-    def doing(self) -> Voting:
-        """Its coordinators."""
-        doing = self.caller.doing
-        assert isinstance(doing, Voting)
-        return doing
+    def coordinator(self) -> PaxosCoordinator:
+        """The transaction's coordinator."""
+        coordinator = self.caller.coordinator
+        assert isinstance(coordinator, PaxosCoordinator)
+        return coordinator
 
-    def broken(self) -> str | None:
-        """The first promise that does not hold now."""
-        return self.doing.quorum.fault or super().broken()
+    def find_violation(self) -> str | None:
+        """Return the first invariant that is violated now, or None."""
+        return self.coordinator.quorum.violation or super().find_violation()
 
     def outcome(self) -> Outcome | None:
-        """What the registers make of it."""
-        return paxos.outcome(self.elsewhere())
+        """Return the outcome that follows from the votes in the Paxos quorum, or None if it is
+        undecided.
+        """
+        return paxos.outcome(self.external_state())
 
-    def elsewhere(self) -> Any:
-        """What the registers hold."""
-        return tuple([self.doing.quorum.chosen.get(branch.seq) for branch in self.branches])
+    def external_state(self) -> Any:
+        """Return each branch's vote as chosen by the Paxos quorum, or None where no vote is chosen
+        yet.
+        """
+        return tuple([self.coordinator.quorum.chosen.get(branch.seq) for branch in self.branches])
 
-    def look(self, facts: Facts | None) -> str | None:
-        """Rows may be behind the registers, and may not differ from them."""
-        held = self.elsewhere()
-        outcome = paxos.outcome(held)
+    def check_state(self, facts: RowFacts | None) -> str | None:
+        """Check the usual invariants, and that the transaction's row never contradicts the quorum.
+
+        The row may lag behind the quorum.
+        """
+        chosen = self.external_state()
+        outcome = paxos.outcome(chosen)
         if facts is None:
-            return super().look(None)
+            return super().check_state(None)
         if facts.outcome is not None and facts.outcome is not outcome:
-            return f"the row says {facts.outcome}, and the registers {outcome or 'nothing'}"
-        votes = tuple([None if one is None else Vote(one) for one in held])
-        return super().look(replace(facts, outcome=outcome, votes=votes))
+            return f"the row says {facts.outcome}, but the registers say {outcome or 'nothing'}"
+        votes = tuple([None if one is None else Vote(one) for one in chosen])
+        return super().check_state(replace(facts, outcome=outcome, votes=votes))
 
 
-class PaxosCommit(TwoPhase):
-    """Adapter of `paxos`."""
+class PaxosAdapter(TwoPhaseAdapter):
+    """The adapter for `paxos`."""
 
     name = "paxos"
     protocol = Protocol.PAXOS
-    book = PaxosBook
-    world = PaxosWorld
-    own_shapes = SHAPES
+    cache_class = PaxosTransitionCache
+    world_class = PaxosWorld
+    default_shapes = SHAPES

@@ -1,13 +1,13 @@
-"""Sagas: steps in an order, with or without a pivot, each seen at once and compensated."""
+"""Simulated sagas: ordered steps that each commit immediately and are compensated on abort."""
 
 from collections.abc import Collection, Sequence
 from typing import Any
 
-from coordination.transactions.engine import Continue, Decide, Send
-from coordination.transactions.machine import BranchRow, Local
-from coordination.transactions.types import (
-    Actual,
-    BranchState,
+from coordination.transactions.core.engine import Decide, SendPhase, StartContinuation
+from coordination.transactions.core.state_machines import LocalState, ModelBranch
+from coordination.transactions.core.types import (
+    ActualOutcome,
+    BranchSnapshot,
     Form,
     Mode,
     Outcome,
@@ -15,209 +15,251 @@ from coordination.transactions.types import (
     Protocol,
     Vote,
 )
-from coordination.verification.simulation.chance import Chance
-from coordination.verification.simulation.engine.answering import Claimed, Steps
-from coordination.verification.simulation.engine.book import YES, Book, Facts
-from coordination.verification.simulation.engine.branch import Branch, Busy
-from coordination.verification.simulation.engine.coordinating import Coordinating
-from coordination.verification.simulation.engine.kinds import Kind, Shape
-from coordination.verification.simulation.engine.rows import View
+from coordination.verification.simulation.engine.branch import BranchLocked, SimulatedBranch
+from coordination.verification.simulation.engine.branch_executor import ClaimedBranch, Steps
+from coordination.verification.simulation.engine.coordinator import SimulatedCoordinator
+from coordination.verification.simulation.engine.coordinator_database import RowSnapshot
+from coordination.verification.simulation.engine.transaction_shapes import (
+    BranchKind,
+    TransactionShape,
+)
+from coordination.verification.simulation.engine.transition_cache import (
+    YES,
+    RowFacts,
+    TransitionCache,
+)
 from coordination.verification.simulation.engine.world import EngineWorld
 from coordination.verification.simulation.faults import FaultKind
-from coordination.verification.simulation.processes import Lost, Process
-from coordination.verification.simulation.protocols.two_phase import TwoPhase
+from coordination.verification.simulation.processes import ConnectionBroken, SimulatedProcess
+from coordination.verification.simulation.protocols.two_phase import TwoPhaseAdapter
+from coordination.verification.simulation.rng import SeededRandom
 
 IN_FAVOUR = (Vote.YES, Vote.READ_ONLY)
 
 
-def step(*after: int, form: Form = Form.PREPARE) -> Kind:
-    """A step that comes after others."""
-    return Kind(Mode.SAGA, form, after)
+def step(*after: int, form: Form = Form.PREPARE) -> BranchKind:
+    """Return a saga step that runs after the steps with these sequence numbers."""
+    return BranchKind(Mode.SAGA, form, after)
 
 
 SHAPES = (
-    Shape((step(), step(1))),
-    Shape((step(), step(1), step(2))),
-    Shape((step(), step(), step(1, 2))),
-    Shape((step(), step(1), step(1))),
-    Shape((step(), step(1, form=Form.PIVOT), step(2, form=Form.FORWARD))),
-    Shape((step(), step(1, form=Form.PIVOT))),
-    Shape((step(form=Form.PIVOT), step(1, form=Form.FORWARD), step(2, form=Form.FORWARD))),
+    TransactionShape((step(), step(1))),
+    TransactionShape((step(), step(1), step(2))),
+    TransactionShape((step(), step(), step(1, 2))),
+    TransactionShape((step(), step(1), step(1))),
+    TransactionShape((step(), step(1, form=Form.PIVOT), step(2, form=Form.FORWARD))),
+    TransactionShape((step(), step(1, form=Form.PIVOT))),
+    TransactionShape(
+        (step(form=Form.PIVOT), step(1, form=Form.FORWARD), step(2, form=Form.FORWARD))
+    ),
 )
 
 
-class Step(Branch):
-    """A step in its own database: what it has done is seen until it is compensated."""
+class SimulatedSagaStep(SimulatedBranch):
+    """A saga step in its own database. Its work is visible until it is compensated."""
 
-    __slots__ = ("undone",)
+    __slots__ = ("compensations",)
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
-        self.undone = 0
+        self.compensations = 0
 
     @property
-    def alone(self) -> bool:
-        """A pivot's no may only be said once nothing can have been done."""
+    def commits_alone(self) -> bool:
+        """Whether this step is the pivot, whose commit decides the saga.
+
+        A pivot can only vote no once it is certain that its action did not run.
+        """
         return self.kind.form is Form.PIVOT
 
-    def keep(self, body: Vote) -> str:
-        """Act, with the barrier."""
+    def prepare_in_session(self, body: Vote) -> str:
+        """Run the step's action and record that it ran, in one commit. Return the step's vote."""
         was = self.local
-        ballot = super().keep(Vote.YES if body is Vote.READ_ONLY else body)
-        if ballot == YES and was is Local.IDLE:
+        ballot = super().prepare_in_session(Vote.YES if body is Vote.READ_ONLY else body)
+        if ballot == YES and was is LocalState.IDLE:
             self._count(1)
         return ballot
 
-    def act(self) -> Actual:
-        """What comes behind the pivot: do it, and be ended. Raises Lost."""
-        if self.local is Local.IDLE:
-            self.require_session()
-            self._to(self.rules.finish(self.kind, Local.IDLE, Outcome.COMMITTED)[0])
-            self._count(1)
-        return Actual.COMMITTED
+    def act(self) -> ActualOutcome:
+        """Run the action of a saga step that comes after the pivot, once the saga has committed.
 
-    def _end(self, outcome: Outcome) -> Actual:
-        undoes = self.local is Local.DONE and outcome is Outcome.ABORTED
-        actual = super()._end(outcome)
-        if undoes and self.local is Local.TOMBSTONE:
-            self.undone += 1
+        The step needs no separate commit, so the result is always COMMITTED. Raises
+        ConnectionBroken.
+        """
+        if self.local is LocalState.IDLE:
+            self.require_session()
+            self._set_state(self.rules.finish(self.kind, LocalState.IDLE, Outcome.COMMITTED)[0])
+            self._count(1)
+        return ActualOutcome.COMMITTED
+
+    def _finish(self, outcome: Outcome) -> ActualOutcome:
+        undoes = self.local is LocalState.DONE and outcome is Outcome.ABORTED
+        actual = super()._finish(outcome)
+        if undoes and self.local is LocalState.TOMBSTONE:
+            self.compensations += 1
             self._count(-1)
         return actual
 
     def _count(self, change: int) -> None:
         self.applied += change
         if self.applied not in (0, 1):
-            self.fault = f"its work is there {self.applied} times"
-        self._to(self.local)
-        self.signature += 128 * min(self.undone, 2)
+            self.violation = f"the step's work was applied {self.applied} times"
+        self._set_state(self.local)
+        self.state_code += 128 * min(self.compensations, 2)
 
 
-class Stepping(Coordinating):
-    """A process takes a saga as far as it can: after `stepping.py`."""
+class SagaCoordinator(SimulatedCoordinator):
+    """Advances a saga as far as one process can. This models the saga runner."""
 
-    ends_overtaken = False
+    finishes_on_late_prepare = False
 
-    def run_inline(self, process: Process, works: Sequence[Claimed]) -> Steps:
-        """The caller's own steps, in their order."""
-        mine = {work.branch.seq for work in works}
-        yield from self._go_on(process, mine, set(), afresh=True)
-        return (yield from self.asked("tx.standing", self.rows.standing)), False
+    def run_inline(self, process: SimulatedProcess, works: Sequence[ClaimedBranch]) -> Steps:
+        """Run, in order, the saga steps that execute in the caller's process instead of on a
+        worker.
+        """
+        local_seqs = {work.branch.seq for work in works}
+        yield from self._run_until_blocked(process, local_seqs, set(), rescan=True)
+        return (yield from self.execute("tx.outcome", self.rows.read_outcome)), False
 
-    def send_first(self, process: Process, seqs: Sequence[int], deadline_us: int) -> None:
-        """Ask for the steps that come after nothing."""
+    def send_first(self, process: SimulatedProcess, seqs: Sequence[int], deadline_us: int) -> None:
+        """Send prepare messages for the steps that have no predecessor."""
         first = [seq for seq in seqs if not self.branches[seq - 1].kind.after]
         super().send_first(process, first, deadline_us)
 
-    def prepare_here(self, process: Process, works: Sequence[Claimed], node: str) -> Steps:
-        """Steps that a message asks for, and those that they make possible."""
-        changed, afresh = yield from self._acted(process, works)
-        if changed or afresh:
-            yield from self._go_on(process, self._of(node), changed, afresh=afresh)
+    def prepare_here(
+        self, process: SimulatedProcess, works: Sequence[ClaimedBranch], node: str
+    ) -> Steps:
+        """Run the saga steps that a message names, and then the steps that were waiting for
+        them.
+        """
+        changed, rescan = yield from self._run_actions(process, works)
+        if changed or rescan:
+            yield from self._run_until_blocked(
+                process, self._steps_of(node), changed, rescan=rescan
+            )
 
     def finish_here(
-        self, process: Process, seqs: Sequence[int], outcome: Outcome, node: str
+        self, process: SimulatedProcess, seqs: Sequence[int], outcome: Outcome, node: str
     ) -> Steps:
-        """Steps to end, and those whose turn comes then."""
-        changed = yield from self._ended(seqs, outcome)
+        """Finish the saga steps that a message names, and then the steps that were waiting for
+        them.
+        """
+        changed = yield from self._finish_steps(seqs, outcome)
         if changed:
-            yield from self._go_on(process, self._of(node), changed, afresh=False)
+            yield from self._run_until_blocked(process, self._steps_of(node), changed, rescan=False)
 
-    def _of(self, node: str) -> set[int]:
+    def _steps_of(self, node: str) -> set[int]:
         return {seq for seq, other in enumerate(self.nodes, 1) if other == node}
 
-    def _go_on(
-        self, process: Process, mine: Collection[int], changed: set[int], *, afresh: bool
+    def _run_until_blocked(
+        self,
+        process: SimulatedProcess,
+        local_seqs: Collection[int],
+        changed: set[int],
+        *,
+        rescan: bool,
     ) -> Steps:
-        taken: set[Send] = set()
-        while changed or afresh:
-            view: View | None = yield from self.asked("tx.snapshot", self.rows.snapshot)
+        dispatched: set[SendPhase] = set()
+        while changed or rescan:
+            view: RowSnapshot | None = yield from self.execute("tx.snapshot", self.rows.snapshot)
             if view is None:
                 return
-            sends: list[Send] = []
+            sends: list[SendPhase] = []
             decide: Decide | None = None
             for effect in view.effects:
                 if isinstance(effect, Decide):
                     decide = effect
-                elif isinstance(effect, Continue):
+                elif isinstance(effect, StartContinuation):
                     yield from self._continue()
-                elif effect not in taken and (afresh or self._beside(effect, changed)):
+                elif effect not in dispatched and (rescan or self._is_affected(effect, changed)):
                     sends.append(effect)
-            changed, afresh = set(), False
+            changed, rescan = set(), False
             if decide is not None:
-                standing = yield from self.decide(process, decide.outcome)
-                afresh = standing is not None and standing[0] is not None
+                decision = yield from self.decide(process, decide.outcome)
+                rescan = decision is not None and decision[0] is not None
                 continue
-            taken.update(sends)
-            changed, afresh = yield from self._took(process, mine, sends, view)
+            dispatched.update(sends)
+            changed, rescan = yield from self._dispatch(process, local_seqs, sends, view)
 
-    def _took(
-        self, process: Process, mine: Collection[int], sends: Sequence[Send], view: View
+    def _dispatch(
+        self,
+        process: SimulatedProcess,
+        local_seqs: Collection[int],
+        sends: Sequence[SendPhase],
+        view: RowSnapshot,
     ) -> Steps:
-        here = [send.seq for send in sends if send.seq in mine]
-        others = [(send.phase, send.seq) for send in sends if send.seq not in mine]
+        here = [send.seq for send in sends if send.seq in local_seqs]
+        others = [(send.phase, send.seq) for send in sends if send.seq not in local_seqs]
         self._send(process, others, (view.facts.outcome, view.left_us))
         if not here:
             return set(), False
-        claimed = yield from self.asked("branch.claim", self.rows.claim, tuple(here))
+        claimed = yield from self.execute("branch.claim", self.rows.claim, tuple(here))
         facts, left_us, attempts = claimed
         if sends[0].phase is Phase.PREPARE:
             works = [
-                Claimed(self.branches[seq - 1], left_us, attempts[seq], self.sim.now_us)
+                ClaimedBranch(self.branches[seq - 1], left_us, attempts[seq], self.sim.now_us)
                 for seq in here
                 if facts.votes[seq - 1] is None and facts.outcome is None
             ]
-            return (yield from self._acted(process, works))
+            return (yield from self._run_actions(process, works))
         if facts.outcome is None:
             return set(), False
-        unended = [seq for seq in here if facts.actuals[seq - 1] is None]
-        return (yield from self._ended(unended, facts.outcome)), False
+        unfinished = [seq for seq in here if facts.actuals[seq - 1] is None]
+        return (yield from self._finish_steps(unfinished, facts.outcome)), False
 
-    def _acted(self, process: Process, works: Sequence[Claimed]) -> Steps:
+    def _run_actions(self, process: SimulatedProcess, works: Sequence[ClaimedBranch]) -> Steps:
         if not works:
             return set(), False
         try:
-            ballots, standing = yield from self.vote(process, works)
-        except (Busy, Lost):
+            ballots, decision = yield from self.vote(process, works)
+        except (BranchLocked, ConnectionBroken):
             return set(), False
-        decided = standing is not None and standing[1]
+        decided = decision is not None and decision[1]
         return {seq for seq, _ in ballots}, decided
 
-    def _ended(self, seqs: Sequence[int], outcome: Outcome) -> Steps:
+    def _finish_steps(self, seqs: Sequence[int], outcome: Outcome) -> Steps:
         if not seqs:
             return set()
-        yield from self.conclude(seqs, outcome)
+        yield from self.finish_branches(seqs, outcome)
         return set(seqs)
 
-    def _beside(self, send: Send, changed: Collection[int]) -> bool:
+    def _is_affected(self, send: SendPhase, changed: Collection[int]) -> bool:
         kinds = [branch.kind for branch in self.branches]
         if send.seq in changed or any(before in changed for before in kinds[send.seq - 1].after):
             return True
         return any(send.seq in kinds[other - 1].after for other in changed)
 
-    def end_alone(self, branch: Branch, outcome: Outcome) -> Steps:
-        """As of any branch; behind the pivot it is done now. Raises Busy or Lost."""
+    def finish_locally(self, branch: SimulatedBranch, outcome: Outcome) -> Steps:
+        """Finish one saga step in this process, according to the saga's outcome.
+
+        If the saga committed and the step comes after the pivot, the step's action runs only now.
+        Raises BranchLocked or ConnectionBroken.
+        """
         forward = branch.kind.form is Form.FORWARD and outcome is Outcome.COMMITTED
         if not forward:
-            return (yield from super().end_alone(branch, outcome))
-        assert isinstance(branch, Step)
-        yield (branch.place, "branch.enter", branch.enter, ())
-        yield 1 + self.sim.chance.below(3_000)
-        return (yield (branch.place, "branch.finish", branch.act, ()))
+            return (yield from super().finish_locally(branch, outcome))
+        assert isinstance(branch, SimulatedSagaStep)
+        yield (branch.server, "branch.enter", branch.enter, ())
+        yield 1 + self.sim.rng.below(3_000)
+        return (yield (branch.server, "branch.finish", branch.act, ()))
 
 
-class SagaBook(Book):
-    """Rows of a saga, with their order. A vote has others begin, so it has to stay."""
+class SagaTransitionCache(TransitionCache):
+    """The `TransitionCache` for sagas, in which every vote is flushed to disk.
+
+    A step's vote must be durable because it allows later steps to start.
+    """
 
     flushes_votes = True
 
-    def branch_row(self, kind: Kind) -> BranchRow:
-        """A branch's row as `begin` writes it."""
-        return BranchRow(form=kind.form, mode=kind.mode, after=kind.after)
+    def branch_row(self, kind: BranchKind) -> ModelBranch:
+        """Return a branch's row as it is when the transaction begins."""
+        return ModelBranch(form=kind.form, mode=kind.mode, after=kind.after)
 
-    def branch_state(self, seq: int, facts: Facts, *, due: bool) -> BranchState:
-        """A branch as the engine sees it."""
+    def branch_state(self, seq: int, facts: RowFacts, *, due: bool) -> BranchSnapshot:
+        """Return a branch as the engine sees it."""
         kind = self.kinds[seq - 1]
-        return BranchState(
+        return BranchSnapshot(
             seq=seq,
             participant="",
             node="",
@@ -232,80 +274,90 @@ class SagaBook(Book):
 
 
 class SagaWorld(EngineWorld):
-    """One saga."""
+    """One simulated saga, with its databases and processes."""
 
-    coordinating = Stepping
-    branch = Step
+    coordinator_class = SagaCoordinator
+    branch_class = SimulatedSagaStep
 
-    def _draw_work(self, chance: Chance) -> None:
-        super()._draw_work(chance)
+    def _draw_work(self, rng: SeededRandom) -> None:
+        super()._draw_work(rng)
         for branch in self.branches:
-            branch.signed = False
+            branch.has_after_commit_task = False
             if branch.kind.form is Form.FORWARD:
-                branch.body, branch.refuses = Vote.YES, 0
+                branch.body, branch.no_vote_percent = Vote.YES, 0
 
-    def look(self, facts: Facts | None) -> str | None:
-        """The first promise that a state breaks."""
-        return _broken_in(facts, [b for b in self.branches if isinstance(b, Step)])
+    def check_state(self, facts: RowFacts | None) -> str | None:
+        """Return the first invariant that a state violates."""
+        return _saga_violation(
+            facts, [b for b in self.branches if isinstance(b, SimulatedSagaStep)]
+        )
 
 
-def _broken_in(facts: Facts | None, steps: Sequence[Step]) -> str | None:
+def _saga_violation(facts: RowFacts | None, steps: Sequence[SimulatedSagaStep]) -> str | None:
     if facts is None:
-        acted = [step for step in steps if step.local is not Local.IDLE]
-        return f"{acted[0].where} acted before the rows are durable" if acted else None
+        acted = [step for step in steps if step.local is not LocalState.IDLE]
+        return (
+            f"{acted[0].label} ran its action before the coordinator's rows are durable"
+            if acted
+            else None
+        )
     voting = [facts.votes[s.seq - 1] for s in steps if s.kind.form is not Form.FORWARD]
     if facts.outcome is Outcome.COMMITTED and any(vote not in IN_FAVOUR for vote in voting):
-        return "committed without every vote"
+        return "the saga committed without every vote"
     for each in steps:
-        fault = each.fault or _differs(each, facts) or _out_of_order(each, facts, steps)
-        if fault is not None:
-            return f"{each.where}: {fault}"
+        violation = (
+            each.violation or _row_mismatch(each, facts) or _order_violation(each, facts, steps)
+        )
+        if violation is not None:
+            return f"{each.label}: {violation}"
     return None
 
 
-def _differs(each: Step, facts: Facts) -> str | None:
-    """How a step differs from what the rows say of it."""
+def _row_mismatch(each: SimulatedSagaStep, facts: RowFacts) -> str | None:
+    """Describe how a step's real state contradicts the coordinator's record, or return None."""
     vote, actual = facts.votes[each.seq - 1], facts.actuals[each.seq - 1]
-    done = each.local is Local.DONE
+    done = each.local is LocalState.DONE
     if actual is not None and actual.heuristic:
-        return f"ended {actual} without anybody's interference"
+        return f"the step finished as {actual} without manual intervention"
     if vote is Vote.YES and facts.outcome is not Outcome.ABORTED and not done:
-        return "voted yes and has not acted"
-    if actual is Actual.COMMITTED and not done:
-        return f"it is recorded as committed, and is {each.local}"
-    if actual is Actual.ABORTED and done:
-        return "it is recorded as aborted, and its action stands"
-    if each.undone and facts.outcome is not Outcome.ABORTED:
-        return "compensated though it is not aborted"
+        return "the step voted yes but has not run its action"
+    if actual is ActualOutcome.COMMITTED and not done:
+        return f"the step is recorded as committed, but is {each.local}"
+    if actual is ActualOutcome.ABORTED and done:
+        return "the step is recorded as aborted, but its action was not compensated"
+    if each.compensations and facts.outcome is not Outcome.ABORTED:
+        return "the step was compensated although the saga is not aborted"
     return None
 
 
-def _out_of_order(each: Step, facts: Facts, steps: Sequence[Step]) -> str | None:
-    """Whether a step was done before its time, or undone before what came after it."""
-    done, form = each.local is Local.DONE, each.kind.form
+def _order_violation(
+    each: SimulatedSagaStep, facts: RowFacts, steps: Sequence[SimulatedSagaStep]
+) -> str | None:
+    """Return how a step ran or was compensated out of order, or None."""
+    done, form = each.local is LocalState.DONE, each.kind.form
     before = [steps[seq - 1] for seq in each.kind.after]
     if form is Form.PIVOT and done and facts.outcome is Outcome.ABORTED:
-        return "aborted though the pivot has acted"
-    # By the databases: the record of an end may be lost with the power, and is made again.
-    undone = any(other.local is not Local.DONE for other in before)
+        return "the saga aborted although its deciding step (the pivot) has run"
+    # Check the databases instead of the rows, because a crash can lose a recorded result.
+    undone = any(other.local is not LocalState.DONE for other in before)
     if form is Form.FORWARD and done and (facts.outcome is not Outcome.COMMITTED or undone):
-        return "done before its time"
+        return "a step that follows the pivot ran too early"
     votes = [facts.votes[other.seq - 1] for other in before]
     if form is not Form.FORWARD and done and any(vote not in IN_FAVOUR for vote in votes):
-        return "it has acted before all had voted that it comes after"
-    behind = [other for other in steps if each.seq in other.kind.after]
-    if each.undone and any(other.local is Local.DONE for other in behind):
-        return "compensated before what came after it"
+        return "the step's action ran before its predecessors had voted"
+    successors = [other for other in steps if each.seq in other.kind.after]
+    if each.compensations and any(other.local is LocalState.DONE for other in successors):
+        return "the step was compensated before its successors"
     return None
 
 
-class Saga(TwoPhase):
-    """Adapter of `saga`."""
+class SagaAdapter(TwoPhaseAdapter):
+    """The adapter for `saga`."""
 
     name = "saga"
     protocol = Protocol.SAGA
-    book = SagaBook
-    world = SagaWorld
-    own_shapes = SHAPES
-    # There is nothing prepared that a stranger could end.
+    cache_class = SagaTransitionCache
+    world_class = SagaWorld
+    default_shapes = SHAPES
+    # No branch is prepared, so an operator has nothing to finish manually.
     impossible = frozenset({FaultKind.FOREIGN_ENDING})

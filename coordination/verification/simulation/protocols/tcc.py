@@ -1,24 +1,27 @@
-"""TCC: branches that reserve, then confirm or cancel, with nothing prepared beside them."""
+"""TCC: every branch reserves, and then confirms or cancels. There are no xa branches."""
 
-from coordination.transactions.types import Mode
-from coordination.verification.simulation.engine.kinds import Kind, Shape
+from coordination.transactions.core.types import Mode
+from coordination.verification.simulation.engine.transaction_shapes import (
+    BranchKind,
+    TransactionShape,
+)
 from coordination.verification.simulation.faults import FaultKind
-from coordination.verification.simulation.protocols.two_phase import TwoPhase
+from coordination.verification.simulation.protocols.two_phase import TwoPhaseAdapter
 
-TCC = Kind(Mode.TCC)
+TCC = BranchKind(Mode.TCC)
 SHAPES = (
-    Shape((TCC,)),
-    Shape((TCC, TCC)),
-    Shape((TCC, TCC), inline=True),
-    Shape((TCC, TCC, TCC)),
-    Shape((TCC, TCC, TCC), inline=True),
+    TransactionShape((TCC,)),
+    TransactionShape((TCC, TCC)),
+    TransactionShape((TCC, TCC), inline=True),
+    TransactionShape((TCC, TCC, TCC)),
+    TransactionShape((TCC, TCC, TCC), inline=True),
 )
 
 
-class Tcc(TwoPhase):
-    """Adapter of `2pc` where every branch is of mode `tcc`."""
+class TccAdapter(TwoPhaseAdapter):
+    """The adapter for `tcc`, which is `2pc` with only tcc branches."""
 
     name = "tcc"
-    own_shapes = SHAPES
-    # There is nothing prepared that a stranger could end.
+    default_shapes = SHAPES
+    # No branch is prepared, so an operator has nothing to finish manually.
     impossible = frozenset({FaultKind.FOREIGN_ENDING})

@@ -1,193 +1,239 @@
-"""Three-phase commit that finishes through the register: `3pc` of the engine."""
+"""Concord's `3pc`: three-phase commit that decides through the outcome register."""
 
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Any
 
-from coordination.transactions import machine
-from coordination.transactions.engine import Continue, Decide
-from coordination.transactions.machine import Row
-from coordination.transactions.types import Ballot, Mode, Outcome, Phase, Protocol, Snapshot
-from coordination.verification.simulation.engine.answering import Steps
-from coordination.verification.simulation.engine.book import BALLOTS, Book
-from coordination.verification.simulation.engine.branch import Branch
-from coordination.verification.simulation.engine.coordinating import Coordinating, Standing
-from coordination.verification.simulation.engine.kinds import Shape
-from coordination.verification.simulation.engine.rows import Rows, View
-from coordination.verification.simulation.engine.rules import Rules
+from coordination.transactions.core import state_machines
+from coordination.transactions.core.engine import Decide, StartContinuation
+from coordination.transactions.core.state_machines import ModelTransaction
+from coordination.transactions.core.types import (
+    BranchBallot,
+    Mode,
+    Outcome,
+    Phase,
+    Protocol,
+    TransactionSnapshot,
+)
+from coordination.verification.simulation.engine.branch import SimulatedBranch
+from coordination.verification.simulation.engine.branch_executor import Steps
+from coordination.verification.simulation.engine.coordinator import Decision, SimulatedCoordinator
+from coordination.verification.simulation.engine.coordinator_database import (
+    CoordinatorDatabase,
+    RowSnapshot,
+)
+from coordination.verification.simulation.engine.rules import EngineRules
+from coordination.verification.simulation.engine.transaction_shapes import TransactionShape
+from coordination.verification.simulation.engine.transition_cache import BALLOTS, TransitionCache
 from coordination.verification.simulation.engine.world import EngineWorld
-from coordination.verification.simulation.processes import Lost, Process
-from coordination.verification.simulation.protocols.two_phase import TCC, XA, TwoPhase
+from coordination.verification.simulation.processes import ConnectionBroken, SimulatedProcess
+from coordination.verification.simulation.protocols.two_phase import TCC, XA, TwoPhaseAdapter
 
-SHAPES = (Shape((XA, XA)), Shape((XA, TCC)), Shape((XA, XA, XA)), Shape((TCC, TCC)))
-NOTED = 16
-"""Where the bits of the branches that are pre-committed begin, among those that are due."""
+SHAPES = (
+    TransactionShape((XA, XA)),
+    TransactionShape((XA, TCC)),
+    TransactionShape((XA, XA, XA)),
+    TransactionShape((TCC, TCC)),
+)
+PRECOMMIT_SHIFT = 16
+"""The bit position at which the branches' pre-commit flags start in the `due` mask of
+`TransitionCache.effects`.
+
+The lower bits mark the branches whose retry delay has passed.
+"""
 
 
-class ThreePhaseRules(Rules):
-    """Votes do not commit by themselves: everybody is told of them first (`concord_vote`)."""
+class ThreePhaseRules(EngineRules):
+    """The rules of three-phase commit: yes votes alone do not commit the transaction.
 
-    def record_votes(self, row: Row, ballots: tuple[Ballot, ...]) -> Row:
-        """As the reference, but for the commit."""
-        after = machine.record_votes(row, ballots)
+    All branches must be pre-committed first, as in the SQL function `concord_vote`.
+    """
+
+    def record_votes(
+        self, row: ModelTransaction, ballots: tuple[BranchBallot, ...]
+    ) -> ModelTransaction:
+        """Record the votes as two-phase commit does, but leave the outcome open if all are yes."""
+        after = state_machines.record_votes(row, ballots)
         if row.outcome is None and after.outcome is Outcome.COMMITTED:
             return replace(after, outcome=None)
         return after
 
 
-class ThreePhaseBook(Book):
-    """Rows that say which branches are pre-committed."""
+class ThreePhaseTransitionCache(TransitionCache):
+    """A transition cache whose snapshots also show which branches are pre-committed."""
 
-    def snapshot(self, row: int, *, expired: bool, continue_due: bool, due: int) -> Snapshot:
-        """The rows as the engine has them."""
-        found = super().snapshot(row, expired=expired, continue_due=continue_due, due=due)
+    def snapshot(
+        self, row: int, *, expired: bool, continue_due: bool, due: int
+    ) -> TransactionSnapshot:
+        """Return the snapshot that the engine reads."""
+        snapshot = super().snapshot(row, expired=expired, continue_due=continue_due, due=due)
         branches = tuple(
             [
-                replace(branch, precommitted=bool(due >> (NOTED + branch.seq) & 1))
-                for branch in found.branches
+                replace(branch, precommitted=bool(due >> (PRECOMMIT_SHIFT + branch.seq) & 1))
+                for branch in snapshot.branches
             ]
         )
-        return replace(found, branches=branches)
+        return replace(snapshot, branches=branches)
 
 
-class NotedRows(Rows):
-    """`noted` are the branches that know of all votes, as bits; a power cut may take it back."""
+class ThreePhaseDatabase(CoordinatorDatabase):
+    """A simulated coordinator's database that also records which branches have pre-committed.
 
-    noted = 0
+    A crash of the database loses that record.
+    """
+
+    precommit_mask = 0
 
     def precommitted(self, seqs: tuple[int, ...]) -> Outcome | None:
-        """Record that participants know that every vote is yes; the register."""
+        """Record that these branches are pre-committed, and return the outcome."""
         if self.row >= 0 and self.outcome is None and not self.facts.pending:
             for seq in seqs:
-                self.noted |= 1 << seq
+                self.precommit_mask |= 1 << seq
             self._unflushed()
         return self.outcome
 
-    def snapshot(self) -> View | None:
-        """What the engine wants now."""
+    def snapshot(self) -> RowSnapshot | None:
+        """Return the transaction's state and the engine's next actions, or None if it has no
+        rows.
+        """
         view = super().snapshot()
         if view is None:
             return None
-        due = sum(1 << seq for seq in range(1, len(self.book.kinds) + 1) if self._due(seq))
-        effects = self.book.effects(
+        due = sum(1 << seq for seq in range(1, len(self.cache.kinds) + 1) if self._due(seq))
+        effects = self.cache.effects(
             self.row,
             expired=view.left_us <= 0,
             continue_due=self.continue_due,
-            due=due | self.noted << NOTED,
+            due=due | self.precommit_mask << PRECOMMIT_SHIFT,
         )
         return replace(view, effects=effects)
 
     def _due(self, seq: int) -> bool:
         return self._retry_at_us[seq] <= self.now_us
 
-    def _lose(self) -> None:
-        super()._lose()
-        self.noted = 0
+    def _lose_unflushed(self) -> None:
+        super()._lose_unflushed()
+        self.precommit_mask = 0
 
 
-class Noted(Branch):
-    """A branch that can note, in its own database, that every vote is yes."""
+class ThreePhaseBranch(SimulatedBranch):
+    """A branch that can record in its own database that all votes are yes."""
 
-    __slots__ = ("noted",)
+    __slots__ = ("is_precommitted",)
 
     def __init__(self, *args: Any) -> None:
         super().__init__(*args)
-        self.noted = False
+        self.is_precommitted = False
 
-    def note(self) -> None:
-        """Note it."""
-        self.noted = True
+    def precommit(self) -> None:
+        """Mark this branch as pre-committed: it now knows that all branches voted yes."""
+        self.is_precommitted = True
 
 
-class Telling(Coordinating):
-    """Tells participants of the votes before the outcome is asked for: after `runner.py`."""
+class ThreePhaseCoordinator(SimulatedCoordinator):
+    """A coordinator that pre-commits every branch before it proposes the outcome."""
 
-    rows: NotedRows
+    rows: ThreePhaseDatabase
 
-    def advance(self, process: Process, *, skip: Collection[int] = (), here: str = "") -> Steps:
-        """Do what is next."""
-        view: View | None = yield from self.asked("tx.snapshot", self.rows.snapshot)
+    def advance(
+        self, process: SimulatedProcess, *, skip: Collection[int] = (), here: str = ""
+    ) -> Steps:
+        """Ask the transaction engine what to do next, and do it, including pre-commits."""
+        view: RowSnapshot | None = yield from self.execute("tx.snapshot", self.rows.snapshot)
         if view is None:
             return
         outcome = view.facts.outcome
-        ending: list[int] = []
-        telling: list[int] = []
-        sending: list[tuple[Phase, int]] = []
+        to_finish: list[int] = []
+        to_precommit: list[int] = []
+        to_send: list[tuple[Phase, int]] = []
         for effect in view.effects:
             if isinstance(effect, Decide):
-                standing = yield from self.decide(process, effect.outcome)
-                if standing is not None and standing[0] is not None:
+                decision = yield from self.decide(process, effect.outcome)
+                if decision is not None and decision[0] is not None:
                     yield from self.advance(process, skip=skip, here=here)
                 return
-            if isinstance(effect, Continue):
+            if isinstance(effect, StartContinuation):
                 yield from self._continue()
-            elif effect.phase is Phase.PRECOMMIT and self._ours(process, effect.seq):
-                telling.append(effect.seq)
+            elif effect.phase is Phase.PRECOMMIT and self._is_local(process, effect.seq):
+                to_precommit.append(effect.seq)
             elif effect.phase is Phase.PRECOMMIT or effect.seq not in skip:
-                ours = here == self.nodes[effect.seq - 1]
+                is_local = here == self.nodes[effect.seq - 1]
                 xa = self.branches[effect.seq - 1].kind.mode is Mode.XA
-                if effect.phase is Phase.FINISH and ours and xa:
-                    ending.append(effect.seq)
+                if effect.phase is Phase.FINISH and is_local and xa:
+                    to_finish.append(effect.seq)
                 else:
-                    sending.append((effect.phase, effect.seq))
-        self._send(process, sending, (outcome, view.left_us))
-        if ending and outcome is not None:
-            yield from self.conclude(ending, outcome)
-        if telling and (yield from self._told_all(telling)):
+                    to_send.append((effect.phase, effect.seq))
+        self._send(process, to_send, (outcome, view.left_us))
+        if to_finish and outcome is not None:
+            yield from self.finish_branches(to_finish, outcome)
+        if to_precommit and (yield from self._precommit(to_precommit)):
             yield from self.advance(process, skip=skip, here=here)
 
-    def _ours(self, process: Process, seq: int) -> bool:
-        """Whether the process is of the branch's node; callers and sweepers are of node a."""
+    def _is_local(self, process: SimulatedProcess, seq: int) -> bool:
+        """Return whether the process belongs to the service (node) that runs the branch.
+
+        Callers and sweepers belong to node "a".
+        """
         node = process.name[-2] if process.name[-1].isdigit() and process.name[-2] in "ab" else "a"
         return self.nodes[seq - 1] == node
 
-    def _told_all(self, seqs: Sequence[int]) -> Steps:
-        known: list[int] = []
+    def _precommit(self, seqs: Sequence[int]) -> Steps:
+        precommitted: list[int] = []
         for seq in seqs:
             branch = self.branches[seq - 1]
-            assert isinstance(branch, Noted)
+            assert isinstance(branch, ThreePhaseBranch)
             try:
-                yield (branch.place, "branch.precommit", branch.note, ())
-            except Lost:
+                yield (branch.server, "branch.precommit", branch.precommit, ())
+            except ConnectionBroken:
                 continue
-            known.append(seq)
-        if not known:
+            precommitted.append(seq)
+        if not precommitted:
             return False
-        yield from self.asked("tx.precommitted", self.rows.precommitted, tuple(known))
+        yield from self.execute("tx.precommitted", self.rows.precommitted, tuple(precommitted))
         return True
 
-    def tell_here(self, process: Process, phase: Phase, seqs: Sequence[int], node: str) -> Steps:
-        """Note that every vote is yes, and go on."""
-        if phase is Phase.PRECOMMIT and (yield from self._told_all(seqs)):
+    def precommit_here(
+        self, process: SimulatedProcess, phase: Phase, seqs: Sequence[int], node: str
+    ) -> Steps:
+        """Pre-commit the branches, then advance the transaction."""
+        if phase is Phase.PRECOMMIT and (yield from self._precommit(seqs)):
             yield from self.advance(process, here=node)
 
-    def follow(
-        self, process: Process, ballots: Sequence[tuple[int, str]], standing: Standing, here: str
+    def after_votes(
+        self,
+        process: SimulatedProcess,
+        ballots: Sequence[tuple[int, str]],
+        decision: Decision,
+        here: str,
     ) -> Steps:
-        """Before the decision: tell of the votes; after it, end one's own."""
-        if standing is not None and standing[0] is None:
+        """Continue the transaction after this process has recorded its branches' votes.
+
+        If the transaction is still undecided, first advance it, which pre-commits the branches once
+        all have voted yes. If it is then decided, commit or roll back this process's own branches.
+        """
+        if decision is not None and decision[0] is None:
             own = [seq for seq, ballot in ballots if BALLOTS[ballot][1] is None]
             yield from self.advance(process, skip=own, here=here)
-            standing = ((yield from self.asked("tx.standing", self.rows.standing)), False)
-        yield from super().follow(process, ballots, standing, here)
+            decision = ((yield from self.execute("tx.outcome", self.rows.read_outcome)), False)
+        yield from super().after_votes(process, ballots, decision, here)
 
 
 class ThreePhaseWorld(EngineWorld):
-    """One transaction in three phases."""
+    """One three-phase transaction."""
 
     phases = tuple(Phase)
 
-    coordinating = Telling
-    branch = Noted
-    keeping = NotedRows
+    coordinator_class = ThreePhaseCoordinator
+    branch_class = ThreePhaseBranch
+    database_class = ThreePhaseDatabase
 
 
-class ThreePhase(TwoPhase):
-    """Adapter of `3pc`."""
+class ThreePhaseAdapter(TwoPhaseAdapter):
+    """The adapter for `3pc`."""
 
     name = "3pc"
     protocol = Protocol.THREE_PHASE
-    book = ThreePhaseBook
-    world = ThreePhaseWorld
-    own_rules = ThreePhaseRules
-    own_shapes = SHAPES
+    cache_class = ThreePhaseTransitionCache
+    world_class = ThreePhaseWorld
+    default_rules = ThreePhaseRules
+    default_shapes = SHAPES

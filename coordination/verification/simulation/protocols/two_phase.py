@@ -1,82 +1,94 @@
-"""Two-phase commit with a register, in every mix of modes and forms that it knows."""
+"""Simulated two-phase commit, in which the outcome is a write-once value.
 
-from coordination.transactions.types import Form, Mode, Protocol
-from coordination.verification.simulation.chance import Chance
-from coordination.verification.simulation.engine.book import Book
-from coordination.verification.simulation.engine.kinds import Kind, Shape
-from coordination.verification.simulation.engine.rules import Rules
+The scenarios cover every supported mix of branch modes (such as xa and tcc) and protocol roles
+(such as one-phase).
+"""
+
+from coordination.transactions.core.types import Form, Mode, Protocol
+from coordination.verification.simulation.engine.rules import EngineRules
+from coordination.verification.simulation.engine.transaction_shapes import (
+    BranchKind,
+    TransactionShape,
+)
+from coordination.verification.simulation.engine.transition_cache import TransitionCache
 from coordination.verification.simulation.engine.world import EngineWorld
-from coordination.verification.simulation.faults import PLANNED, FaultKind, Hazards
+from coordination.verification.simulation.faults import INJECTABLE, FaultKind, FaultSpace
+from coordination.verification.simulation.rng import SeededRandom
 from coordination.verification.simulation.scheduler import HOPS_US, Simulation
 
-XA, TCC = Kind(Mode.XA), Kind(Mode.TCC)
-LAST, ONE_PHASE = Kind(Mode.XA, Form.LAST), Kind(Mode.XA, Form.ONE_PHASE)
+XA, TCC = BranchKind(Mode.XA), BranchKind(Mode.TCC)
+LAST, ONE_PHASE = BranchKind(Mode.XA, Form.LAST), BranchKind(Mode.XA, Form.ONE_PHASE)
 
 SHAPES = (
-    Shape((XA, XA)),
-    Shape((XA, XA)),
-    Shape((XA, XA, XA)),
-    Shape((XA, TCC)),
-    Shape((XA, TCC)),
-    Shape((TCC, TCC)),
-    Shape((TCC, TCC), inline=True),
-    Shape((XA, LAST), inline=True),
-    Shape((XA, LAST), inline=True),
-    Shape((TCC, LAST), inline=True),
-    Shape((LAST,), inline=True),
-    Shape((ONE_PHASE,)),
+    TransactionShape((XA, XA)),
+    TransactionShape((XA, XA)),
+    TransactionShape((XA, XA, XA)),
+    TransactionShape((XA, TCC)),
+    TransactionShape((XA, TCC)),
+    TransactionShape((TCC, TCC)),
+    TransactionShape((TCC, TCC), inline=True),
+    TransactionShape((XA, LAST), inline=True),
+    TransactionShape((XA, LAST), inline=True),
+    TransactionShape((TCC, LAST), inline=True),
+    TransactionShape((LAST,), inline=True),
+    TransactionShape((ONE_PHASE,)),
 )
 
 
-class TwoPhase:
-    """Adapter of `2pc`, and of what adds to it: `protocol`, with its `book` and its `world`.
+class TwoPhaseAdapter:
+    """The simulator's adapter for `2pc`, and the base class for the protocols that extend it.
 
     Args:
-        kinds: what may fail; everything, where none is given.
-        rules: what runs, which may be a mutant's.
-        shapes: the branches of its transactions.
+        kinds: The faults to inject. The default is every kind.
+        rules: The engine's rules. Tests pass rules with a deliberate bug.
+        shapes: The combinations of branches from which each run picks its transaction.
     """
 
     name = "2pc"
     protocol = Protocol.TWO_PHASE
-    book: type[Book] = Book
-    world: type[EngineWorld] = EngineWorld
+    cache_class: type[TransitionCache] = TransitionCache
+    world_class: type[EngineWorld] = EngineWorld
     hops_us = HOPS_US
     bound_us = 60_000_000
-    """How long after the last fault, and beyond what clocks were set back, all must have ended:
-    two rounds of the longest retry."""
-    own_rules: type[Rules] = Rules
-    own_shapes: tuple[Shape, ...] = SHAPES
+    """The time after the last fault within which the simulated transaction must finish.
+
+    It is twice the longest retry delay. If a fault sets a clock back, the simulator extends the
+    limit accordingly.
+    """
+    default_rules: type[EngineRules] = EngineRules
+    default_shapes: tuple[TransactionShape, ...] = SHAPES
     impossible: frozenset[FaultKind] = frozenset()
-    """Faults that it does not know: there is nothing that could fail so."""
+    """The kinds of fault that do not apply to this protocol."""
 
     def __init__(
         self,
         kinds: tuple[FaultKind, ...] | None = None,
         *,
-        rules: Rules | None = None,
-        shapes: tuple[Shape, ...] | None = None,
+        rules: EngineRules | None = None,
+        shapes: tuple[TransactionShape, ...] | None = None,
     ) -> None:
         self.kinds = frozenset(FaultKind if kinds is None else kinds) - self.impossible
-        self.rules = rules or self.own_rules()
-        self.shapes = shapes or self.own_shapes
-        planned = PLANNED if kinds is None else kinds
+        self.rules = rules or self.default_rules()
+        self.shapes = shapes or self.default_shapes
+        planned = INJECTABLE if kinds is None else kinds
         self._planned = tuple([kind for kind in planned if kind not in self.impossible])
-        self._books: dict[tuple[Kind, ...], Book] = {}
+        self._caches: dict[tuple[BranchKind, ...], TransitionCache] = {}
 
-    def build(self, sim: Simulation, chance: Chance) -> EngineWorld:
-        """A transaction drawn from the seed."""
-        shape = chance.pick(self.shapes)
-        book = self._books.get(shape.kinds)
-        if book is None:
-            book = self._books[shape.kinds] = self.book(self.rules, shape.kinds, self.protocol)
-        return self.world(sim, chance, book, inline=shape.inline, peers=shape.peers)
+    def build(self, sim: Simulation, rng: SeededRandom) -> EngineWorld:
+        """Build a random transaction."""
+        shape = rng.pick(self.shapes)
+        cache = self._caches.get(shape.kinds)
+        if cache is None:
+            cache = self._caches[shape.kinds] = self.cache_class(
+                self.rules, shape.kinds, self.protocol
+            )
+        return self.world_class(sim, rng, cache, inline=shape.inline, peers=shape.peers)
 
-    def hazards(self, sim: Simulation) -> Hazards:
-        """What may fail in the world that was built."""
-        databases = tuple(sim.places)
+    def fault_space(self, sim: Simulation) -> FaultSpace:
+        """Return the faults that are possible in the scenario."""
+        databases = tuple(sim.servers)
         prepared = tuple([name for name in databases if name[0] == "d"]) or databases
-        return Hazards(
+        return FaultSpace(
             kinds=self._planned,
             processes=tuple(sim.processes),
             databases=databases,

@@ -1,4 +1,4 @@
-// How old the reads of a cache are, as `cache_rows.py` decides it. Pure.
+// Compute a cache's staleness state. Mirrors `dashboard/caches/rows.py`.
 export const AT = 0, HITS = 1, FETCHED = 2, ABSENT = 3, STALE = 4, BOUND = 5, LAG = 6;
 export const BUCKET_S = 10;
 
@@ -15,8 +15,11 @@ export function stateAt(row, now, limits) {
   return late > row.max_staleness * 1000 * limits.near_bound ? "near_bound" : "within";
 }
 
-// Of all reads, those that needed nobody; null without any.
+// Return the share of reads that a local copy served, or null if there were no reads.
 export function hitShare(buckets) {
   const hits = sum(buckets, HITS), reads = hits + sum(buckets, FETCHED);
   return reads ? hits / reads : null;
 }
+
+export const readsOf = (bucket) => bucket[HITS] + bucket[FETCHED];
+export const readRate = (buckets) => (sum(buckets, HITS) + sum(buckets, FETCHED)) / Math.max(1, buckets.length * BUCKET_S);

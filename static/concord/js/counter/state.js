@@ -1,4 +1,6 @@
-// How a counter stands at a moment: the same rule as `counter_rows.py`. Pure.
+// Compute a counter's state at a given time. Mirrors `dashboard/counters/rows.py`.
+import { t } from "../i18n.js";
+
 export function stateAt(row, now, { counting_ms }) {
   if (row.disputed) return "disputed";
   if (row.gap) return "unknown";
@@ -9,8 +11,8 @@ export function stateAt(row, now, { counting_ms }) {
 const BUCKET_S = 5;
 export const BUCKETS = 60;
 
-// Changes in each five seconds of the last five minutes, the oldest first; the running one is left
-// out, since it is not over.
+// Return the rate in each five-second bucket of the last five minutes, oldest first. The current
+// bucket is incomplete and is omitted.
 export function series(rates, now) {
   const end = Math.floor(now / 1000 / BUCKET_S) * BUCKET_S;
   const known = new Map(rates);
@@ -20,14 +22,15 @@ export function series(rates, now) {
   });
 }
 
-// Changes a second over the last minute.
+// Return the changes per second over the last minute.
 export function rateAt(rates, now) {
   const since = Math.floor((now - 60_000) / 1000);
   return rates.reduce((sum, [at, count]) => (at >= since ? sum + count : sum), 0) / 60;
 }
 
-// `from 0 to 100`, `from 0`, `to 100`; empty without any.
+// Format the bounds as `from 0 to 100`, `from 0` or `to 100`. Empty if unbounded.
 export function boundsOf({ minimum, maximum }, number) {
-  if (minimum === null) return maximum === null ? "" : `to ${number(maximum)}`;
-  return `from ${number(minimum)}${maximum === null ? "" : ` to ${number(maximum)}`}`;
+  if (minimum === null) return maximum === null ? "" : t("to {maximum}", { maximum: number(maximum) });
+  if (maximum === null) return t("from {minimum}", { minimum: number(minimum) });
+  return t("from {minimum} to {maximum}", { minimum: number(minimum), maximum: number(maximum) });
 }

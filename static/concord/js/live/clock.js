@@ -1,14 +1,15 @@
-// The server's clock as this page sees it, ticking once a second.
+// An estimate of the server's clock, updated once a second.
 import { signal } from "@preact/signals-core";
 import { shell } from "../boot.js";
 
 let offset = shell.server_time - Date.now();
 
-const serverNow = () => Date.now() + offset;
+export const serverNow = () => Date.now() + offset;
 export const now = signal(serverNow());
 
-// A frame that came late makes the server look slow, never fast: the largest difference is closest.
-export function learn(serverTime) {
+// Network delay can only make the server's clock seem slow, so the largest offset is the best
+// estimate.
+export function syncClock(serverTime) {
   const seen = serverTime - Date.now();
   offset = seen > offset || offset - seen > 2000 ? seen : offset - (offset - seen) * 0.05;
 }

@@ -1,28 +1,30 @@
-// A live list. Rows change in place; the order waits while somebody points at the list, has the
-// focus in it, or holds it. However fast frames come, they are taken in once a picture, and only
-// the rows of the page exist.
+// A live list. Rows are updated in place, but are not reordered while the user hovers over the
+// list, has the focus in it, has selected rows or has paused it. Frames are applied once per
+// animation frame, and only one page of rows is rendered.
 import { batch, signal } from "@preact/signals-core";
 import { data, shell } from "../boot.js";
 import { capped, number } from "../format.js";
+import { t, tn } from "../i18n.js";
+import { selection } from "../parts/list_controls.js";
 import { subscribe } from "./socket.js";
 import { Topic } from "./topic.js";
 import { html, render } from "../ui.js";
 
-const said = (count) => (data.count_max === null ? number(count) : capped(count, data.count_max));
+const formatCount = (count) => (data.count_max === null ? number(count) : capped(count, data.count_max));
 
-// What some count that others count, too, adds nothing to the number of all.
-const whole = (counts) => Object.entries(counts)
+// Sum the counts, except those that overlap with other counts.
+const total = (counts) => Object.entries(counts)
   .reduce((sum, [key, count]) => (data.beside.includes(key) ? sum : sum + count), 0);
 
-// `idOf` and `before` name and sort rows as the server does; `Row` gets the signal of one row;
-// rows change places at most once in `arrangeMs`. The rest is in the page's data.
+// `idOf` and `before` identify and sort rows as the server does. `Row` receives the signal of one
+// row. Rows are reordered at most once per `arrangeMs`. Other settings come from the page's data.
 export function liveList({ idOf, before, Row, arrangeMs = 0 }) {
   const body = document.getElementById("rows");
   const empty = document.getElementById("empty");
   const waiting = document.getElementById("waiting");
   const holdButton = document.getElementById("hold");
   const rows = new Map(); // id → signal of the row
-  const kept = new Map(); // rows still shown although they left, while the order is held
+  const retained = new Map(); // removed rows that stay visible while the list is paused
   const order = signal([]);
   let held = false, pointed = false, arrangedAt = -Infinity, timer = 0;
   let frames = [];
@@ -35,15 +37,27 @@ export function liveList({ idOf, before, Row, arrangeMs = 0 }) {
     if (ids.join("\n") !== order.peek().join("\n")) order.value = ids;
     waiting.hidden = true;
     empty.hidden = all.length > 0;
-    document.getElementById("shown").textContent = `${all.length} shown, ${data.order}`;
+    document.getElementById("shown").textContent = t("{count} shown, {order}", { count: all.length, order: data.order });
+    markRetained();
+  }
+
+  // The server sends no updates for a row that has left the first page, so it may be out of date.
+  function markRetained() {
+    for (const row of body.rows) {
+      const left = !rows.has(row.dataset.id);
+      if (left === row.hasAttribute("data-left")) continue;
+      row.toggleAttribute("data-left", left);
+      row.title = left ? t("This row has left the page and is no longer updated.") : "";
+    }
   }
 
   function rearrange() {
-    if (held || pointed || body.contains(document.activeElement)) {
+    if (held || pointed || selection.ids.peek().length > 0 || body.contains(document.activeElement)) {
       const known = new Set(order.peek());
       const fresh = [...rows.keys()].filter((id) => !known.has(id)).length;
-      waiting.textContent = `${number(fresh)} newer held back`;
+      waiting.textContent = tn("{count} new, hidden while paused", "{count} new, hidden while paused", fresh);
       waiting.hidden = fresh === 0;
+      markRetained();
       return;
     }
     const early = arrangeMs - (performance.now() - arrangedAt);
@@ -53,7 +67,7 @@ export function liveList({ idOf, before, Row, arrangeMs = 0 }) {
 
   function put(row) {
     const known = rows.get(idOf(row));
-    if (known === undefined) rows.set(idOf(row), kept.has(idOf(row)) ? renewed(kept.get(idOf(row)), row) : signal(row));
+    if (known === undefined) rows.set(idOf(row), retained.has(idOf(row)) ? renewed(retained.get(idOf(row)), row) : signal(row));
     else if (known.peek().v <= row.v) known.value = row;
   }
 
@@ -62,25 +76,26 @@ export function liveList({ idOf, before, Row, arrangeMs = 0 }) {
     return source;
   }
 
-  function take(frame) {
+  function applyFrame(frame) {
     if (frame.t === "snap") {
       const present = new Set(frame.rows.map(idOf));
       for (const id of rows.keys()) if (!present.has(id)) rows.delete(id);
       frame.rows.forEach(put);
     } else {
       frame.up.forEach(put);
-      // While held, a row that left the filter stays to be looked at; it goes with the next order.
+      // While the list is paused, a row that no longer matches stays visible until the next
+      // reordering.
       for (const id of frame.del) rows.delete(id);
     }
   }
 
-  function figures(frame) {
-    document.getElementById("asof").textContent = `as of seq ${number(frame.seq)}`;
+  function updateCounts(frame) {
+    document.getElementById("asof").textContent = t("as of seq {position}", { position: number(frame.seq) });
     const counts = frame.agg.counts;
     if (!counts || Object.keys(counts).length === 0) return;
     for (const facet of document.querySelectorAll("#facets a")) {
       const { key } = facet.dataset;
-      facet.querySelector(".n").textContent = said(key === "" ? whole(counts) : counts[key]);
+      facet.querySelector(".n").textContent = formatCount(key === "" ? total(counts) : counts[key]);
     }
   }
 
@@ -88,32 +103,29 @@ export function liveList({ idOf, before, Row, arrangeMs = 0 }) {
     const some = frames;
     frames = [];
     batch(() => {
-      some.forEach(take);
+      some.forEach(applyFrame);
       rearrange();
     });
-    const told = some.findLast((frame) => frame.agg.counts) ?? some.at(-1);
-    figures({ seq: some.at(-1).seq, agg: told.agg });
+    const latest = some.findLast((frame) => frame.agg.counts) ?? some.at(-1);
+    updateCounts({ seq: some.at(-1).seq, agg: latest.agg });
   }
 
-  function hear(frame) {
+  function onFrame(frame) {
     frames.push(frame);
     if (frames.length === 1) requestAnimationFrame(catchUp);
   }
 
   function Rows() {
     const shown = order.value;
-    for (const id of kept.keys()) if (!shown.includes(id)) kept.delete(id);
+    for (const id of retained.keys()) if (!shown.includes(id)) retained.delete(id);
     return shown.map((id) => {
-      const source = rows.get(id) ?? kept.get(id);
-      kept.set(id, source);
+      const source = rows.get(id) ?? retained.get(id);
+      retained.set(id, source);
       return html`<${Row} key=${id} source=${source} />`;
     });
   }
 
-  if (!data.live) {
-    document.getElementById("asof").textContent += ", not live: only the first page is";
-    return;
-  }
+  if (!data.live) return;
   data.rows.forEach(put);
   arrange();
   body.replaceChildren();
@@ -121,11 +133,12 @@ export function liveList({ idOf, before, Row, arrangeMs = 0 }) {
   body.addEventListener("pointerenter", (event) => { pointed = event.pointerType === "mouse"; });
   body.addEventListener("pointerleave", () => { pointed = false; rearrange(); });
   body.addEventListener("focusout", () => setTimeout(rearrange));
+  selection.ids.subscribe(() => setTimeout(rearrange));
   holdButton.addEventListener("click", () => {
     held = !held;
     holdButton.setAttribute("aria-pressed", String(held));
-    holdButton.querySelector("span").textContent = held ? "Follow" : "Hold still";
+    holdButton.querySelector("span").textContent = held ? t("Resume updates") : t("Pause updates");
     rearrange();
   });
-  subscribe(new Topic(data.list, { filter: data.filter, onSnap: hear, onDelta: hear }));
+  subscribe(new Topic(data.list, { filter: data.filter, onSnap: onFrame, onDelta: onFrame }));
 }

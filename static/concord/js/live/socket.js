@@ -1,128 +1,169 @@
-// One socket for the tab. It reconnects by itself and says how old what you see is.
+// The tab's WebSocket. It reconnects automatically and reports how stale the page is. If the server
+// has no socket, or the first attempt to connect fails, the page polls instead.
 import { signal, computed } from "@preact/signals-core";
 import { shell } from "../boot.js";
-import { learn } from "./clock.js";
+import { serverNow, syncClock } from "./clock.js";
+import { forgetSnapshot, startPolling } from "./polling.js";
 
 const STALE_MS = 10_000;
 const DEAD_MS = 16_000;
 const RETRY_MS = 250;
 const RETRY_MS_MAX = 10_000;
-// Most outages are restarts: for a minute nobody waits longer than this.
+// Most outages are restarts, so the reconnect delay is capped at this for the first minute.
 const RETRY_MS_SOON = 2_500;
 const SOON_MS = 60_000;
 const CLOSE_SIGNED_OUT = 4401;
 const CLOSE_FORBIDDEN = 4403;
+const CLOSE_TOO_MANY = 4429;
 
 export const seq = signal(shell.seq);
 export const lag = signal(null);
 export const rail = signal(null);
+export const polling = signal(false);
+export const observer = signal(shell.freshness);
+export const reportedHealth = signal(shell.health);
+// Whether the server responds, but cannot read the feed.
+export const isServerBlind = signal(false);
 
 const open = signal(false);
-const heardAt = signal(performance.now());
-const blind = signal(false);
+const hasFailed = signal(false);
+const lastFrameAt = signal(performance.now());
 const clock = signal(performance.now());
 const hidden = signal(false);
 
-// connecting → live ⇄ stale, by what was last heard; paused while the tab is hidden.
-const silence = computed(() => Math.max(0, clock.value - heardAt.value));
-export const standing = computed(() => {
+// The status goes connecting → live ⇄ stale, based on the last frame. It is paused while the tab is
+// hidden.
+const silence = computed(() => Math.max(0, clock.value - lastFrameAt.value));
+export const isConnected = computed(() => !hasFailed.value && silence.value < STALE_MS);
+export const feedStatus = computed(() => {
   if (hidden.value) return "paused";
-  if (open.value && !blind.value && silence.value < STALE_MS) return "live";
-  return heardOnce ? "stale" : "connecting";
+  if (open.value && !isServerBlind.value && silence.value < STALE_MS) return "live";
+  return everConnected || !isConnected.value ? "stale" : "connecting";
 });
 
-// How old what stands here may be. A server that sees nothing itself still says so every few seconds.
-export const age = computed(() => Math.max(0, clock.value - (blind.value ? knewAt : heardAt.value)));
+// The age of the displayed data. A server that cannot read the feed still sends heartbeats, which
+// do not count.
+export const age = computed(() => Math.max(0, clock.value - (isServerBlind.value ? lastFreshAt : lastFrameAt.value)));
 
 const topics = new Map();
 let socket = null;
-let heardOnce = false;
-let knewAt = performance.now();
+let everConnected = false;
+let lastFreshAt = performance.now();
+let lastFreshServerTime = shell.server_time;
 let attempt = 0;
 let timer = 0;
 
+// Return the server's time at the last frame that had current data.
+export const lastUpdateAt = () => lastFreshServerTime;
+
 export function subscribe(topic) {
   topics.set(topic.name, topic);
-  say(topic.request);
+  forgetSnapshot(topic.name);
+  send(topic.request);
 }
 
-function say(frame) {
+export function unsubscribe(name) {
+  topics.delete(name);
+  send({ t: "unsub", topic: name });
+}
+
+function send(frame) {
   if (socket?.readyState === WebSocket.OPEN) socket.send(JSON.stringify(frame));
 }
 
 function connect() {
   clearTimeout(timer);
   const scheme = location.protocol === "https:" ? "wss" : "ws";
-  socket = new WebSocket(`${scheme}://${location.host}${shell.socket}`);
+  socket = new WebSocket(`${scheme}://${location.host}${shell.socket}?language=${shell.i18n.language}`);
   const mine = socket;
   socket.onopen = () => {
     for (const topic of topics.values()) {
-      topic.lose();
-      say(topic.request);
+      topic.reset();
+      send(topic.request);
     }
-    if (document.hidden) say({ t: "pause" });
+    if (document.hidden) send({ t: "pause" });
   };
-  socket.onmessage = (event) => mine === socket && hear(JSON.parse(event.data));
+  socket.onmessage = (event) => mine === socket && onFrame(JSON.parse(event.data));
   socket.onclose = (event) => mine === socket && closed(event.code);
 }
 
-function hear(frame) {
-  heardAt.value = clock.value = performance.now();
-  open.value = heardOnce = true;
+function onFrame(frame) {
+  lastFrameAt.value = clock.value = performance.now();
+  open.value = everConnected = true;
+  hasFailed.value = false;
   attempt = 0;
-  if (frame.server_time) learn(frame.server_time);
-  if (frame.seq !== undefined) seq.value = Math.max(frame.t === "d" ? seq.value : 0, frame.seq);
+  if (frame.server_time) syncClock(frame.server_time);
+  // The server sends `hello` before it has read the feed's position.
+  if (frame.seq !== undefined && frame.t !== "hello") seq.value = Math.max(frame.t === "d" ? seq.value : 0, frame.seq);
   if (frame.t === "hb") {
     lag.value = frame.lag_ms;
-    if (!frame.blind) knewAt = performance.now();
-    blind.value = frame.blind;
+    if (!frame.blind) lastFreshAt = performance.now();
+    isServerBlind.value = frame.blind;
     rail.value = frame.rail;
+    if (frame.freshness) observer.value = frame.freshness;
+    // A server that has just started sends no health yet, and is not blind.
+    if (frame.health || frame.blind) reportedHealth.value = frame.health ?? null;
   } else if (frame.t === "resync") {
-    for (const topic of topics.values()) topic.lose();
+    for (const topic of topics.values()) topic.reset();
   } else if (frame.topic) {
     deliver(frame);
   }
+  if (!isServerBlind.peek()) lastFreshServerTime = serverNow();
 }
 
 function deliver(frame) {
   const topic = topics.get(frame.topic);
   if (topic === undefined) return;
   if (frame.t === "err") topic.onError(frame.message);
-  else if (!topic.take(frame)) say({ t: "resync", topic: topic.name });
+  else if (!topic.take(frame)) send({ t: "resync", topic: topic.name });
 }
 
 function closed(code) {
   open.value = false;
   socket = null;
   if (code === CLOSE_SIGNED_OUT || code === CLOSE_FORBIDDEN) {
-    location.reload(); // the server knows where to sign in, and what is missing
+    location.reload(); // the server then shows the login page or the missing permission
     return;
   }
-  // Full jitter: a thousand tabs must not come back in the same millisecond.
+  if (!everConnected && code !== CLOSE_TOO_MANY) {
+    fallBackToPolling();
+    return;
+  }
+  hasFailed.value = true;
+  // Use full jitter, so that many tabs do not reconnect at the same time.
   const most = silence.peek() < SOON_MS ? RETRY_MS_SOON : RETRY_MS_MAX;
   const limit = Math.min(most, RETRY_MS * 2 ** attempt);
   attempt += 1;
   timer = setTimeout(connect, Math.random() * limit);
 }
 
-function again() {
+function fallBackToPolling() {
+  polling.value = true;
+  startPolling(topics, onFrame, () => {
+    open.value = false;
+    hasFailed.value = true;
+  });
+}
+
+function reconnectNow() {
   attempt = 0;
-  if (socket === null) connect();
+  if (socket === null && !polling.peek()) connect();
 }
 
 setInterval(() => {
   clock.value = performance.now();
-  // A connection nobody answers on is dropped here; TCP may take minutes to notice.
+  // Drop a silent connection here, because TCP may take minutes to detect the failure.
   if (socket !== null && silence.value > DEAD_MS) {
     const dead = socket;
     closed(0);
     dead.close();
   }
 }, 250);
-addEventListener("online", again);
+addEventListener("online", reconnectNow);
 document.addEventListener("visibilitychange", () => {
   hidden.value = document.hidden;
-  say({ t: document.hidden ? "pause" : "resume" });
-  if (!document.hidden) again();
+  send({ t: document.hidden ? "pause" : "resume" });
+  if (!document.hidden) reconnectNow();
 });
-connect();
+if (shell.socket === null) fallBackToPolling();
+else connect();

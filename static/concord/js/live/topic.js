@@ -1,4 +1,5 @@
-// One subscription: holds the place in the topic and refuses a delta that does not continue it. Pure.
+// One subscription. It tracks its position in the topic and rejects a delta that does not follow
+// on.
 export class Topic {
   constructor(name, { filter, onSnap, onDelta, onError = () => {} }) {
     Object.assign(this, { name, filter, onSnap, onDelta, onError });
@@ -10,12 +11,12 @@ export class Topic {
     return { t: "sub", topic: this.name, ...(this.filter === undefined ? {} : { filter: this.filter }) };
   }
 
-  // A new connection, or a resync: only a snapshot can go on from here.
-  lose() {
+  // Forget the position after a reconnect or a resync, so that only a snapshot is accepted next.
+  reset() {
     this.seq = this.n = null;
   }
 
-  // True if the frame was taken; false if the topic must be asked for again.
+  // Apply a frame. Return false if a frame was missed and the topic needs a resync.
   take(frame) {
     if (frame.t === "snap") {
       this.seq = frame.seq;
@@ -25,7 +26,7 @@ export class Topic {
     }
     if (this.seq === null) return true;
     if (frame.from !== this.seq || frame.n !== this.n + 1) {
-      this.lose();
+      this.reset();
       return false;
     }
     this.seq = frame.seq;

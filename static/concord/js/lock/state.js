@@ -1,5 +1,7 @@
-// How a lock stands at a moment: the same rule as `lock_rows.py`, for a lease ends without a word.
-// Pure.
+// Compute a lock's state at a given time, because a lease expires without an event. Mirrors
+// `dashboard/locks/rows.py`.
+import { t } from "../i18n.js";
+
 export function stateAt(row, now, { ending_ms, ending_share }) {
   if (row.disputed) return "disputed";
   if (row.gap) return "unknown";
@@ -11,10 +13,11 @@ export function stateAt(row, now, { ending_ms, ending_share }) {
   return left < soon ? "ending" : "held";
 }
 
-// How many share it belongs to its word.
-export function wordOf(row, state, word) {
-  if (row.kind === "barrier" && state === "free" && row.waiting) return `${row.waiting} of ${row.limit} came`;
-  if (state !== "held") return word;
-  if (row.mode === "shared") return `${word}, shared ×${row.holding}`;
-  return row.mode === "permit" ? `${word}, ${row.holding} of ${row.limit}` : word;
+// Return the label of a state, with the number of holders or arrived parties.
+export function stateLabel(row, state, label) {
+  const counts = { holding: row.holding, waiting: row.waiting, limit: row.limit };
+  if (row.kind === "barrier" && state === "free" && row.waiting) return t("{waiting} of {limit} arrived", counts);
+  if (state !== "held") return label;
+  if (row.mode === "shared") return t("Held, shared ×{holding}", counts);
+  return row.mode === "permit" ? t("Held, {holding} of {limit}", counts) : label;
 }

@@ -1,95 +1,85 @@
-// One cache: who reads it, and how old the reads were.
+// The detail page of a cache.
 import { computed, signal } from "@preact/signals-core";
 import "@preact/signals";
 import "../shell.js";
 import { data, shell } from "../boot.js";
-import { AgeChart, AgeKey, CacheState, stateNow } from "../cache/parts.js";
-import { BOUND, BUCKET_S, FETCHED, hitShare, HITS, LAG, most, recent, STALE, sum } from "../cache/state.js";
-import { percent, sentence } from "../cache/words.js";
-import { duration, figure, number, span, tiny } from "../format.js";
-import { now } from "../live/clock.js";
+import { CacheState, ifFresh, Stat, stateNow } from "../cache/components.js";
+import { BOUND, hitShare, LAG, most, readRate, readsOf, recent, STALE } from "../cache/state.js";
+import { percent, summarize } from "../cache/summary.js";
+import { duration, figure, number, span, micros } from "../format.js";
+import { t, tn } from "../i18n.js";
+import { dataNow } from "../live/freshness.js";
 import { subscribe } from "../live/socket.js";
 import { Topic } from "../live/topic.js";
-import { follow, Spark } from "../parts/chart.js";
-import { offerLink } from "../parts/copy.js";
-import { watchDialog, watchInvalidate, watchMigrate } from "../parts/dialog.js";
-import { Fragment, html, Icon, mount } from "../ui.js";
+import { setUpCopyLink } from "../parts/copy.js";
+import { setUpDialog, setUpInvalidateDialog, setUpMigrateDialog } from "../parts/dialog.js";
+import { HistoryCharts } from "../parts/history_chart.js";
+import { StatusNote } from "../parts/status_note.js";
+import { Fragment, html, mount, Time } from "../ui.js";
 
 const row = signal(data.row);
 const processes = signal(data.processes);
-const width = signal(0);
 const state = computed(() => stateNow(row.value));
 
 const Pill = () => html`<span key=${state.value} class="flash"><${CacheState} state=${state.value} extra="pill" /></span>`;
 
-function Sentence() {
-  const [icon, hue, lead, sub] = sentence(row.value, state.value, now.value);
-  return html`<div class="note" data-s=${hue}><${Icon} name=${icon} /><div><p class="lead">${lead}</p><p class="sub">${sub}</p></div></div>`;
-}
-
-const Stat = ({ label, value, unit, note, spark }) => html`<div class="stat"><dt>${label}</dt><dd class="v">${value}${unit && html`<small>${unit}</small>`}</dd>
-  ${spark?.length > 1 && html`<${Spark} values=${spark} />`}<dd class="s">${note}</dd></div>`;
+const Summary = () => html`<${StatusNote} summary=${summarize(row.value, state.value, dataNow())} />`;
 
 function Stats() {
   const { buckets, max_staleness: allowed, copies, above } = row.value;
   const some = recent(row.value, shell);
-  const rate = (sum(some, HITS) + sum(some, FETCHED)) / Math.max(1, some.length * BUCKET_S);
   return html`<${Fragment}>
-    <${Stat} label="Read from copies" value=${percent(hitShare(some)).replace(" %", "")} unit=${rate ? "%" : ""} note=${`${number(copies)} copies in ${processes.value.length} process${processes.value.length === 1 ? "" : "es"}`} />
-    <${Stat} label="Reads" value=${figure(rate)} unit="/s" note="last 30 s" spark=${buckets.map((each) => each[HITS] + each[FETCHED])} />
-    <${Stat} label="Read late by" value=${tiny(most(buckets, STALE))} note="at most, in 5 min" />
-    <${Stat} label="Bound given" value=${tiny(most(buckets, BOUND))} note=${`at most; ${span(allowed)} is allowed`} />
-    <${Stat} label="Past their bound" value=${number(above)} note=${`news took ${tiny(most(buckets, LAG))} at most`} /><//>`;
+    <${Stat} label=${t("Local hit rate")} value=${ifFresh(percent(hitShare(some), ""))} unit="%" note=${tn("{count} local copy", "{count} local copies", copies)} />
+    <${Stat} label=${t("Reads")} value=${ifFresh(figure(readRate(some)))} unit=${t("/s")} note=${t("last 30 s")} spark=${buckets.map(readsOf)} />
+    <${Stat} label=${t("Observed staleness")} value=${ifFresh(micros(most(buckets, STALE)))} note=${t("highest in 5 min; {limit} allowed", { limit: span(allowed) })} />
+    <${Stat} label=${t("Invalidation lag")} value=${ifFresh(micros(most(buckets, LAG)))} note=${t("highest in 5 min")} />
+    <${Stat} label=${t("Staleness violations")} value=${number(above)} note=${t("highest reported bound {bound}", { bound: ifFresh(micros(most(buckets, BOUND))) })} /><//>`;
 }
 
-function Chart() {
-  if (row.value.buckets.length < 2) return html`<p class="dim">No copy was read in the last five minutes.</p>`;
-  return width.value > 0 && html`<${AgeChart} row=${row.value} width=${width.value} />`;
-}
+const NUMBER_COLUMNS = [t("Local hits"), t("Redis reads"), t("Local copies"), t("Size"), t("Observed staleness"), t("Last report")];
 
-const Processes = () => html`<table class="t ph2"><caption class="vh">Processes that read it</caption><thead><tr><th scope="col" class="cut">Process</th><th scope="col" class="r">From copies</th><th scope="col" class="r">From Redis</th>
-  <th scope="col" class="r">Copies</th><th scope="col" class="r">Size</th><th scope="col" class="r">Late by</th><th scope="col" class="r">Bound</th><th scope="col" class="r">Said</th></tr></thead>
-  <tbody>${processes.value.length === 0 ? html`<tr><td class="pm dim">none lately</td>${Array.from({ length: 7 }, () => html`<td></td>`)}</tr>`
-    : processes.value.map((each) => html`<tr key=${each.name}><td class="cut pm mono" title=${each.name}>${each.name}</td><td class="r mono ps">${number(each.hits)}<span class="ponly"> reads</span></td><td class="r mono">${number(each.fetched)}</td>
-      <td class="r mono pa">${number(each.copies)}<span class="ponly"> copies</span></td><td class="r mono">${number(each.bytes / 1024)} KB</td><td class="r mono">${tiny(each.stale_us)}</td><td class="r mono pb">${tiny(each.bound_us)}</td>
-      <td class="r mono">${duration(now.value - each.at_ms)} ago</td></tr>`)}</tbody></table>`;
+const Processes = () => (processes.value.length === 0 ? html`<p class="pad dim">${t("No process has reported recently.")}</p>`
+  : html`<table class="t ph2"><caption class="vh">${t("Processes that read the cache")}</caption>
+  <thead><tr><th scope="col" class="cut">${t("Process")}</th>${NUMBER_COLUMNS.map((label) => html`<th scope="col" class="r">${label}</th>`)}</tr></thead>
+  <tbody>${processes.value.map((each) => html`<tr key=${each.name}><td class="cut pm mono" title=${each.name}>${each.name}</td>
+    <td class="r mono ps"><span class="ponly">${t("Local hits")} </span>${number(each.hits)}</td><td class="r mono">${number(each.fetched)}</td>
+    <td class="r mono pa"><span class="ponly">${t("Local copies")} </span>${number(each.copies)}</td><td class="r mono">${number(each.bytes / 1024)} KB</td>
+    <td class="r mono">${micros(each.stale_us)}</td><td class="r mono pb"><${Time} ms=${each.at_ms} format="auto" /></td></tr>`)}</tbody></table>`);
 
-const BALANCE = [["database", "In the database"], ["journal", "In the journal"], ["dead", "Refused by the database"]];
+const BALANCE = [["database", t("In the database")], ["journal", t("In the journal")], ["dead", t("Rejected by the database")]];
 
-// Every acknowledged change is in one of these places.
+// The balance of a write-back cache. Every acknowledged write must be in one of these places.
 function Journal() {
   const { journal } = row.value;
   const lines = BALANCE.filter(([word]) => journal[word] || word !== "dead");
   return html`<dl class="sheet">${lines.map(([word, text]) => html`<div><dt>${text}</dt><dd>${number(journal[word])}</dd></div>`)}
-    <div class="sum"><dt>Acknowledged</dt><dd>${number(journal.acknowledged)}</dd></div>
-    <div class=${`sum ${journal.missing ? "off" : ""}`.trim()}><dt>${journal.missing < 0 ? "Too many" : "Missing"}</dt><dd>${number(Math.abs(journal.missing))}</dd></div></dl>
-    ${journal.journal > 0 && html`<p class="dim">The oldest has waited for ${duration(journal.oldest_s * 1000)}.</p>`}
-    ${journal.oldest_s * 1000 > shell.unflushed_ms && html`<p class="wait">Nobody writes them. Does <span class="mono">concord flush</span> run?</p>`}`;
+    <div class="sum"><dt>${t("Acknowledged")}</dt><dd>${number(journal.acknowledged)}</dd></div>
+    <div class=${`sum ${journal.missing ? "off" : ""}`.trim()}><dt>${journal.missing < 0 ? t("Surplus") : t("Missing")}</dt><dd>${number(Math.abs(journal.missing))}</dd></div></dl>
+    ${journal.journal > 0 && html`<p class="dim">${t("The oldest write has been waiting for {age}.", { age: duration(journal.oldest_s * 1000) })}</p>`}
+    ${journal.oldest_s * 1000 > shell.unflushed_ms && html`<p class="wait">${t("The writes are not being flushed. Check that {command} is running.", { command: html`<span class="mono">manage.py concord run</span>` })}</p>`}`;
 }
 
 mount("pill", Pill);
-mount("sentence", Sentence);
+mount("sentence", Summary);
 mount("stats", Stats);
-mount("chart", Chart);
-mount("chart-key", AgeKey);
+mount("history", () => html`<${HistoryCharts} group="caches" object=${data.key} />`);
 mount("processes", Processes);
-follow(document.getElementById("chart"), (found) => { width.value = found; });
-watchInvalidate();
+setUpInvalidateDialog();
 if (document.getElementById("migrate-open")) {
-  watchMigrate();
-  watchDialog("drain");
+  setUpMigrateDialog();
+  setUpDialog("drain");
 }
 if (row.peek().journal) {
   mount("journal", Journal);
-  watchDialog("flush");
+  setUpDialog("flush");
 }
-offerLink(document.getElementById("copy-link"));
+setUpCopyLink(document.getElementById("copy-link"));
 
-function take(rows, agg) {
+function applyUpdate(rows, agg) {
   if (rows.length) [row.value] = rows;
   if (agg.processes) processes.value = agg.processes;
 }
 subscribe(new Topic(`cache:${data.key}`, {
-  onSnap: (frame) => take(frame.rows, frame.agg),
-  onDelta: (frame) => take(frame.up, frame.agg),
+  onSnap: (frame) => applyUpdate(frame.rows, frame.agg),
+  onDelta: (frame) => applyUpdate(frame.up, frame.agg),
 }));

@@ -1,2 +1,3 @@
-// What was done by hand: the page stays as it was when it was opened.
+// The list of interventions. It is not updated live.
 import "../shell.js";
+import "../parts/list_controls.js";

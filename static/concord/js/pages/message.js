@@ -1,9 +1,9 @@
-// One message: its page is as it was when it was opened; only its dialogs live.
+// The detail page of a message. It is not updated live.
 import "../shell.js";
-import { offerLink } from "../parts/copy.js";
-import { watchDialog } from "../parts/dialog.js";
+import { setUpCopyLink } from "../parts/copy.js";
+import { setUpDialog } from "../parts/dialog.js";
 
 for (const what of ["requeue", "transfer", "discard"]) {
-  if (document.getElementById(what) !== null) watchDialog(what);
+  if (document.getElementById(what) !== null) setUpDialog(what);
 }
-offerLink(document.getElementById("copy-link"));
+setUpCopyLink(document.getElementById("copy-link"));

@@ -1,33 +1,33 @@
-// A ring: who is there is looked at again every few seconds, since no topic of the socket tells it.
+// The hash ring page. It polls the server, because the feed has no topic for membership.
 import "@preact/signals";
 import "../shell.js";
 
 const EVERY_MS = 2_000;
-const PATIENCE_MS = 10_000;
+const TIMEOUT_MS = 10_000;
 
-const address = new URL(location.href);
-address.searchParams.set("bare", "1");
+const url = new URL(location.href);
+url.searchParams.set("bare", "1");
 
-// What a person is at stays until he has left it. What the answer lacks stays too: a preview, once
-// the member has joined.
-function take(part) {
-  const shown = document.getElementById(part.id);
-  if (shown === null || shown.contains(document.activeElement) || shown.isEqualNode(part)) return;
-  const chosen = shown.querySelector("select")?.value;
+// Replace one section, unless it has the focus. A section that is missing from the response is
+// kept, such as the preview of a member that has since joined.
+function replaceSection(part) {
+  const current = document.getElementById(part.id);
+  if (current === null || current.contains(document.activeElement) || current.isEqualNode(part)) return;
+  const chosen = current.querySelector("select")?.value;
   for (const option of part.querySelectorAll("option")) option.selected = option.value === chosen;
-  shown.replaceWith(part);
+  current.replaceWith(part);
 }
 
-async function look() {
-  const answer = await fetch(address, { signal: AbortSignal.timeout(PATIENCE_MS) });
-  if (!answer.ok) return;
-  const found = new DOMParser().parseFromString(await answer.text(), "text/html");
-  found.querySelectorAll("[data-now]").forEach(take);
+async function poll() {
+  const response = await fetch(url, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+  if (!response.ok) return;
+  const parsed = new DOMParser().parseFromString(await response.text(), "text/html");
+  parsed.querySelectorAll("[data-now]").forEach(replaceSection);
 }
 
-async function follow() {
-  // Of a server that is away the shell tells.
-  if (!document.hidden) await look().catch(() => {});
-  setTimeout(follow, EVERY_MS);
+async function pollForever() {
+  // Ignore errors, because the page frame already reports an unreachable server.
+  if (!document.hidden) await poll().catch(() => {});
+  setTimeout(pollForever, EVERY_MS);
 }
-if (document.getElementById("members") !== null) setTimeout(follow, EVERY_MS);
+if (document.getElementById("members") !== null) setTimeout(pollForever, EVERY_MS);

@@ -1,35 +1,41 @@
-// One transaction: everything below the heading is folded from its events, now or at event k.
+// The detail page of a transaction. Its state is reduced from the events, up to the selected one.
 import { computed, effect, signal } from "@preact/signals-core";
 import "@preact/signals";
 import "../shell.js";
-import { data } from "../boot.js";
-import { clock, duration, number, span } from "../format.js";
-import { now } from "../live/clock.js";
+import { data, shell } from "../boot.js";
+import { duration, number, span } from "../format.js";
+import { t, tn, tp } from "../i18n.js";
+import { dataNow, dataStale } from "../live/freshness.js";
 import { subscribe } from "../live/socket.js";
 import { Topic } from "../live/topic.js";
-import { follow } from "../parts/chart.js";
-import { offerLink } from "../parts/copy.js";
-import { watchResolve } from "../parts/dialog.js";
-import { tell } from "../parts/events.js";
+import { onResize } from "../parts/chart.js";
+import { setUpCopyLink } from "../parts/copy.js";
+import { setUpResolveDialog } from "../parts/dialog.js";
+import { describeEvent } from "../parts/events.js";
+import { StatusNote, UpdatingBadge } from "../parts/status_note.js";
+import { Branches } from "../transaction/branches.js";
 import { layout } from "../transaction/layout.js";
-import { fold, placeOf, preparedSince, waitsFor } from "../transaction/reducer.js";
+import { fold, locationOf, preparedSince, withAttempts } from "../transaction/reducer.js";
 import { Scrubber } from "../transaction/scrubber.js";
+import { summarize, summarizePast, summarizeUnrecorded } from "../transaction/summary.js";
 import { Legend, Swimlane } from "../transaction/swimlane.js";
-import { html, Icon, mount, State, stateAt } from "../ui.js";
+import { html, Icon, mount, State, stateAt, Time } from "../ui.js";
 
 const IDLE_MS = 1000;
 
 const row = signal(data.row);
 const events = signal(data.events);
-const asked = Number.parseInt(new URLSearchParams(location.search).get("at"), 10);
-const at = signal(Number.isNaN(asked) ? null : Math.max(1, asked)); // null: follow the last event
+const requested = Number.parseInt(new URLSearchParams(location.search).get("at"), 10);
+const at = signal(Number.isNaN(requested) ? null : Math.max(1, requested)); // null: follow the last event
 const width = signal(0);
 
 const shown = computed(() => (at.value === null ? events.value : events.value.slice(0, at.value)));
 const live = computed(() => shown.value.length === events.value.length);
 const tx = computed(() => fold(shown.value));
-const moment = computed(() => (live.value ? tx.value.ended ?? now.value : shown.value.at(-1)?.at ?? now.value));
+const moment = computed(() => (live.value ? tx.value.ended ?? dataNow() : shown.value.at(-1)?.at ?? dataNow()));
 const state = computed(() => stateAt({ state: tx.value.state, prepared: preparedSince(tx.value) }, moment.value));
+// The coordinator's outcome, while the observer has not recorded it. This happens after Resolve.
+const unrecorded = computed(() => (live.value && row.value.outcome === null ? data.outcome : null));
 
 effect(() => {
   const url = new URL(location.href);
@@ -38,134 +44,93 @@ effect(() => {
   if (url.href !== location.href) history.replaceState(null, "", url);
 });
 
-const Pill = () => html`<span key=${state.value} class="flash"><${State} state=${state.value} extra="pill" /></span>`;
+const Pill = () => unrecorded.value ? html`<${UpdatingBadge} />`
+  : html`<span key=${state.value} class="flash"><${State} state=${state.value} extra="pill" /></span>`;
 
 const Fact = ({ name, mono, hue, children }) => html`<div><dt>${name}</dt> <dd class=${mono ? "mono" : hue ?? ""}>${children}</dd></div>`;
 
+const OUTCOMES = { committed: tp("outcome", "committed"), aborted: tp("outcome", "aborted") };
+
 function Facts() {
-  const { outcome, branches, version, begun } = tx.value;
+  const { branches, version, begun, ended } = tx.value;
+  const outcome = tx.value.outcome ?? unrecorded.value;
   const applied = branches.filter((branch) => branch.actual !== null).length;
   return [
-    html`<${Fact} name="Name" mono=${true}>${row.value.name}<//>`,
-    html`<${Fact} name="Protocol">${row.value.protocol}<//>`,
-    row.value.key && html`<${Fact} name="Key" mono=${true}>${row.value.key}<//>`,
-    html`<${Fact} name="Begun">${clock(begun)}<//>`,
-    html`<${Fact} name=${tx.value.ended === null ? "Age" : "Took"}>${duration(moment.value - (begun ?? moment.value))}<//>`,
-    html`<${Fact} name="Outcome" hue=${outcome === "committed" ? "ok" : ""}>${outcome ?? "none yet"}<//>`,
-    html`<${Fact} name="Ended">${applied} of ${branches.length}<//>`,
-    html`<${Fact} name="Node" mono=${true}>${row.value.node}<//>`,
-    html`<${Fact} name="Version" mono=${true}>${version}<//>`,
+    html`<${Fact} name=${t("Name")} mono=${true}>${row.value.name}<//>`,
+    html`<${Fact} name=${t("Protocol")}>${row.value.protocol}<//>`,
+    row.value.key && html`<${Fact} name=${t("Key")} mono=${true}>${row.value.key}<//>`,
+    html`<${Fact} name=${t("Started")}><${Time} ms=${begun} format="auto" /><//>`,
+    html`<${Fact} name=${ended === null ? t("Age") : t("Duration")}>${(ended === null ? duration : span)(Math.max(0, moment.value - (begun ?? moment.value)))}<//>`,
+    html`<${Fact} name=${t("Outcome")} hue=${outcome === "committed" ? "ok" : ""}>${OUTCOMES[outcome] ?? t("none yet")}<//>`,
+    html`<${Fact} name=${t("Applied")}>${t("{applied} of {total}", { applied, total: branches.length })}<//>`,
+    html`<${Fact} name=${t("Node")} mono=${true}>${row.value.node}<//>`,
+    html`<${Fact} name=${t("Version")} mono=${true}>${version}<//>`,
   ];
 }
 
-const NOTE = { committed: ["ok", "ok"], aborted: ["ended", "idle"], heuristic: ["bolt", "bad"] };
-const capital = (text) => text && text[0].toUpperCase() + text.slice(1);
-
-function Sentence() {
-  const [icon, hue] = NOTE[state.value] ?? (state.value === "in_doubt" ? ["doubt", "wait"] : ["glass", "busy"]);
-  const ended = tx.value.ended !== null;
-  const text = live.value ? row.value.waits : waitsFor(tx.value);
-  const lead = ended ? `${capital(text)}.` : `Waits for ${text}.`;
-  return html`<div class="note" data-s=${hue}><${Icon} name=${icon} /><div><p class="lead">${lead}</p><p class="sub">${detail()}</p></div></div>`;
-}
-
-function detail() {
-  const { outcome, decided, ended, begun, branches, deadline } = tx.value;
-  if (!live.value) return `As of event ${shown.value.length} of ${events.value.length}, ${clock(moment.value)}.`;
-  if (ended !== null) {
-    return `Decided ${span(decided - begun)} after it began, ended ${span(ended - decided)} after the decision.`;
-  }
-  if (outcome !== null) {
-    const retry = branches.map((branch) => branch.retry).filter((time) => time > moment.value);
-    const next = retry.length ? ` Next try in ${duration(Math.min(...retry) - moment.value)}.` : "";
-    return `The decision is ${outcome === "committed" ? "commit" : "abort"}, durable at ${clock(decided)}, and can no longer change.${next}`;
-  }
-  const locked = branches.filter((branch) => branch.vote === "yes" && branch.actual === null && branch.mode !== "saga").map(placeOf);
-  const held = locked.length ? ` Until then its locks in ${locked.join(" and ")} are held.` : "";
-  return deadline && deadline > moment.value
-    ? `Undecided; the deadline is in ${duration(deadline - moment.value)}.${held}`
-    : `Undecided past its deadline: the next look aborts it.${held}`;
+function Summary() {
+  if (unrecorded.value) return html`<${StatusNote} summary=${summarizeUnrecorded(unrecorded.value)} final=${true} />`;
+  const summary = live.value ? summarize(row.value, tx.value, state.value, moment.value)
+    : summarizePast(tx.value, state.value, { place: shown.value.length, count: events.value.length, at: moment.value });
+  return html`<${StatusNote} summary=${summary} final=${!live.value || tx.value.ended !== null} />`;
 }
 
 function Timeline() {
   if (width.value === 0 || shown.value.length === 0) return html`<div class="timeline-space"></div>`;
   const picture = layout(shown.value, width.value - (innerWidth <= 640 ? 108 : 148), live.value ? moment.value : null);
-  return html`<${Swimlane} picture=${picture} />`;
+  return html`<${Swimlane} picture=${picture} nowLabel=${dataStale.value ? t("stale") : t("now")} />`;
 }
 
-const TimelineCard = () => html`<header><h2>Timeline</h2><div class="r"><${Legend} /></div></header><${Timeline} />
+const TimelineCard = () => html`<header><h2>${t("Timeline")}</h2><div class="r"><${Legend} /></div></header><${Timeline} />
   <${Scrubber} at=${at} count=${events.value.length} live=${live.value} />`;
-
-const VOTES = { yes: ["check", "ok"], no: ["x", "idle"], read_only: ["check", "idle"] };
-const ENDS = { committed: ["ok", "ok", "Committed"], aborted: ["ended", "idle", "Rolled back"], read_only: ["ended", "idle", "Read only"] };
-
-const standing = () => tx.value.outcome === "aborted" ? "Waiting for its compensation" : "Done";
-
-function Applied({ branch }) {
-  if (branch.mode === "saga" && branch.actual === "aborted") {
-    return html`<span class="st" data-s="idle"><${Icon} name="ended" />${branch.vote === null ? "Never asked" : "Compensated"}</span>`;
-  }
-  if (branch.actual === null) {
-    if (branch.error) return html`<span class="st" data-s="wait"><${Icon} name="cut" />Failing</span>`;
-    if (branch.vote === "yes" && branch.mode === "saga") return html`<span class="st" data-s="wait"><${Icon} name="ok" />${standing()}</span>`;
-    if (branch.vote === "yes") return html`<span class="st" data-s="wait"><${Icon} name="lock" />Prepared</span>`;
-    if (branch.phase === null) return html`<span class="dim">not its turn yet</span>`;
-    return html`<span class="st" data-s="busy"><${Icon} name="busy" />Working</span>`;
-  }
-  const [icon, hue, word] = ENDS[branch.actual] ?? ["bolt", "bad", capital(branch.actual.replaceAll("_", " "))];
-  return html`<span class="st" data-s=${hue}><${Icon} name=${icon} />${word}</span>`;
-}
-
-const Branch = ({ branch }) => {
-  const [icon, hue] = VOTES[branch.vote] ?? [];
-  return html`<tr><td class="pm main">${branch.seq} <span class="mono">${branch.participant}</span> <span class="under">${placeOf(branch)}</span></td>
-    <td class="pa">${icon ? html`<span class="st" data-s=${hue} title=${branch.reason}><${Icon} name=${icon} />${branch.vote.replace("_", " ")}</span>` : html`<span class="dim">none yet</span>`}</td>
-    <td class="mono">${clock(branch.voted).slice(6)}</td><td class="ps"><${Applied} branch=${branch} /></td><td class="mono">${clock(branch.finished).slice(6)}</td>
-    <td class="r mono">${branch.attempts}</td></tr>`;
-};
-
-const Branches = () => html`<table class="t ph2"><thead><tr><th scope="col">Branch</th><th scope="col">Vote</th><th scope="col">Voted</th><th scope="col">Now</th><th scope="col">Ended</th><th scope="col" class="r">Tries</th></tr></thead>
-  <tbody>${tx.value.branches.map((branch) => html`<${Branch} key=${branch.seq} branch=${branch} />`)}</tbody></table>`;
 
 function Payload() {
   return fold(events.value).branches.map((branch) => {
     const text = JSON.stringify(branch.args ?? {}, null, 2);
     const whole = text.length <= data.payload_chars;
-    return html`<details key=${branch.seq} open=${branch.seq <= 2}><summary>${branch.seq} <span class="mono">${branch.participant}</span><small>${number(text.length)} characters</small></summary>
-      <pre class="code">${whole ? text : text.slice(0, data.payload_chars)}</pre>${!whole && html`<p class="dim pad">Cut at ${number(data.payload_chars)} characters; the download has it all.</p>`}</details>`;
+    return html`<details key=${branch.seq} open=${branch.seq <= 2}><summary>${branch.seq} <span class="mono">${branch.participant}</span><small>${tn("{count} character", "{count} characters", text.length)}</small></summary>
+      <pre class="code" tabindex="0">${whole ? text : text.slice(0, data.payload_chars)}</pre>${!whole && html`<p class="dim pad">${t("Truncated at {count} characters. Download the events for the full payload.", { count: number(data.payload_chars) })}</p>`}</details>`;
   });
 }
 
 function Log() {
   const names = new Map(fold(events.value).branches.map((branch) => [branch.seq, branch]));
   let before = null;
-  return events.value.flatMap((event, i) => {
+  return withAttempts(events.value).flatMap((event, i) => {
     const branch = names.get(event.data?.seq);
-    const [icon, hue, text] = tell(event, branch && placeOf(branch));
+    const [icon, hue, text] = describeEvent(event, branch && locationOf(branch));
+    const source = branch?.participant ?? event.node;
     const gap = before !== null && event.at - before > IDLE_MS
-      ? [html`<li class="gap" key=${`gap${event.v}`}>${duration(event.at - before)} in which nothing was recorded</li>`] : [];
+      ? [html`<li class="gap" key=${`gap${event.v}`}>${t("{duration} without events", { duration: duration(event.at - before) })}</li>`] : [];
     before = event.at;
     return [...gap, html`<li key=${event.v} class=${i === shown.value.length - 1 && !live.value ? "at" : i >= shown.value.length ? "later" : ""} data-s=${hue}>
-      <span class="q">${number(event.seq)}</span><time>${clock(event.at)}</time><span class="who" title=${event.actor}>${branch?.participant ?? event.node}</span>
+      <span class="q">${number(event.seq)}</span><${Time} ms=${event.at} format="ms" /><span class="who" title=${[source, event.actor].filter(Boolean).join(", ")}>${source}</span>
       <span class="what"><${Icon} name=${icon} />${text}</span></li>`];
   });
 }
 
 mount("pill", Pill);
 mount("facts", Facts);
-mount("sentence", Sentence);
+mount("sentence", Summary);
 mount("timeline", TimelineCard);
-mount("branches", Branches);
+mount("branches", () => html`<${Branches} tx=${tx.value} />`);
 mount("payload", Payload);
 mount("log", Log);
-follow(document.getElementById("timeline"), (found) => { width.value = found; });
-watchResolve();
+onResize(document.getElementById("timeline"), (size) => { width.value = size; });
+setUpResolveDialog();
 
-offerLink(document.getElementById("copy-link"));
+setUpCopyLink(document.getElementById("copy-link"));
 
+// The server already disabled the actions that the user may not perform.
 effect(() => {
-  if (row.value.ended === null) return;
-  for (const id of ["retry", "resolve-open"]) document.getElementById(id).disabled = true;
+  const disable = (id, title) => shell.perms.resolve && Object.assign(document.getElementById(id), { disabled: true, title });
+  if (row.value.ended !== null) disable("retry", t("The transaction has already finished"));
+  if (row.value.outcome !== null) disable("resolve-open", t("The transaction is already decided"));
+});
+
+// The diagnosis was made when the page loaded, and is wrong once the transaction makes progress.
+effect(() => {
+  if (row.value.marks !== data.row.marks || row.value.ended !== data.row.ended) document.getElementById("explanation")?.remove();
 });
 
 subscribe(new Topic(`transaction:${data.gid}`, {

@@ -1,108 +1,145 @@
-// What an event says, in words: icon, hue, text. Pure.
-const VERBS = { prepare: "prepare", finish: "the outcome" };
-const ENDED = {
-  committed: ["ok", "ok", "applied commit"],
-  aborted: ["ended", "", "rolled back"],
-  read_only: ["ended", "", "had nothing to apply"],
-  heuristic_commit: ["bolt", "bad", "was committed against the decision"],
-  heuristic_rollback: ["bolt", "bad", "was rolled back against the decision"],
-  heuristic_hazard: ["bolt", "bad", "ended in a way nobody can tell"],
-};
-const because = (reason) => (reason ? `: ${reason}` : "");
-const plural = (count, word) => `${count} ${word}${count === 1 ? "" : "es"}`;
+// Describe an event as [icon, hue, text].
+import { number } from "../format.js";
+import { t, tn } from "../i18n.js";
+import { wasSkipped } from "../transaction/reducer.js";
 
-function voted(data, using) {
-  if (data.vote === "no") return ["x", "", `voted no${because(data.reason)}`];
-  if (data.vote === "read_only") return ["check", "", "voted read only"];
-  const how = data.actual === "committed" ? "yes and committed at once" : "yes, prepared";
-  return ["check", "ok", `voted ${how}${using ? ` on ${using}` : ""}`];
-}
+const because = (event, reason) => (reason ? t("{event}: {reason}", { event, reason }) : event);
+const actorOf = (data) => ({ actor: data.said?.actor ?? data.actor ?? t("an operator") });
+const withReason = (event, data) => because(event, data.said?.reason ?? data.reason);
 
-// An event of a queue is of one or of many messages.
-const many = (data) => { const count = data.ids?.length ?? data.count ?? 0; return `${count} message${count === 1 ? "" : "s"}`; };
-const toward = (data) => (data.to ? ` to ${data.to}` : "");
-const QUEUES = {
-  "message.published": (data) => ["send", "", `${many(data)} published`],
-  "message.taken": (data) => ["busy", "", `${many(data)} taken`],
-  "message.extended": (data) => ["clock", "", `leases of ${many(data)} extended`],
-  "message.acked": (data) => ["ok", "ok", `${many(data)} acked`],
-  "message.retried": (data) => ["cycle", "wait", `${many(data)} failed, to be tried again`],
-  "message.released": (data) => ["undo", "", `${many(data)} given back, not begun`],
-  "message.lapsed": (data) => ["clock", "wait", `leases of ${many(data)} ran out`],
-  "message.died": (data) => ["mail", "wait", `${many(data)} died`],
-  "message.buried": (data) => ["mail", "wait", `${many(data)} came to the dead letters`],
-  "message.expired": (data) => ["clock", "", `${many(data)} expired`],
-  "message.refused": (data) => ["fence", "", `stale receipts of ${many(data)} refused`],
-  "message.arrived": (data) => ["arrow", "", `${many(data)} moved here`],
-  "message.redriven": (data) => ["undo", "busy", `${many(data)} given another chance by ${by(data)}${why(data)}`],
-  "message.moved": (data) => ["arrow", "", `${many(data)} moved${toward(data)} by ${by(data)}${why(data)}`],
-  "message.purged": (data) => ["x", "wait", `${many(data)} thrown away by ${by(data)}${why(data)}`],
-  "queue.declared": () => ["plus", "", "declared"],
-  "queue.paused": (data) => (Number(data.publishing) || Number(data.consuming)
-    ? ["pause", "wait", `paused by ${by(data)}${why(data)}`] : ["play", "", `resumed by ${by(data)}${why(data)}`]),
+const LOCKS = {
+  "lock.granted": ({ who }) => ["lock", "", who?.owner ? t("granted to {owner}", who) : t("granted")],
+  "lock.handed": ({ who }) => ["arrow", "", who?.owner ? t("handed to {owner}", who) : t("handed to the next waiter")],
+  "lock.waiting": ({ who }) => ["glass", "", who?.owner ? t("{owner} is waiting", who) : t("an owner is waiting")],
+  "lock.renewed": () => ["clock", "", t("renewed")],
+  "lock.released": () => ["unlock", "", t("released")],
+  "lock.expired": () => ["clock", "wait", t("lease expired")],
+  "lock.gave_up": () => ["ended", "", t("a waiter cancelled")],
+  "lock.forced": (data) => ["bolt", "wait", withReason(t("force-released by {actor}", actorOf(data)), data)],
+  "lock.revoke_asked": (data) => ["send", "wait", withReason(t("release requested by {actor}", actorOf(data)), data)],
+  "lock.release_refused": () => ["fence", "", t("a stale release was rejected")],
 };
 
-const UNSAID = "its lease ran out";
-const by = (data) => data.said?.actor ?? data.actor ?? "somebody";
-const why = (data) => because(data.said?.reason ?? data.reason);
-
-function counted(data, icon, what) {
+// `describe` receives the change's `amount` and the new `value`.
+const counted = (icon, describe) => (data) => {
   const amount = data.after - data.before;
-  const many = data.count > 1 ? ` in ${data.count.toLocaleString("en-US")} changes` : "";
-  const hand = data.actor ? ` by ${data.actor}${because(data.reason)}` : "";
-  return [data.actor ? "user" : icon, data.actor ? "wait" : "", `${what} ${amount > 0 ? "+" : ""}${amount.toLocaleString("en-US")} to ${data.after.toLocaleString("en-US")}${many}${hand}`];
+  let change = describe({ amount: `${amount > 0 ? "+" : ""}${number(amount)}`, value: number(data.after) });
+  if (data.count > 1) change = tn("{change} ({count} change)", "{change} ({count} changes)", data.count, { change });
+  if (!data.actor) return [icon, "", change];
+  return ["user", "wait", because(t("{change} (operator {actor})", { change, actor: data.actor }), data.reason)];
+};
+
+const COUNTERS = {
+  "counter.added": counted("plus", (values) => t("changed by {amount} to {value}", values)),
+  "counter.set": counted("reg", (values) => t("set to {value}, a change of {amount}", values)),
+  "counter.compare_and_set": counted("check", (values) => t("compared and set to {value}, a change of {amount}", values)),
+  "counter.reset": counted("undo", (values) => t("reset to {value}, a change of {amount}", values)),
+  "counter.resynced": () => ["counter", "", t("resynchronized from the store")],
+};
+
+const CACHES = {
+  "cache.flushed": (data) => ["send", "wait", because(t("flushed"), data.reason)],
+  "cache.migrated": (data) => ["arrow", "wait", because(t("{key} migrated to {to}", data), data.reason)],
+  "cache.drained": (data) => ["out", "wait", because(t("{node} drained", data), data.reason)],
+  "cache.invalidated": (data) => ["x", "wait", because(t("{key} invalidated", { key: `${data.key}${data.all_below ? "…" : ""}` }), data.reason)],
+};
+
+// A queue event covers one or more messages.
+const size = (data) => data.ids?.length ?? data.count ?? 0;
+const moved = (data) => (data.to
+  ? tn("{count} message moved to {queue} by {actor}", "{count} messages moved to {queue} by {actor}", size(data), { queue: data.to, ...actorOf(data) })
+  : tn("{count} message moved by {actor}", "{count} messages moved by {actor}", size(data), actorOf(data)));
+
+const QUEUES = {
+  "message.published": (data) => ["send", "", tn("{count} message published", "{count} messages published", size(data))],
+  "message.taken": (data) => ["busy", "", tn("{count} message reserved", "{count} messages reserved", size(data))],
+  "message.extended": (data) => ["clock", "", tn("lease of {count} message extended", "leases of {count} messages extended", size(data))],
+  "message.acked": (data) => ["ok", "ok", tn("{count} message acked", "{count} messages acked", size(data))],
+  "message.retried": (data) => ["cycle", "wait", tn("{count} message failed, retry scheduled", "{count} messages failed, retry scheduled", size(data))],
+  "message.released": (data) => ["undo", "", tn("{count} message released without processing", "{count} messages released without processing", size(data))],
+  "message.lapsed": (data) => ["clock", "wait", tn("lease of {count} message expired", "leases of {count} messages expired", size(data))],
+  "message.died": (data) => ["mail", "wait", tn("{count} message dead-lettered", "{count} messages dead-lettered", size(data))],
+  "message.buried": (data) => ["mail", "wait", tn("{count} message arrived in the dead-letter queue", "{count} messages arrived in the dead-letter queue", size(data))],
+  "message.expired": (data) => ["clock", "", tn("{count} message expired", "{count} messages expired", size(data))],
+  "message.refused": (data) => ["fence", "", tn("stale receipt of {count} message rejected", "stale receipts of {count} messages rejected", size(data))],
+  "message.arrived": (data) => ["arrow", "", tn("{count} message moved here", "{count} messages moved here", size(data))],
+  "message.redriven": (data) => ["undo", "busy", withReason(tn("{count} message redriven by {actor}", "{count} messages redriven by {actor}", size(data), actorOf(data)), data)],
+  "message.moved": (data) => ["arrow", "", withReason(moved(data), data)],
+  "message.purged": (data) => ["x", "wait", withReason(tn("{count} message purged by {actor}", "{count} messages purged by {actor}", size(data), actorOf(data)), data)],
+  "queue.declared": () => ["plus", "", t("declared")],
+  "queue.paused": (data) => (Number(data.publishing) || Number(data.consuming)
+    ? ["pause", "wait", withReason(t("paused by {actor}", actorOf(data)), data)]
+    : ["play", "", withReason(t("resumed by {actor}", actorOf(data)), data)]),
+};
+
+function begun({ of, branches, register }) {
+  const count = of ?? branches?.length ?? 0;
+  if (!register || register === "database") return tn("started; {count} branch durable", "started; {count} branches durable", count);
+  return tn("started; {count} branch durable, decided by {register}", "started; {count} branches durable, decided by {register}", count,
+    { register: register === "paxos" ? t("the quorum") : register });
 }
 
-const elsewhere = ({ register }) => {
-  if (!register || register === "database") return "";
-  return `, decided by ${register === "paxos" ? "the quorum" : register}`;
+function voted(data, location) {
+  if (wasSkipped(data)) return ["ended", "", t("skipped, because another branch had voted no")];
+  if (data.vote === "no") return ["x", "", because(t("voted no"), data.reason)];
+  if (data.vote === "read_only") return ["check", "", t("voted read only")];
+  if (data.actual === "committed") {
+    return ["check", "ok", location ? t("voted yes and committed immediately on {location}", { location }) : t("voted yes and committed immediately")];
+  }
+  return ["check", "ok", location ? t("voted yes, prepared on {location}", { location }) : t("voted yes, prepared")];
+}
+
+const RESENT = { prepare: t("resent prepare"), precommit: t("resent pre-commit"), finish: t("resent the outcome") };
+const FAILED = { prepare: t("prepare failed"), precommit: t("pre-commit failed"), finish: t("applying the outcome failed") };
+
+// Stored events have no attempt number. `withAttempts()` adds it where the history is known.
+function resent({ phase, attempt }) {
+  const event = RESENT[phase] ?? phase;
+  return attempt ? t("{event}, attempt {attempt}", { event, attempt }) : event;
+}
+
+const FINISHED = {
+  committed: ["ok", "ok", t("applied commit")],
+  aborted: ["ended", "", t("rolled back")],
+  read_only: ["ended", "", t("had nothing to apply")],
+  heuristic_commit: ["bolt", "bad", t("was committed against the decision")],
+  heuristic_rollback: ["bolt", "bad", t("was rolled back against the decision")],
+  heuristic_hazard: ["bolt", "bad", t("finished with an unknown result")],
 };
 
-const TELL = {
-  "lock.granted": (data) => ["lock", "", `granted to ${data.who?.owner || "its owner"}`],
-  "lock.handed": (data) => ["arrow", "", `handed to ${data.who?.owner || "the next"}`],
-  "lock.waiting": (data) => ["glass", "", `${data.who?.owner || "somebody"} waits`],
-  "lock.renewed": () => ["clock", "", "renewed"],
-  "lock.released": () => ["unlock", "", "released"],
-  "lock.expired": () => ["clock", "wait", UNSAID],
-  "lock.gave_up": () => ["ended", "", "a waiter left"],
-  "lock.forced": (data) => ["bolt", "wait", `taken away by ${by(data)}${why(data)}`],
-  "lock.revoke_asked": (data) => ["send", "wait", `asked back by ${by(data)}${why(data)}`],
-  "lock.release_refused": () => ["fence", "", "a former holder was refused"],
+function ended({ outcome, heuristic }) {
+  const committed = outcome === "committed";
+  const event = committed ? t("finished: committed") : t("finished: aborted");
+  if (heuristic) return ["bolt", "bad", t("{event}, heuristic {heuristic}", { event, heuristic })];
+  return committed ? ["ok", "ok", event] : ["ended", "", event];
+}
 
-  "counter.added": (data) => counted(data, "plus", "changed by"),
-  "counter.set": (data) => counted(data, "reg", "set, a change of"),
-  "counter.compare_and_set": (data) => counted(data, "check", "compared and set, a change of"),
-  "counter.reset": (data) => counted(data, "undo", "reset, a change of"),
-  "counter.resynced": () => ["counter", "", "told anew by its store"],
+const INTERVENTIONS = {
+  retry: (data) => t("retried by {actor}", data),
+  commit: (data) => t("commit requested by {actor}", data),
+  abort: (data) => t("abort requested by {actor}", data),
+  acknowledge: (data) => t("acknowledged by {actor}", data),
+};
 
-  "cache.flushed": (data) => ["send", "wait", `flushed${because(data.reason)}`],
-  "cache.migrated": (data) => ["arrow", "wait", `${data.key} given to ${data.to}${because(data.reason)}`],
-  "cache.drained": (data) => ["out", "wait", `${data.node} drained${because(data.reason)}`],
-  "cache.invalidated": (data) => ["x", "wait", `${data.key}${data.all_below ? "…" : ""} invalidated${because(data.reason)}`],
-  ...QUEUES,
-  "transaction.begun": (data) =>
-    ["tx", "", `began; ${plural(data.of ?? data.branches?.length ?? 0, "branch")} durable${elsewhere(data)}`],
-  "branch.enlisted": (data) => ["plus", "", `enlisted ${plural(data.branches.length, "branch")} more`],
-  "branch.sent": (data) => ["send", "", `sent ${VERBS[data.phase] ?? data.phase} again, try ${data.attempt}`],
+const TRANSACTIONS = {
+  "transaction.begun": (data) => ["tx", "", begun(data)],
+  "branch.enlisted": (data) => ["plus", "", tn("enlisted {count} more branch", "enlisted {count} more branches", data.of ?? data.branches?.length ?? 0)],
+  "branch.sent": (data) => ["send", "", resent(data)],
   "branch.voted": voted,
-  "branch.precommitted": () => ["check", "", "knows that every vote is yes"],
-  "transaction.decided": (data) =>
-    data.outcome === "committed"
-      ? ["reg", "ok", `decided: commit${because(data.reason)}`]
-      : ["reg", "", `decided: abort${because(data.reason)}`],
-  "branch.delayed": (data) =>
-    ["cut", "wait", `${VERBS[data.phase] ?? data.phase} failed${because(data.error)}`],
-  "branch.finished": (data) => ENDED[data.actual] ?? ["unknown", "", String(data.actual)],
-  "transaction.continued": () => ["arrow", "", "continuation queued"],
-  "transaction.ended": (data) =>
-    data.heuristic
-      ? ["bolt", "bad", `ended ${data.outcome}, heuristic ${data.heuristic}`]
-      : [data.outcome === "committed" ? "ok" : "ended", data.outcome === "committed" ? "ok" : "", `ended ${data.outcome}`],
-  "transaction.resolved": (data) => ["user", "wait", `${data.action} by ${data.actor}${because(data.reason)}`],
+  "branch.precommitted": () => ["check", "", t("pre-committed")],
+  "transaction.decided": ({ outcome, reason }) => (outcome === "committed"
+    ? ["reg", "ok", because(t("decided: commit"), reason)] : ["reg", "", because(t("decided: abort"), reason)]),
+  "branch.delayed": ({ phase, error }) => ["cut", "wait", because(FAILED[phase] ?? phase, error)],
+  "branch.finished": ({ actual }) => FINISHED[actual] ?? ["unknown", "", String(actual)],
+  "transaction.continued": () => ["arrow", "", t("continuation queued")],
+  "transaction.ended": ended,
+  "transaction.resolved": (data) => ["user", "wait", because(INTERVENTIONS[data.action]?.(data) ?? data.action, data.reason)],
 };
 
-export function tell(event, using = "") {
-  const say = TELL[event.kind];
-  return say ? say(event.data ?? {}, using) : ["unknown", "", event.kind];
+const DESCRIBERS = { ...LOCKS, ...COUNTERS, ...CACHES, ...QUEUES, ...TRANSACTIONS };
+
+// `location` is where the event's branch runs, if it is known.
+export function describeEvent(event, location = "") {
+  const describe = DESCRIBERS[event.kind];
+  return describe ? describe(event.data ?? {}, location) : ["unknown", "", event.kind];
 }

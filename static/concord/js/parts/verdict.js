@@ -1,23 +1,32 @@
+// The state and the summary of a verdict. Mirrors `dashboard/verdicts`.
 import { duration } from "../format.js";
-import { age, standing } from "../live/socket.js";
+import { t, tn } from "../i18n.js";
+import { age, feedStatus, observer } from "../live/socket.js";
 
-// A verdict judged by this page's clock: late evidence is none. Red stays red.
+const isOutdated = ({ at, period }, now) => at !== null && now - at > 2 * period;
+
+// Return a verdict's state at `now`. Without recent evidence it is UNPROVEN, but VIOLATED never
+// expires.
 export function verdictAt(verdict, now) {
   if (verdict.state === "VIOLATED") return "VIOLATED";
-  const late = verdict.at === null || now - verdict.at > 2 * verdict.period;
-  return late ? "UNPROVEN" : verdict.state;
+  return verdict.at === null || isOutdated(verdict, now) || observer.value.is_stale ? "UNPROVEN" : verdict.state;
 }
 
-// What is left of its freshness, 1 just checked, 0 after two periods. A short period gets a floor,
-// so that the line shows the checker's rhythm and not the tick of this page.
-export function freshness(verdict, now) {
-  if (verdict.at === null || !verdict.period) return 0;
-  return Math.max(0, Math.min(1, 1 - (now - verdict.at) / (2 * verdict.period)));
+export function summarizeVerdict(verdict, now) {
+  if (verdict.state === "VIOLATED" || verdict.at === null) return verdict.summary;
+  if (observer.value.is_stale) return t("The guarantee is unproven, because the observer's data is out of date.");
+  if (!isOutdated(verdict, now)) return verdict.summary;
+  // The auditor is the cause if the verdict was already outdated at the page's last update.
+  const values = { duration: duration(now - verdict.at) };
+  return feedStatus.value === "live" || isOutdated(verdict, now - age.value)
+    ? t("The auditor has not reported for {duration}.", values)
+    : t("This page has received no updates for {duration}.", values);
 }
 
-// Why there is no fresh evidence: nobody judges, or this page is not told. What was late already when
-// the page last heard something is the auditor's.
-export function silent({ at, period }, now) {
-  const its = standing.value === "live" || now - age.value - at > 2 * period;
-  return `${its ? "The auditor has been silent" : "This page has heard nothing"} for ${duration(now - at)}.`;
+// Return a few words for the verdict's tile.
+export function captionOf(verdict, now) {
+  if (verdict.state === "VIOLATED") return tn("{count} open violation", "{count} open violations", verdict.violations);
+  if (observer.value.is_stale) return t("no current data");
+  if (isOutdated(verdict, now)) return t("checked {duration} ago", { duration: duration(now - verdict.at) });
+  return verdict.state === "HOLDS" ? verdict.caption : verdict.reason;
 }

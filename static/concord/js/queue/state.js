@@ -1,4 +1,4 @@
-// A queue's state at a moment, as `queue_rows.py` decides it. Pure.
+// Compute a queue's state at a given time. Mirrors `dashboard/queues/rows.py`.
 export function stateAt(row, now, limits) {
   if (row.disputed) return "disputed";
   if (row.seen === null || now - row.seen > limits.queue_silent_ms) return "unknown";

@@ -1,44 +1,51 @@
-// The tables of one queue: dead letters, in flight, the latest messages, sweeps.
+// The tables of a queue's page: dead letters, messages in flight, latest messages and bulk
+// operations.
 import { shell } from "../boot.js";
-import { clock, duration, number } from "../format.js";
+import { duration, number } from "../format.js";
+import { t } from "../i18n.js";
 import { now } from "../live/clock.js";
-import { Lease } from "../lock/parts.js";
-import { html, Icon } from "../ui.js";
-import { messageAddress, MessageState } from "./parts.js";
-import { sweepWords } from "./words.js";
+import { dataNow } from "../live/freshness.js";
+import { Lease } from "../lock/components.js";
+import { html, Icon, Time } from "../ui.js";
+import { messageUrl, MessageState } from "./components.js";
+import { describeBulkOperation } from "./summary.js";
 
-const Named = ({ store, id }) => html`<a class="mono" href=${messageAddress(store, id)} title=${id}>${id}</a>`;
-const Cell = ({ at }) => html`<td class="mono">${at === null ? html`<span class="dim">–</span>` : clock(at, false)}</td>`;
-const nothing = (columns, said) => html`<tr><td class="pm dim">${said}</td>${Array.from({ length: columns - 1 }, () => html`<td></td>`)}</tr>`;
+const Named = ({ store, id }) => html`<td class="pm main mid"><a class="mono" href=${messageUrl(store, id)} title=${id}>${id}</a></td>`;
+const When = ({ at, extra = "" }) => html`<td class=${`mono ${extra}`}>${at === null ? html`<span class="dim">–</span>` : html`<${Time} ms=${at} format="auto" />`}</td>`;
+const Head = ({ label, extra = "" }) => html`<th scope="col" class=${extra}>${label}</th>`;
+const Nothing = ({ note }) => html`<p class="pad dim">${note}</p>`;
 
-export const Letters = ({ letters, store, dead }) => html`<table class="t ph2"><caption class="vh">Dead letters, the newest first</caption>
-  <thead><tr><th scope="col">Message</th><th scope="col" class="r">Tries</th><th scope="col">Died</th><th scope="col" class="cut">Last error</th></tr></thead>
-  <tbody>${letters.length === 0 ? nothing(4, dead ? "none that events told of here" : "none")
-    : letters.map((each) => html`<tr key=${each.id}><td class="pm main mid"><${Named} store=${store} id=${each.id} /></td><td class="r mono pb">${each.attempts || "–"}<span class="ponly"> tries</span></td>
-      <td class="mono ps">${clock(each.published, false)}</td><td class="cut pa" title=${each.error}>${each.error || html`<span class="dim">not known</span>`}</td></tr>`)}</tbody></table>`;
+export const DeadLetters = ({ letters, store, none, withSource }) => (letters.length === 0 ? html`<${Nothing} note=${none} />`
+  : html`<table class="t ph2"><caption class="vh">${t("Dead letters, newest first")}</caption>
+  <thead><tr><${Head} label=${t("Message")} />${withSource && html`<${Head} label=${t("Source queue")} />`}<${Head} label=${t("Attempts")} extra="r" /><${Head} label=${t("Dead-lettered")} /><${Head} label=${t("Last error")} extra="cut" /></tr></thead>
+  <tbody>${letters.map((each) => html`<tr key=${each.id} data-id=${each.id}><${Named} store=${store} id=${each.id} />${withSource && html`<td class="mono mid" title=${each.source}>${each.source}</td>`}
+    <td class="r mono pb"><span class="ponly">${t("Attempts")} </span>${each.attempts || "–"}</td><${When} at=${each.published} extra="ps" />
+    <td class="cut pa" title=${each.error}>${each.error || html`<span class="dim">${t("unknown")}</span>`}</td></tr>`)}</tbody></table>`);
 
-export const Flight = ({ flight, store, none }) => html`<table class="t ph2"><caption class="vh">In flight, the lease that ends first first</caption>
-  <thead><tr><th scope="col">Message</th><th scope="col" class="r">Try</th><th scope="col" class="cut">Taker</th><th scope="col">Taken</th><th scope="col">Lease</th></tr></thead>
-  <tbody>${flight.length === 0 ? nothing(5, none)
-    : flight.map((each) => html`<tr key=${each.id}><td class="pm main mid"><${Named} store=${store} id=${each.id} /></td><td class="r mono">${each.attempts}</td>
-      <td class="cut pa mono" title=${each.taker}>${each.node || "unknown"}<span class="dim"> ${each.taker.slice(-6)}</span></td><td class="mono">${clock(each.taken, false)}</td>
-      <td class="pb"><${Lease} until=${each.until} lease=${each.lease} state=${ending(each)} holding=${1} /></td></tr>`)}</tbody></table>`;
+export const InFlight = ({ flight, store, none }) => (flight.length === 0 ? html`<${Nothing} note=${none} />`
+  : html`<table class="t ph2"><caption class="vh">${t("Messages in flight, by lease expiry")}</caption>
+  <thead><tr><${Head} label=${t("Message")} /><${Head} label=${t("Attempt")} extra="r" /><${Head} label=${t("Consumer")} extra="cut" /><${Head} label=${t("Reserved")} /><${Head} label=${t("Lease")} /></tr></thead>
+  <tbody>${flight.map((each) => html`<tr key=${each.id}><${Named} store=${store} id=${each.id} /><td class="r mono">${each.attempts}</td>
+    <td class="cut pa mono" title=${each.taker}>${each.node || t("unknown")}<span class="dim"> ${each.taker.slice(-6)}</span></td><${When} at=${each.taken} />
+    <td class="pb"><${Lease} until=${each.until} lease=${each.lease} state=${ending(each)} holding=${1} /></td></tr>`)}</tbody></table>`);
 
-// A lease that nobody extends will come to its end: below a quarter it is amber.
+// A lease that is not being extended turns amber in its last quarter.
 function ending({ until, lease }) {
-  const left = (until ?? 0) - now.value;
+  const left = (until ?? 0) - dataNow();
   return left > 0 && left < Math.min(shell.ending_ms, (lease ?? 0) * shell.ending_share) ? "ending" : "held";
 }
 
-export const Latest = ({ latest, store }) => html`<table class="t ph2"><caption class="vh">The latest messages, the newest first</caption>
-  <thead><tr><th scope="col">Message</th><th scope="col">Stands</th><th scope="col" class="r">Tries</th><th scope="col">Came</th><th scope="col">Ended</th><th scope="col" class="cut">Last error</th></tr></thead>
-  <tbody>${latest.length === 0 ? nothing(6, "none yet")
-    : latest.map((each) => html`<tr key=${each.id}><td class="pm main mid"><${Named} store=${store} id=${each.id} /></td><td class="ps"><${MessageState} state=${each.state} /></td><td class="r mono">${each.attempts}</td>
-      <${Cell} at=${each.published} /><${Cell} at=${each.ended} /><td class="cut pa" title=${each.error}>${each.error}</td></tr>`)}</tbody></table>`;
+// `hasLeft` tells whether a message has left the queue before the observer has recorded that.
+export const Latest = ({ latest, store, hasLeft }) => (latest.length === 0 ? html`<${Nothing} note=${t("No messages have been recorded yet.")} />`
+  : html`<table class="t ph2"><caption class="vh">${t("The latest messages, newest first")}</caption>
+  <thead><tr><${Head} label=${t("Message")} /><${Head} label=${t("State")} /><${Head} label=${t("Attempts")} extra="r" /><${Head} label=${t("Arrived")} /><${Head} label=${t("Settled")} /><${Head} label=${t("Last error")} extra="cut" /></tr></thead>
+  <tbody>${latest.map((each) => html`<tr key=${each.id} data-id=${each.id}><${Named} store=${store} id=${each.id} />
+    <td class="ps">${hasLeft(each) ? html`<span class="st" data-s="idle"><${Icon} name="ended" />${t("Left the queue")}</span>` : html`<${MessageState} state=${each.state} />`}</td><td class="r mono">${each.attempts}</td>
+    <${When} at=${each.published} /><${When} at=${each.ended} /><td class="cut pa" title=${each.error}>${each.error}</td></tr>`)}</tbody></table>`);
 
 const percent = ({ done, at_most: most, state }) => (state === "done" ? 100 : Math.min(100, (100 * done) / Math.max(1, most)));
 
-const Bar = ({ sweep, hue }) => html`<svg class="leasebig" data-s=${hue} role="progressbar" aria-label=${sweepWords(sweep).join(": ")}
+const Bar = ({ sweep, hue }) => html`<svg class="leasebig" data-s=${hue} role="progressbar" aria-label=${describeBulkOperation(sweep)[0]}
   aria-valuemin="0" aria-valuemax="100" aria-valuenow=${Math.round(percent(sweep))}><rect width=${`${percent(sweep).toFixed(1)}%`} height="10" rx="5" /></svg>`;
 
 function submit(id, op) {
@@ -49,49 +56,47 @@ function submit(id, op) {
 
 const STUCK_MS = 10_000;
 
-// What runs, and what stands still and may go on.
-export function Sweeping({ sweeps }) {
+// The progress of bulk operations that are running, or that stopped and can be resumed. Their rows
+// do not depend on the observer.
+export function BulkProgress({ sweeps }) {
   const open = sweeps.filter((each) => each.state === "running" || (each.state === "stopped" && each.error));
   return open.map((each) => {
-    const [doing, far] = sweepWords(each);
+    const [title, progress] = describeBulkOperation(each);
     const running = each.state === "running";
     const quiet = running && now.value - each.stepped > STUCK_MS;
-    const said = each.error ? `${each.error}. ${running ? "It is tried again." : ""}`
-      : quiet ? `Nothing moved for ${duration(now.value - each.stepped)}: it goes on as soon as a sweeper runs.` : "It goes on by itself, whether or not this page stays open.";
+    const note = each.error ? (running ? t("The step will be retried. Its error: {error}", each) : each.error)
+      : quiet ? t("No progress for {age}. The operation continues as soon as a sweeper runs.", { age: duration(now.value - each.stepped) }) : t("The operation continues in the background.");
     return html`<div class="note" key=${each.op} data-s=${each.error || quiet ? "wait" : "busy"}><${Icon} name=${running ? "busy" : "pause"} />
-      <div class="wide"><p class="lead">${doing}: ${far}.</p><${Bar} sweep=${each} hue=${each.error || quiet ? "wait" : "busy"} />
-      <p class="sub">${said} Ordered ${clock(each.began, false)} by ${each.actor}: ${each.reason}</p></div>
-      ${shell.perms.pause && html`<div class="acts">${(!running || quiet) && html`<button class="btn" type="button" onClick=${() => submit("go-on", each.op)}>Go on</button>`}
-        ${running && html`<button class="btn" type="button" onClick=${() => submit("stop", each.op)}>Stop</button>`}</div>`}</div>`;
+      <div class="wide"><p class="lead">${t("{title}: {progress}.", { title, progress })}</p><${Bar} sweep=${each} hue=${each.error || quiet ? "wait" : "busy"} />
+      <p class="sub">${note} ${t("Started {time} by {actor}: {reason}", { ...each, time: html`<${Time} ms=${each.began} format="auto" />` })}</p></div>
+      ${shell.perms.pause && html`<div class="acts">${(!running || quiet) && html`<button class="btn" type="button" onClick=${() => submit("go-on", each.op)}>${t("Resume operation")}</button>`}
+        ${running && html`<button class="btn" type="button" onClick=${() => submit("stop", each.op)}>${t("Stop operation")}</button>`}</div>`}</div>`;
   });
 }
 
-export function Sweeps({ sweeps }) {
-  if (sweeps.length === 0) return html`<p class="pad dim">Nothing was redriven, moved or purged by hand.</p>`;
+export function BulkHistory({ sweeps }) {
+  if (sweeps.length === 0) return html`<${Nothing} note=${t("No redrive, move or purge has been started.")} />`;
   return html`<ul class="att">${sweeps.map((each) => {
-    const [word, icon, hue] = shell.words.sweeps[each.state];
-    const [, far] = sweepWords(each);
-    const ended = each.state === "stopped" && each.ended_by ? ` by ${each.ended_by}` : "";
-    return html`<li key=${each.op} data-s=${hue}><${Icon} name=${icon} /><span class="strong">${capital(each.verb)}${each.to && ` to ${each.to}`}</span><time>${clock(each.began, false)}</time>
-      <p>${word}${ended}: ${far}. ${each.actor}: ${each.reason}</p>${each.error && html`<p class="err">${each.error}</p>`}</li>`;
+    const [label, icon, hue] = shell.labels.sweeps[each.state];
+    const [title, progress] = describeBulkOperation(each);
+    const status = each.state === "stopped" && each.ended_by ? t("Stopped by {actor}: {progress}.", { actor: each.ended_by, progress }) : t("{title}: {progress}.", { title: label, progress });
+    return html`<li key=${each.op} data-s=${hue}><${Icon} name=${icon} /><span class="strong">${title}</span><${Time} ms=${each.began} format="auto" />
+      <p>${status} ${t("{actor}: {reason}", each)}</p>${each.error && html`<p class="err">${each.error}</p>`}</li>`;
   })}</ul>`;
 }
 
-const capital = (text) => text[0].toUpperCase() + text.slice(1);
+export const listedOf = (some, all) => (some < all ? t("{some} of {all} listed", { some: number(some), all: number(all) }) : number(all));
 
-const CAME = [["published", "Published"], ["moved_in", "Moved in"], ["redriven", "Redriven"]];
-const WENT = [["acked", "Acked"], ["died", "Died"], ["expired", "Expired"], ["purged", "Purged"], ["moved_out", "Moved away"]];
+const INCOMING = [["published", t("Published")], ["moved_in", t("Moved in")], ["redriven", t("Redriven")]];
+const OUTGOING = [["acked", t("Acked")], ["died", t("Dead-lettered")], ["expired", t("Expired")], ["purged", t("Purged")], ["moved_out", t("Moved out")]];
 
-// What came is somewhere, to the message: every figure of one sample, taken in one step.
+// The balance sheet, which accounts for every message. All numbers come from one atomic sample.
 export function Sheet({ row }) {
   const { totals } = row;
-  if (!totals) return html`<p class="dim">Store ${row.store} counts no totals: what became of each message is not known here.</p>`;
-  const some = (words, always) => words.filter(([word]) => totals[word] || word === always);
-  const went = some(WENT, "acked").map(([word, text]) => [text, totals[word]]);
-  const here = [["Ready", row.ready], ["Delayed", row.delayed], ["In flight", row.in_flight]];
-  const came = some(CAME, "published").map(([word, text]) => [text, totals[word]]);
-  const sum = (lines) => lines.reduce((total, [, n]) => total + n, 0);
+  if (!totals) return html`<p class="dim">${t("Store {store} does not report totals, so the balance is unavailable.", { store: row.store })}</p>`;
+  const some = (fields, always) => fields.filter(([field]) => totals[field] || field === always).map(([field, text]) => [text, totals[field]]);
+  const accounted = [...some(OUTGOING, "acked"), [t("Ready"), row.ready], [t("Delayed"), row.delayed], [t("In flight"), row.in_flight]];
   const Line = ([text, n]) => html`<div><dt>${text}</dt><dd>${number(n)}</dd></div>`;
-  return html`<dl class="sheet">${[...went, ...here].map(Line)}<div class="sum"><dt>Accounted for</dt><dd>${number(sum([...went, ...here]))}</dd></div>
-    ${came.map(Line)}<div class=${`sum ${row.missing ? "off" : ""}`.trim()}><dt>${row.missing < 0 ? "Too many" : "Missing"}</dt><dd>${number(Math.abs(row.missing))}</dd></div></dl>`;
+  return html`<dl class="sheet">${accounted.map(Line)}<div class="sum"><dt>${t("Accounted for")}</dt><dd>${number(accounted.reduce((total, [, n]) => total + n, 0))}</dd></div>
+    ${some(INCOMING, "published").map(Line)}<div class=${`sum ${row.missing ? "off" : ""}`.trim()}><dt>${row.missing < 0 ? t("Surplus") : t("Missing")}</dt><dd>${number(Math.abs(row.missing))}</dd></div></dl>`;
 }

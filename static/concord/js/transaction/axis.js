@@ -1,10 +1,11 @@
-// Time along the picture: close moments stay apart, long idle stretches fold. Pure.
+// The time axis of a swimlane. It separates events that are close together and collapses long idle
+// gaps.
 import { span, tick } from "../format.js";
 
 const LEFT = 16, STEP = 34, FOLD = 68, FOLD_FROM = 1000, LETTER = 6.4, PAD = 4;
 
-// `tail` is the room after the last moment, for the labels of what ended there; `step` that between
-// two moments, at least.
+// `tail` is the space for labels after the last event. `step` is the minimum space between two
+// events.
 export function axis(times, width, tail, { step = STEP, foldFrom = FOLD_FROM } = {}) {
   const moments = [...new Set(times)].sort((a, b) => a - b);
   const gaps = moments.slice(1).map((time, i) => time - moments[i]);
@@ -28,7 +29,7 @@ export function axis(times, width, tail, { step = STEP, foldFrom = FOLD_FROM } =
   return { x: (time) => at.get(time) ?? at.get(last), folds, moments, end: Math.max(width, x + tail), last: x };
 }
 
-// The pieces of a stretch that no fold covers.
+// Return the parts of a range that no collapsed gap covers.
 export function pieces(from, to, folds) {
   let found = [[from, to]];
   for (const fold of folds) {
@@ -38,27 +39,31 @@ export function pieces(from, to, folds) {
   return found;
 }
 
-// Labels that do not run into each other: takes a place, or says that it is taken.
-export class Places {
+// Return the width of a text in Latin letters. A Chinese, Japanese or Korean character is wider.
+export const letters = (text) => text.length + 0.8 * (text.match(/[\u2e80-\ud7ff\uff00-\uff60]/g)?.length ?? 0);
+
+// Prevents overlapping labels. `claim()` reserves a position, or returns false if it is occupied.
+export class LabelSpace {
   constructor() {
     this.taken = [];
   }
 
-  claim(x, y, letters) {
-    const box = { left: x - PAD, right: x + letters * LETTER + PAD, y };
+  claim(x, y, length) {
+    const box = { left: x - PAD, right: x + length * LETTER + PAD, y };
     const free = this.taken.every((other) => Math.abs(other.y - y) > 11 || other.right < box.left || other.left > box.right);
     if (free) this.taken.push(box);
     return free;
   }
 }
 
-// A time of day, with the second where that is another than before.
+// Format a time, including the second only if it differs from that of the previous label.
 const second = (time) => tick(time, true).slice(0, 2);
 const ofDay = (time, before) => tick(time, before === null || second(before) !== second(time));
 
-// Times along the top: centred where there is room, to the right of their moment, or not at all.
+// Return the axis labels: centred if there is space, otherwise to the right of their tick, or
+// omitted.
 export function ticks(place, reserved, say = ofDay) {
-  const places = new Places();
+  const places = new LabelSpace();
   for (const fold of place.folds) places.claim(fold.x + (fold.width - fold.text.length * LETTER) / 2, 0, fold.text.length);
   if (reserved !== null) places.claim(reserved - 17, 0, 5.4);
   const found = [];

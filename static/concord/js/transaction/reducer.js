@@ -1,5 +1,6 @@
-// A transaction folded from its events: used live and for every step back in time. Pure.
-// It follows `coordination/transactions/projection.py`; a test runs both over the same events.
+// Reduce a transaction's events to its state, for the live view and for replaying its history.
+// Mirrors `coordination/transactions/observe/projection.py`. A test runs both over the same events.
+import { t } from "../i18n.js";
 
 const EMPTY = {
   version: 0, name: "", node: "", state: "voting", outcome: null, reason: "", heuristic: "",
@@ -26,13 +27,28 @@ const blank = (given) => ({
   actual: null, attempts: 0, voted: null, finished: null, phase: null, error: "", retry: null, ...given,
 });
 
-// Where its work is: a database that is known here, else a service or a node.
-export const placeOf = (branch) => branch.using || (branch.mode === "http" ? "a service" : branch.node);
+// Return where a branch runs: a local database alias, an HTTP service or another node.
+export const locationOf = (branch) => branch.using || (branch.mode === "http" ? t("a service") : branch.node);
+
+// A branch that never ran, because another one had voted no, is recorded as a no vote. Mirrors
+// `SKIPPED_REASON`.
+export const wasSkipped = ({ vote, reason }) => vote === "no" && Boolean(reason?.startsWith("not run, because "));
+
+// Return the events with an attempt number on each resend, which the coordinator does not record.
+export function withAttempts(events) {
+  let tx = EMPTY;
+  return events.map((event) => {
+    const counts = event.kind === "branch.sent" && awaitsRequest(tx, branchOf(tx, event.data.seq));
+    tx = apply(tx, event);
+    return counts ? { ...event, data: { ...event.data, attempt: branchOf(tx, event.data.seq).attempts } } : event;
+  });
+}
 
 const inFavour = (branch) => branch.vote === "yes" || branch.vote === "read_only";
 const hasEnded = (branch) => branch.actual !== null;
+const awaitsRequest = (tx, branch) => !hasEnded(branch) && (branch.vote === null || tx.outcome !== null);
 
-// Whether its turn has come: to vote, or to end as decided. As `asking.py` has it.
+// Return whether it is the branch's turn to vote or to apply the outcome. Mirrors the projection.
 function due(tx, branch) {
   let before = tx.branches.filter((other) => branch.after.includes(other.seq));
   if (tx.outcome === null) {
@@ -60,8 +76,11 @@ const STEPS = {
       ...data.branches.map((branch) => blank({ ...branch, after: [] })),
     ],
   }),
-  "branch.sent": (tx, data) => branchOf(tx, data.seq).actual !== null ? tx
-    : change(tx, data.seq, { phase: data.phase, attempts: data.attempt, retry: null }),
+  "branch.sent": (tx, data) => {
+    const branch = branchOf(tx, data.seq);
+    if (!awaitsRequest(tx, branch)) return tx;
+    return change(tx, data.seq, { phase: data.phase, attempts: data.attempt ?? branch.attempts + 1, retry: null });
+  },
   "branch.voted": (tx, data, at) => ask(change(tx, data.seq, {
     vote: data.vote, reason: data.reason || "", actual: data.actual ?? null, voted: at,
     finished: data.actual ? at : null, phase: null, error: "", retry: null,
@@ -74,7 +93,8 @@ const STEPS = {
   }),
   "branch.delayed": (tx, data, at) => branchOf(tx, data.seq).actual !== null ? tx
     : change(tx, data.seq, {
-      phase: data.phase, error: data.error || "", attempts: data.attempt, retry: at + (data.retry_in_ms || 0),
+      phase: data.phase, error: data.error || "", attempts: data.attempt ?? branchOf(tx, data.seq).attempts,
+      retry: at + (data.retry_in_ms || 0),
     }),
   "branch.finished": (tx, data, at) => ask(change(tx, data.seq, {
     actual: data.actual, finished: at, phase: null, error: "", retry: null,
@@ -86,22 +106,10 @@ const STEPS = {
   }),
 };
 
-// Since when a branch has been prepared without a decision; null when none is.
+// Return when the first branch of an undecided transaction was prepared, or null.
 export function preparedSince(tx) {
   if (tx.outcome !== null) return null;
   const times = tx.branches.filter((branch) => branch.vote === "yes" && branch.actual === null && branch.mode !== "saga")
     .map((branch) => branch.voted);
   return times.length ? Math.min(...times) : null;
-}
-
-// What must happen next, from the folded state alone; for looking back.
-export function waitsFor(tx) {
-  const names = (branches) => branches.map((branch) => branch.participant || `branch ${branch.seq}`).join(" and ");
-  if (tx.ended !== null) return `ended ${tx.outcome}`;
-  if (tx.outcome !== null) {
-    const open = tx.branches.filter((branch) => branch.actual === null);
-    return open.length ? `${names(open)} to follow the decision` : "its end to be recorded";
-  }
-  const asked = tx.branches.filter((branch) => branch.vote === null && branch.form !== "forward");
-  return asked.length ? `${names(asked)} to vote` : "the decision";
 }

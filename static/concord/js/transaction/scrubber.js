@@ -1,5 +1,6 @@
-// Steps through the events: arrows, j and k, a slider, play. The place stands in the address.
+// Controls that step through events: buttons, the j and k keys, a slider and playback.
 import { signal } from "@preact/signals-core";
+import { t, tp } from "../i18n.js";
 import { html, Icon } from "../ui.js";
 
 const SPEEDS = [1, 4, 16];
@@ -54,10 +55,10 @@ export function Scrubber({ at, count, live }) {
   reach = { at, count };
   const place = live ? count : at.value;
   return html`<div class="scrub">
-    <button class="ib" type="button" aria-label="Previous event" onClick=${() => move(here() - 1)}><${Icon} name="prev" extra="s" /></button>
-    <button class="ib" type="button" aria-label=${playing.value ? "Pause" : "Play"} onClick=${play}><${Icon} name=${playing.value ? "pause" : "play"} extra="s" /></button>
-    <button class="ib" type="button" aria-label="Next event" onClick=${() => move(here() + 1)}><${Icon} name="next" extra="s" /></button>
-    <input type="range" min="1" max=${count} value=${place} aria-label="Event" onInput=${(event) => move(Number(event.currentTarget.value))} />
-    <span class="pos">event ${place} of ${count}</span>
+    <button class="ib" type="button" aria-label=${t("Previous event")} onClick=${() => move(here() - 1)}><${Icon} name="prev" extra="s" /></button>
+    <button class="ib" type="button" aria-label=${playing.value ? tp("playback", "Pause") : tp("playback", "Play")} onClick=${play}><${Icon} name=${playing.value ? "pause" : "play"} extra="s" /></button>
+    <button class="ib" type="button" aria-label=${t("Next event")} onClick=${() => move(here() + 1)}><${Icon} name="next" extra="s" /></button>
+    <input type="range" min="1" max=${count} value=${place} aria-label=${t("Event")} onInput=${(event) => move(Number(event.currentTarget.value))} />
+    <span class="pos">${t("event {place} of {count}", { place, count })}</span>
     <span class="seg hide">${SPEEDS.map((each) => html`<button type="button" aria-pressed=${String(each === speed.value)} onClick=${() => accelerate(each)}>${each}×</button>`)}</span></div>`;
 }

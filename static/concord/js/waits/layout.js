@@ -1,12 +1,14 @@
-// The wait-for graph as numbers: cycles as rings on the left, whoever waits for them in columns to
-// the right, each beside whom it waits for. The same waits always stand at the same places. Pure.
+// Compute the layout of the wait-for graph. Cycles are rings on the left. Other waiters are in
+// columns to the right, next to their holders. The same graph always gives the same layout.
 import { around, BOX, loop, outwards } from "./lines.js";
 
 export { BOX };
 const NODES_MAX = 60, LEFT = 28, TOP = 28, GAP_Y = 26, GAP_X = 148, LABEL_MAX = 17;
+// The label between the two edges of a pair has less space.
+const PAIR_LABEL_MAX = 13;
 
 export const shorten = (text, most) => (text.length <= most ? text : `…${text.slice(1 - most)}`);
-// The part of a context that tells it from others: what stands before is its kind.
+// Return a context without its type prefix.
 export const contextName = (context) => context.slice(context.indexOf(":") + 1);
 
 function nodesOf(edges) {
@@ -20,7 +22,7 @@ function nodesOf(edges) {
   return nodes;
 }
 
-// Only what is in a cycle, or stuck behind one.
+// Return the subgraph of the waits that are in a cycle or blocked by one.
 export function stuckOnly({ edges, cycles, behind }) {
   const stuck = new Set([...behind, ...cycles.flat().map((i) => edges[i].waiter)]);
   const kept = edges.map((edge, i) => [edge, i]).filter(([edge]) => stuck.has(edge.waiter) && stuck.has(edge.holder));
@@ -39,7 +41,7 @@ function ring(ids, left, top) {
   const squeeze = count === 3 ? 0.66 : 1;
   const at = new Map();
   ids.forEach((id, i) => {
-    // The first stands at the top on the left, and the last at the right, where others come from.
+    // Put the first node at the top left and the last at the right, where outside edges arrive.
     const angle = 2 * Math.PI * ((i + 1) / count);
     at.set(id, [left + rx * squeeze + rx * Math.cos(angle) * (Math.cos(angle) < 0 && count === 3 ? 2 * squeeze : 1), top + ry * 0.87 - ry * Math.sin(angle) * (count === 3 ? 1 : 0.87)]);
   });
@@ -50,7 +52,7 @@ function ring(ids, left, top) {
   return { at, right, bottom, centre: [(left + right) / 2, (top + bottom) / 2] };
 }
 
-// How far each is from what it waits for in the end.
+// Return each node's distance from the holder or cycle that ultimately blocks it.
 function depths(nodes, edges, rooted) {
   const depth = new Map([...rooted].map((id) => [id, 0]));
   const waits = new Set(edges.map((edge) => edge.waiter));
@@ -81,25 +83,25 @@ export function layout(graph) {
   }
   const depth = depths(nodes, graph.edges, at.keys());
   const columns = [];
-  // Those who are stuck for other reasons than a wait that is drawn stand in the first column, too.
+  // Nodes without a depth, whose blocking wait is not drawn, also go in the first column.
   for (const id of nodes.keys()) if (!at.has(id)) (columns[depth.get(id) ?? 0] ??= []).push(id);
   let drawn = at.size, x = LEFT;
   for (let i = 0; i < columns.length; i += 1) {
     const ids = (columns[i] ?? []).slice(0, Math.max(0, NODES_MAX - drawn));
     drawn += ids.length;
-    const wish = new Map(ids.map((id) => {
+    const preferredY = new Map(ids.map((id) => {
       const targets = graph.edges.filter((edge) => edge.waiter === id && at.has(edge.holder)).map((edge) => at.get(edge.holder)[1]);
       return [id, targets.length ? targets.reduce((sum, y) => sum + y, 0) / targets.length : bottom];
     }));
-    ids.sort((a, b) => wish.get(a) - wish.get(b) || (a < b ? -1 : 1));
+    ids.sort((a, b) => preferredY.get(a) - preferredY.get(b) || (a < b ? -1 : 1));
     if (i > 0) x = i === 1 ? Math.max(right, LEFT + BOX.width) + GAP_X : x + BOX.width + GAP_X;
-    // Beside whom they wait for, as a block around its middle, and never over one another.
+    // Centre each group of waiters next to its holder, without overlapping.
     let free = i === 0 ? bottom : TOP;
     for (let start = 0; start < ids.length;) {
       let end = start;
-      while (end < ids.length && wish.get(ids[end]) === wish.get(ids[start])) end += 1;
+      while (end < ids.length && preferredY.get(ids[end]) === preferredY.get(ids[start])) end += 1;
       const height = (end - start) * (BOX.height + GAP_Y) - GAP_Y;
-      let y = i === 0 ? free : Math.max(free, wish.get(ids[start]) + BOX.height / 2 - height / 2);
+      let y = i === 0 ? free : Math.max(free, preferredY.get(ids[start]) + BOX.height / 2 - height / 2);
       for (const id of ids.slice(start, end)) {
         at.set(id, [x, y]);
         y += BOX.height + GAP_Y;
@@ -120,7 +122,7 @@ function picture({ graph, nodes, at, centres, cycles, left }) {
     const [from, to] = [at.get(edge.waiter), at.get(edge.holder)];
     const number = numbers.get(edge) ?? null;
     const line = edge.waiter === edge.holder ? loop(from) : number === null ? around(from, to, places) : outwards(from, to, centres.get(edge));
-    return { key: `${edge.waiter}\n${edge.holder}\n${edge.key}`, d: line.d, label: line.label, number, any: edge.any_of, text: shorten(edge.name, LABEL_MAX) };
+    return { key: `${edge.waiter}\n${edge.holder}\n${edge.key}`, d: line.d, label: line.label, number, any: edge.any_of, text: shorten(edge.name, centres.get(edge) === null ? PAIR_LABEL_MAX : LABEL_MAX) };
   });
   const boxes = [...at].map(([id, [x, y]]) => ({ ...nodes.get(id), x, y, hue: inCycle.has(id) ? "cyc" : stuck.has(id) ? "stuck" : "" }));
   const reach = edges.map((edge) => edge.label[0] + edge.text.length * 6.6 + 24);

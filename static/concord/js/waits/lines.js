@@ -1,12 +1,12 @@
-// The lines of the wait-for graph: from box to box, around whatever stands between them. Pure.
+// Route the edges of the wait-for graph around the boxes between their ends.
 export const BOX = { width: 176, height: 44 };
 const BOW = 46, STEPS = 24, NEAR = 5, BEND_X = 54;
-// How far a line may bend aside, and to which side first.
+// The sideways offsets to try for an edge, in order of preference.
 const BENDS = [0, 1, -1, 2, -2, 3, -3, 4, -4, 6, -6, 8, -8, 11, -11, 15, -15, 20, -20].map((step) => step * 28);
 
 const middleOf = ([x, y]) => [x + BOX.width / 2, y + BOX.height / 2];
 
-// Where a line from the middle of a box towards a point leaves the box.
+// Return where the line from the centre of a box to a point crosses the box's border.
 function border([x, y], [tx, ty], gap = 0) {
   const [cx, cy] = middleOf([x, y]);
   const [dx, dy] = [tx - cx, ty - cy];
@@ -21,7 +21,7 @@ const along = ([a, b, c, d], i, t) => {
   return u * u * u * a[i] + 3 * t * u * u * b[i] + 3 * t * t * u * c[i] + t * t * t * d[i];
 };
 
-// A cubic curve by its four points: how it is drawn, and where its name stands.
+// Return the SVG path and the label position of a cubic curve, given its four points.
 function curve(points) {
   const [a, b, c, d] = points.map((point) => point.map(round).join(" "));
   return { d: `M${a}C${b} ${c} ${d}`, label: [along(points, 0, 0.5), along(points, 1, 0.5)], points };
@@ -36,15 +36,15 @@ function bent(from, to, bend) {
   return curve([start, towards(start), towards(end), end]);
 }
 
-// From the left side of one to the right side of the other: past its neighbours above and below.
+// Route from the left side of one box to the right side of another, avoiding their neighbours.
 function sideways([fx, fy], [tx, ty]) {
   const start = [fx, fy + BOX.height / 2], end = [tx + BOX.width + 3, ty + BOX.height / 2];
   const reach = Math.min(BEND_X, (start[0] - end[0]) / 2);
   return curve([start, [start[0] - reach, start[1]], [end[0] + reach, end[1]], end]);
 }
 
-// How many points of the line lie behind boxes, or so near that it looks like it, or out of the picture;
-// it counts to `most`.
+// Count the sample points of a line that are behind or near a box, or off the canvas. Stop at
+// `most`.
 function hidden({ points }, boxes, most) {
   const [xs, ys] = [0, 1].map((i) => points.map((point) => point[i]));
   const [left, right, top, bottom] = [Math.min(...xs) - NEAR, Math.max(...xs) + NEAR, Math.min(...ys) - NEAR, Math.max(...ys) + NEAR];
@@ -58,7 +58,7 @@ function hidden({ points }, boxes, most) {
   return count;
 }
 
-// The straightest line that passes behind no other box; if there is none, the one that is seen best.
+// Return the straightest line that avoids all other boxes, or else the least hidden one.
 export function around(from, to, boxes) {
   const others = boxes.filter((box) => box !== from && box !== to);
   let best = null, least = Infinity;
@@ -72,7 +72,7 @@ export function around(from, to, boxes) {
   return best;
 }
 
-// A line of a cycle bows outwards, seen from its centre; two that wait for each other have none.
+// Bend an edge of a cycle away from the centre. A cycle of two has no centre.
 export function outwards(from, to, centre) {
   if (centre === null) return bent(from, to, BOW * 2);
   const [ax, ay] = middleOf(from), [bx, by] = middleOf(to);

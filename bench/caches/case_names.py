@@ -1,0 +1,17 @@
+"""The printed names of the cases."""
+
+DICT = "dict"
+LOCMEM = "Django LocMemCache"
+DJANGO_REDIS = "django-redis"
+CORE_REDIS = "Django RedisCache"
+CACHEOPS = "cacheops cache"
+CASHEWS = "cashews, client side"
+CASHEWS_LOCK = "cashews, lock=True"
+REDIS_PY = "redis-py SET"
+
+CONCORD = "Concord"
+FROZEN = "Concord, COPY=frozen"
+NO_COPIES = "Concord, L1=False"
+INVALIDATION = "Concord, invalidation latency"
+UPSERT = "one upsert a row"
+FLUSH = "Concord, flush of a journal"

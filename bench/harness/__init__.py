@@ -1,0 +1,1 @@
+"""The measurement machinery that all benchmarks share."""

@@ -1,0 +1,88 @@
+"""Runs the queue benchmarks: throughput per server, publishing alone, and latency."""
+
+import os
+import sys
+
+from bench.harness.agents import Agent
+from bench.harness.machine_info import describe_machine
+from bench.harness.measurement import measure_agents
+from bench.harness.report import Report
+from bench.queues import case_names
+from bench.queues.goals import goals
+from bench.queues.producer_consumer import QueueChunk
+from bench.queues.tables import Latency, Throughput
+from bench.servers import bench_servers, migrate_sqlite
+
+NOTES = """
+One producer process and one consumer process, with bodies of 1 KiB. "violated" counts messages that
+were lost, consumed twice, or left unacked. All servers are single servers on this machine. Redis
+fsyncs once a second; RabbitMQ's queues are durable,
+messages persistent and confirmed, mandatory with pika and Concord; PostgreSQL flushes each commit;
+SQLite uses Django's defaults. Each turn fills a new queue for 0.4 s and drains it; us/msg runs from
+the first call to the last ack (for tasks, to the last task body). "x base" is the baseline's time
+divided by the case's, as the median over the cycles with quartiles q1 and q3; cases take turns in
+random order. 64: that many messages per call, or in flight; one by one: one per call. Streams keep
+acked entries. Prefetch is 64. Tasks use JSON and are acked after they return; Celery runs one solo
+process, dramatiq 8 threads, procrastinate 10 jobs at once. Concord counts attempts, issues
+receipts, records each change (except on RabbitMQ, where attempts and acks are kept in Redis), and
+retries idempotently. Latency runs from a message's due time until it is received. CPU is that of
+both processes.
+"""
+PACKAGES = (
+    *("redis", "hiredis", "amqp", "kombu", "celery", "pika", "aio-pika", "dramatiq"),
+    *("procrastinate", "psycopg", "Django"),
+)
+BASES = {
+    "Redis": case_names.STREAMS,
+    "RabbitMQ": case_names.AIO_PIKA_QUORUM,
+    "PostgreSQL": case_names.SKIP_LOCKED,
+}
+
+
+def measure(*, seconds: float, broker: str) -> Report:
+    """Start the servers and measure each of five tables for `seconds`, or at least four cycles.
+
+    `broker` is not used.
+    """
+    with bench_servers(broker, optional=("rabbitmq",)):
+        migrate_sqlite()
+        _create_tables()
+        load = os.getloadavg()[0]
+        failures: list[str] = []
+        both = {server: _throughput(server, "both", seconds, failures) for server in BASES}
+        publishing = _throughput("RabbitMQ", "publishing", seconds, failures)
+        latency = _latency(seconds, failures)
+        return Report(
+            notes=" ".join(NOTES.split()),
+            surroundings=describe_machine(PACKAGES),
+            tables=(*both.values(), publishing, latency),
+            goals=goals(both, publishing, latency),
+            failures=failures,
+            load=(load, os.getloadavg()[0]),
+        )
+
+
+def _throughput(server: str, mode: str, seconds: float, failures: list[str]) -> Throughput:
+    title = f"{server}, {'publishing alone' if mode == 'publishing' else 'throughput'}"
+    with Agent("bench.queues.producer_consumer", server, mode, chunk=QueueChunk) as agent:
+        # Every chunk forks new processes, so only the servers need to warm up.
+        result = measure_agents(title, [agent], seconds, failures, warm_up=1)
+    return Throughput(
+        title=f"{title} (base: {BASES[server]})", base=BASES[server], series=result.series
+    )
+
+
+def _latency(seconds: float, failures: list[str]) -> Latency:
+    title = "latency, 100 messages a second"
+    with Agent("bench.queues.producer_consumer", "", "latency", chunk=QueueChunk) as agent:
+        result = measure_agents(title, [agent], seconds, failures, warm_up=1)
+    return Latency(title=title, base=case_names.STREAMS, series=result.series)
+
+
+def _create_tables() -> None:
+    from bench.queues import procrastinate_peer
+
+    try:
+        procrastinate_peer.create_tables()
+    except ImportError as error:
+        sys.stderr.write(f"continuing without procrastinate: {error}\n")

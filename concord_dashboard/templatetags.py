@@ -1,0 +1,1 @@
+"""Hides `dashboard/templatetags/`, whose libraries could replace the project's of the same name."""

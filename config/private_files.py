@@ -1,0 +1,30 @@
+"""Private files of this checkout, kept in ``var/`` and readable only by their owner."""
+
+import os
+import secrets
+from pathlib import Path
+
+_FOLDER = Path(__file__).resolve().parent.parent / "var"
+
+
+def private_folder() -> Path:
+    """Return the private folder, creating it if necessary."""
+    _FOLDER.mkdir(mode=0o700, exist_ok=True)
+    return _FOLDER
+
+
+def write_private(path: Path, text: str) -> None:
+    """Replace the file atomically. Only its owner can read it, even while it is being written."""
+    new = path.with_suffix(".new")
+    new.unlink(missing_ok=True)
+    with os.fdopen(os.open(new, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600), "w") as file:
+        file.write(text)
+    new.replace(path)
+
+
+def local_secret_key() -> str:
+    """Return this checkout's SECRET_KEY. It is generated once, so sessions survive a restart."""
+    path = private_folder() / "secret-key"
+    if not path.exists():
+        write_private(path, secrets.token_urlsafe(50))
+    return path.read_text()

@@ -1,0 +1,100 @@
+"""Translated titles and readable values for the fields on Concord's admin pages."""
+
+from __future__ import annotations
+
+import copy
+import json
+from collections.abc import Callable, Mapping
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from django.contrib import admin
+from django.utils import timezone
+from django.utils.html import format_html
+from django.utils.translation import gettext
+
+from coordination.translatable import Text
+
+EMPTY: Final = "\N{EN DASH}"
+SHORT_CHARS_MAX: Final = 32
+"""Longer text may wrap at any character."""
+
+ColumnFunction = Callable[[Any], Text]
+
+
+class AdminColumns:
+    """The fields of one model, for `list_display`, `list_filter` and `fieldsets`.
+
+    Args:
+        titles: the title of each field, by its name.
+        labels: for fields with a fixed set of values, the label of each value.
+    """
+
+    def __init__(
+        self, titles: Mapping[str, Text], labels: Mapping[str, Mapping[str, Text]] | None = None
+    ) -> None:
+        self._titles, self._labels = titles, labels or {}
+        self._columns = {name: self._column(name) for name in titles}
+
+    def pick(self, *names: str) -> tuple[Any, ...]:
+        """Return the columns of these fields."""
+        return tuple(self._columns[name] for name in names)
+
+    def fieldset(self, title: Text | None, *names: str, collapsed: bool = False) -> Any:
+        """Return a section of the detail page."""
+        return title, {"fields": self.pick(*names), "classes": ("collapse",) if collapsed else ()}
+
+    def filter(self, name: str) -> Any:
+        """Return Django's usual filter for a field, with this table's title and labels."""
+        title, labels = self._titles[name], self._labels.get(name)
+
+        class TitledFilter(admin.FieldListFilter):
+            def __new__(cls, field: Any, *args: Any, **kwargs: Any) -> Any:
+                titled = copy.copy(field)
+                titled.verbose_name = title
+                if labels:
+                    titled.choices = list(labels.items())
+                return admin.FieldListFilter.create(titled, *args, **kwargs)
+
+        return name, TitledFilter
+
+    def text(self, row: Any, name: str) -> Text:
+        """Return the displayed value of a row's field."""
+        value = getattr(row, name)
+        labels = self._labels.get(name)
+        return labels[value] if labels and value in labels else display_value(value)
+
+    def _column(self, name: str) -> ColumnFunction:
+        @admin.display(description=self._titles[name], ordering=name)
+        def column(row: Any) -> Text:
+            return self.text(row, name)
+
+        column.__name__ = name
+        return column
+
+
+def display_value(value: object) -> Text:
+    """Return a field's value as text, or as HTML in which the value is escaped."""
+    if value is None or value in ("", [], {}):
+        return EMPTY
+    if isinstance(value, bool):
+        return gettext("Yes") if value else gettext("No")
+    if isinstance(value, datetime):
+        return time_element(value)
+    if isinstance(value, dict | list):
+        text = json.dumps(value, indent=2, ensure_ascii=False)
+        return format_html('<code class="concord-json">{}</code>', text)
+    if len(text := str(value)) > SHORT_CHARS_MAX:
+        return format_html('<span class="concord-long">{}</span>', text)
+    return text
+
+
+def time_element(moment: datetime) -> str:
+    """Return a `<time>` in Django's current zone, which `admin.js` moves to the viewer's zone."""
+    aware = timezone.make_aware(moment) if timezone.is_naive(moment) else moment
+    iso = aware.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+    return format_html(
+        '<time class="concord-time" datetime="{0}" title="{0}">{1}</time>',
+        iso,
+        f"{timezone.localtime(aware):%Y-%m-%d %H:%M:%S %Z}",
+    )

@@ -1,0 +1,288 @@
+"""Base classes for Concord's admin pages: read-only lists, and actions that need a confirmation."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, ClassVar, Final
+
+from django.contrib import admin, messages
+from django.contrib.admin import helpers
+from django.contrib.admin.utils import quote
+from django.db.models import QuerySet
+from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
+from django.template.response import TemplateResponse
+from django.urls import reverse
+from django.utils import translation
+from django.utils.functional import lazy
+from django.utils.translation import gettext, gettext_lazy
+
+from coordination import conf
+from coordination.admin_base.columns import EMPTY, time_element
+from coordination.admin_base.error_messages import describe_error
+from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
+from coordination.connections.django_db import tenants
+from coordination.exceptions import CoordinationError
+from coordination.kernel.text_sanitizer import note_text
+from coordination.routers import vendor_supports
+from coordination.translatable import Text
+
+SELECTED_MAX: Final = 100
+FROM_DETAIL_FIELD: Final = "from_detail"
+"""The form field that marks an action as started on a row's page, to which it then returns."""
+
+if TYPE_CHECKING:
+    ModelAdmin = admin.ModelAdmin[Any]
+else:  # Django's class is not generic at runtime
+    ModelAdmin = admin.ModelAdmin
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ActionResult:
+    """The message that reports the result of an action on one row."""
+
+    text: Text
+    """Whole sentences. Lazy, because the history stores them untranslated."""
+    level: int = messages.SUCCESS
+
+
+class ActionInputError(Exception):
+    """A field of the confirmation form is invalid. The argument is the lazy message."""
+
+
+PerformAction = Callable[[HttpRequest, Any, str], ActionResult]
+"""Performs an action, given the request, a row and the reason. Raises ActionInputError or
+CoordinationError.
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AdminAction:
+    """An action that can be applied to each selected row."""
+
+    name: str
+    """The action's name in the page's forms."""
+    description: Text
+    """The text in the list of actions, and of the button on a row's page."""
+    button_label: Text
+    """The text of the confirmation button."""
+    permission: str
+    perform: PerformAction
+    applies: Callable[[Any], object] | None
+
+
+def confirmed_action(
+    action: str,
+    description: Text,
+    perform: PerformAction,
+    *,
+    permission: str,
+    button_label: Text | None = None,
+    applies: Callable[[Any], object] | None = None,
+) -> Callable[[Any, HttpRequest, QuerySet[Any]], HttpResponse | None]:
+    """Return an entry for the `actions` of an `InterventionAdmin`.
+
+    Args:
+        action: the action's name in the page's forms.
+        description: the text in the list of actions.
+        perform: applies the action to one row.
+        permission: the action is offered only if the page's `has_<permission>_permission` is true.
+        button_label: the text of the confirmation button. Defaults to `description`.
+        applies: if it returns a false value for a row, the row's page does not offer the action.
+    """
+    admin_action = AdminAction(
+        name=action,
+        description=description,
+        button_label=description if button_label is None else button_label,
+        permission=permission,
+        perform=perform,
+        applies=applies,
+    )
+
+    @admin.action(description=description, permissions=[permission])
+    def run(
+        model_admin: InterventionAdmin, request: HttpRequest, queryset: QuerySet[Any]
+    ) -> HttpResponse | None:
+        return model_admin.confirm_or_run(request, queryset, admin_action)
+
+    run.__name__ = action
+    vars(run)["admin_action"] = admin_action
+    return run
+
+
+class StatusFilter(admin.SimpleListFilter):
+    """Filters rows by status. `CHOICES` maps each status to its label and filter arguments."""
+
+    title = gettext_lazy("status")
+    parameter_name = "standing"  # the released name, which bookmarked URLs contain
+    CHOICES: ClassVar[dict[str, tuple[Text, dict[str, Any]]]]
+
+    def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, Text]]:
+        return [(choice, label) for choice, (label, _lookups) in self.CHOICES.items()]
+
+    def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
+        chosen = self.CHOICES.get(self.value() or "")
+        return queryset.filter(**chosen[1]) if chosen else queryset
+
+
+class ReadOnlyAdmin(ModelAdmin):
+    """A page whose rows can be viewed but not edited. Changes go through Concord's operations."""
+
+    show_full_result_count = False
+    empty_value_display = EMPTY
+    object_history_template = "admin/coordination/history.html"
+
+    class Media:
+        css = {"all": ("coordination/admin.css",)}
+        js = ("coordination/admin.js",)
+
+    def history_view(
+        self, request: HttpRequest, object_id: str, extra_context: dict[str, Any] | None = None
+    ) -> HttpResponse:
+        """Show the actions on a row, with times as on the other pages."""
+        page = super().history_view(request, object_id, extra_context)
+        if isinstance(page, TemplateResponse) and page.context_data is not None:
+            page.context_data["media"] = self.media
+            for entry in page.context_data["action_list"]:
+                entry.time_element = time_element(entry.action_time)
+        return page
+
+    def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
+        """Return the page's rows from the coordinator database (`TRANSACTIONS["USING"]`).
+
+        A database router could choose a lagging replica, and admin actions must not rely on
+        outdated rows.
+        """
+        queryset: QuerySet[Any] = super().get_queryset(request)
+        return queryset.using(conf.current().transactions.using)
+
+    def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        if tenants.current():
+            return False  # the rows belong to all tenants
+        # A MySQL database has none of these tables.
+        has_table = vendor_supports(conf.current().transactions.using, self.model._meta.model_name)
+        return has_table and super().has_view_permission(request, obj)
+
+    def has_add_permission(self, request: HttpRequest) -> bool:
+        return False
+
+    def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        return False
+
+    def has_delete_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        return False
+
+
+class InterventionAdmin(ReadOnlyAdmin):
+    """A page whose actions first show the affected rows and require a reason."""
+
+    change_form_template = "admin/coordination/detail.html"
+    count_format: Text
+    """A number of rows in words: the result of `ngettext_lazy(…, "count")`."""
+    confirmation_template: str
+    """The template of the confirmation page."""
+    confirmation_context: Mapping[str, Any] = MappingProxyType({})
+    """Extra context for the confirmation page."""
+
+    def render_change_form(
+        self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
+    ) -> HttpResponse:
+        """Show a row's page, with a button for each action that applies and is permitted."""
+        actions = filter(None, (getattr(each, "admin_action", None) for each in self.actions or ()))
+        context["row_actions"] = [
+            action
+            for action in actions
+            if getattr(self, f"has_{action.permission}_permission")(request)
+            and (action.applies is None or action.applies(context["original"]))
+        ]
+        return super().render_change_form(request, context, *args, **kwargs)
+
+    def confirm_or_run(
+        self, request: HttpRequest, queryset: QuerySet[Any], action: AdminAction
+    ) -> HttpResponse | None:
+        """Show the confirmation page or, once it is submitted, apply the action to each row."""
+        rows = list(queryset.order_by("pk")[: SELECTED_MAX + 1])
+        if not rows:
+            self.message_user(
+                request, gettext("The selected rows no longer exist."), messages.ERROR
+            )
+            return None
+        if len(rows) > SELECTED_MAX:
+            message = gettext("Select at most {count} rows.").format(count=SELECTED_MAX)
+            self.message_user(request, message, messages.ERROR)
+            return None
+        if "confirmed" not in request.POST:
+            return self._confirmation_page(request, rows, action)
+        reason = request.POST.get("reason", "").strip()
+        if len(reason) < REASON_LENGTH_MIN:
+            message = gettext("Enter a reason of at least {count} characters.")
+            self.message_user(request, message.format(count=REASON_LENGTH_MIN), messages.ERROR)
+            return self._confirmation_page(request, rows, action)
+        for row in rows:
+            self._act_on(request, row, action, reason)
+        return HttpResponseRedirect(self._return_url(request, rows))
+
+    def confirmation_rows(self, rows: list[Any]) -> Iterable[Any]:
+        """Return the rows in the form that the confirmation template expects."""
+        return rows
+
+    def row_name(self, row: Any) -> str:
+        """Return the name under which messages refer to a row."""
+        return str(row.pk)
+
+    def _act_on(self, request: HttpRequest, row: Any, action: AdminAction, reason: str) -> None:
+        try:
+            result = action.perform(request, row, reason)
+        except ActionInputError as error:
+            result = ActionResult(text=error.args[0], level=messages.ERROR)
+        except CoordinationError as error:
+            result = ActionResult(text=lazy(describe_error, str)(error), level=messages.ERROR)
+        self.message_user(request, _message(action, self.row_name(row), result), result.level)
+        with translation.override(None):
+            entry = f"{action.description}: {result.text} Reason: {reason}"
+        self.log_change(request, row, note_text(entry, what="reason"))
+
+    def _return_url(self, request: HttpRequest, rows: list[Any]) -> str:
+        if FROM_DETAIL_FIELD not in request.POST:
+            return request.get_full_path()
+        return reverse(
+            f"admin:{self.opts.app_label}_{self.opts.model_name}_change",
+            args=[quote(rows[0].pk)],
+            current_app=self.admin_site.name,
+        )
+
+    def _confirmation_page(
+        self, request: HttpRequest, rows: list[Any], action: AdminAction
+    ) -> HttpResponse:
+        title = gettext("{action}: {rows}").format(
+            action=action.button_label, rows=self.count_format.format(count=len(rows))
+        )
+        request.current_app = self.admin_site.name
+        context = {
+            **self.admin_site.each_context(request),
+            "title": title,
+            "opts": self.opts,
+            "media": self.media,
+            "rows": self.confirmation_rows(rows),
+            "action": action.name,
+            "button_label": action.button_label,
+            "checkbox": helpers.ACTION_CHECKBOX_NAME,
+            "from_detail": FROM_DETAIL_FIELD in request.POST,
+            "return_url": self._return_url(request, rows),
+            "reason": request.POST.get("reason", ""),
+            "reason_length_min": REASON_LENGTH_MIN,
+            "reason_length_max": REASON_LENGTH_MAX,
+            **self.confirmation_context,
+        }
+        return TemplateResponse(request, self.confirmation_template, context)
+
+
+def _message(action: AdminAction, name: str, result: ActionResult) -> str:
+    """Return a result with the row's name, once. No name comes first: the admin capitalizes it."""
+    if result.level == messages.ERROR and re.search(
+        rf"(?<![\w-]){re.escape(name)}(?![\w-])", str(result.text)
+    ):
+        return gettext("{action}: {error}").format(action=action.button_label, error=result.text)
+    return gettext("“{name}”: {result}").format(name=name, result=result.text)

@@ -1,0 +1,22 @@
+"""The error that both channels raise."""
+
+from smtplib import SMTPException
+
+
+class AlertNotSent(Exception):
+    """The receiver did not confirm an alert.
+
+    The message is logged and stored, so it has no secret, URL or text from the receiver.
+    """
+
+
+def describe_failure(error: BaseException) -> str:
+    """Return an error's class and the system's explanation, but not its message.
+
+    The message of a client or backend may quote a URL, a login or the server's response.
+    """
+    if isinstance(error, SMTPException):
+        detail = getattr(error, "smtp_code", None)
+    else:
+        detail = error.strerror if isinstance(error, OSError) else None
+    return f"{type(error).__name__} ({detail})" if detail else type(error).__name__

@@ -1,0 +1,135 @@
+"""The SQL that creates, claims and completes deliveries. All times are on the database's clock."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from coordination import conf
+from coordination.alerts.content import Alert
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
+from coordination.health.types import Cause, HealthStatus, Problem
+
+LOOKBACK_S: Final = 300
+"""How long after its end an incident is still announced. Older ones predate the channel."""
+EXPIRY_S: Final = 86_400
+"""How long after an incident's end its alerts are still worth sending."""
+
+# Concurrent senders insert in the same order, and so cannot deadlock.
+_CREATE = """
+INSERT INTO concord_alert_delivery (id, incident_id, channel, event, state, due_at)
+SELECT gen_random_uuid(), i.id, %s, '{event}', 'pending', now() FROM concord_incident i
+WHERE ({condition}) AND NOT EXISTS (
+    SELECT FROM concord_alert_delivery d
+    WHERE d.incident_id = i.id AND d.channel = %s AND d.event = '{event}')
+ORDER BY i.id ON CONFLICT DO NOTHING"""
+_CREATE_OPENED = _CREATE.format(
+    event="opened",
+    condition="i.ended_at IS NULL OR i.ended_at > now() - %s * interval '1 second'",
+)
+_CREATE_CLOSED = _CREATE.format(
+    event="closed",
+    condition="""i.ended_at > now() - %s * interval '1 second' AND EXISTS (
+        SELECT FROM concord_alert_delivery d
+        WHERE d.incident_id = i.id AND d.channel = %s AND d.event = 'opened')""",
+)
+# A cause that only a newer version knows is left to a process of that version.
+_CLAIM = """
+WITH next AS (
+    SELECT d.id FROM concord_alert_delivery d JOIN concord_incident i ON i.id = d.incident_id
+    WHERE d.channel = %s AND d.state = 'pending' AND d.due_at <= now()
+        AND i.cause = ANY(string_to_array(%s, ' '))
+        AND (i.ended_at IS NULL OR i.ended_at > now() - %s * interval '1 second')
+        AND NOT (d.event = 'closed' AND EXISTS (
+            SELECT FROM concord_alert_delivery o
+            WHERE o.incident_id = d.incident_id AND o.channel = d.channel
+                AND o.event = 'opened' AND o.state = 'pending'))
+    ORDER BY d.due_at, d.incident_id LIMIT 1 FOR UPDATE OF d SKIP LOCKED)
+UPDATE concord_alert_delivery d
+SET attempts = d.attempts + 1, due_at = now() + %s * interval '1 millisecond'
+FROM next, concord_incident i WHERE d.id = next.id AND i.id = d.incident_id
+RETURNING d.id::text, d.event, d.attempts, i.id, i.cause, i.subject, i.status, i.params::text,
+    extract(epoch FROM i.started_at)::float8, extract(epoch FROM i.ended_at)::float8"""
+_SENT = """
+UPDATE concord_alert_delivery SET state = 'sent', ended_at = now(), error = ''
+WHERE id = %s::uuid"""
+# The attempt number fences a sender whose lease has passed to another.
+_OWN_ATTEMPT = " WHERE id = %s::uuid AND attempts = %s AND state = 'pending'"
+_RETRY = """
+UPDATE concord_alert_delivery SET error = %s, due_at = now() + %s * interval '1 millisecond'"""
+_FAILED = "UPDATE concord_alert_delivery SET error = %s, state = 'failed', ended_at = now()"
+_PRUNE = """
+DELETE FROM concord_alert_delivery WHERE id IN (
+    SELECT id FROM concord_alert_delivery d
+    WHERE NOT EXISTS (SELECT FROM concord_incident i WHERE i.id = d.incident_id)
+    FOR UPDATE SKIP LOCKED)"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AlertClaim:
+    """A sender's exclusive right to make one attempt, until its lease ends."""
+
+    alert: Alert
+    attempt: int
+    """Counts from 1."""
+
+
+def create_missing(channel: str) -> None:
+    """Create a pending delivery for each incident that has opened or closed and has none yet."""
+    database.run(
+        conf.current().transactions.using,
+        Statement(_CREATE_OPENED, (channel, LOOKBACK_S, channel)),
+        Statement(_CREATE_CLOSED, (channel, EXPIRY_S, channel, channel)),
+    )
+
+
+def claim_next(channel: str, *, lease_ms: int) -> AlertClaim | None:
+    """Claim the delivery that has been due the longest. A closing waits for its opening."""
+    rows = _run(_CLAIM, channel, " ".join(Cause), EXPIRY_S, lease_ms)
+    if not rows:
+        return None
+    delivery_id, event, attempt, incident_id, cause, subject, status, params, start, end = rows[0]
+    settings = conf.current()
+    alert = Alert(
+        id=delivery_id,
+        event=event,
+        node=settings.node,
+        incident_id=incident_id,
+        problem=Problem(
+            cause=Cause(cause),
+            subject=subject,
+            status=HealthStatus(status),
+            params=database.load_json(params),
+        ),
+        started_at=datetime.fromtimestamp(start, UTC),
+        ended_at=None if end is None else datetime.fromtimestamp(end, UTC),
+        dashboard_url=settings.alerts.dashboard_url,
+    )
+    return AlertClaim(alert=alert, attempt=attempt)
+
+
+def mark_sent(claim: AlertClaim) -> None:
+    """Record that the receiver has the alert, even if the lease has ended."""
+    _run(_SENT, claim.alert.id)
+
+
+def schedule_retry(claim: AlertClaim, error: str, *, delay_ms: int) -> None:
+    """Record a failed attempt, and make the delivery due again after `delay_ms`."""
+    _run(_RETRY + _OWN_ATTEMPT, error, delay_ms, claim.alert.id, claim.attempt)
+
+
+def mark_failed(claim: AlertClaim, error: str) -> None:
+    """Record that the last attempt has failed."""
+    _run(_FAILED + _OWN_ATTEMPT, error, claim.alert.id, claim.attempt)
+
+
+def prune() -> None:
+    """Delete the deliveries of incidents that no longer exist."""
+    _run(_PRUNE)
+
+
+def _run(sql: str, *params: object) -> list[tuple[Any, ...]]:
+    (result,) = database.run(conf.current().transactions.using, Statement(sql, params))
+    return result.rows

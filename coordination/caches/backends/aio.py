@@ -1,0 +1,145 @@
+"""Django's async cache API. Local hits return at once; other calls run in a thread pool."""
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, TypeVar
+
+from django.core.cache.backends.base import DEFAULT_TIMEOUT
+
+from coordination.caches.client.get_or_set import GetOrSetSteps, arun_steps
+from coordination.caches.client.keys import KeyedCache
+from coordination.caches.core.types import CacheEntry
+from coordination.caches.stores.redis.store import PAGE
+from coordination.connections.thread_pools import StoreThreadPools
+
+THREADS = 32
+"""The maximum number of concurrent async calls per cache."""
+
+T = TypeVar("T")
+_threads = StoreThreadPools("cache", max_workers=THREADS, needs_tenant=True)
+
+
+class AsyncCacheMethods(KeyedCache):
+    """Async versions of the cache methods, each of which delegates to the sync implementation.
+
+    Django's default async methods are not all atomic: `aincr`, for example, reads the value and
+    then writes it.
+    """
+
+    def get_entry(self, key: Any, version: int | None = None) -> CacheEntry | None:
+        """See `CoherentCache.get_entry`."""
+        raise NotImplementedError
+
+    def get_or_set_steps(
+        self, key: Any, timeout: float | None, version: int | None
+    ) -> GetOrSetSteps:
+        """See `CoherentCache.get_or_set_steps`."""
+        raise NotImplementedError
+
+    async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
+        """See `get_many`."""
+        key_list = list(keys)
+        return await self._with_keys(key_list, version, lambda: self.get_many(key_list, version))
+
+    async def aset(
+        self,
+        key: Any,
+        value: Any,
+        timeout: float | None = DEFAULT_TIMEOUT,
+        version: int | None = None,
+    ) -> Any:
+        """See `set`."""
+        return await self._with_keys([key], version, lambda: self.set(key, value, timeout, version))
+
+    async def aadd(
+        self,
+        key: Any,
+        value: Any,
+        timeout: float | None = DEFAULT_TIMEOUT,
+        version: int | None = None,
+    ) -> bool:
+        """See `add`."""
+        return await self._with_keys([key], version, lambda: self.add(key, value, timeout, version))
+
+    async def aget_or_set(
+        self,
+        key: Any,
+        default: Any,
+        timeout: float | None = DEFAULT_TIMEOUT,
+        version: int | None = None,
+    ) -> Any:
+        """See `get_or_set`; `default` may be a coroutine function."""
+        if not callable(default):
+            return await super().aget_or_set(key, default, timeout, version)
+        if self._has_fixed_keys:
+            steps = self.get_or_set_steps(key, timeout, version)
+        else:
+            with self._pin_names([key], version, await self._make_names([key], version)):
+                steps = self.get_or_set_steps(key, timeout, version)
+        return await arun_steps(steps, default, self.in_thread)
+
+    async def aset_many(
+        self,
+        data: dict[Any, Any],
+        timeout: float | None = DEFAULT_TIMEOUT,
+        version: int | None = None,
+    ) -> list[Any]:
+        """See `set_many`."""
+        return await self._with_keys(
+            list(data), version, lambda: self.set_many(data, timeout, version)
+        )
+
+    async def adelete(self, key: Any, version: int | None = None) -> bool:
+        """See `delete`."""
+        return await self._with_keys([key], version, lambda: self.delete(key, version))
+
+    async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
+        """See `delete_many`."""
+        key_list = list(keys)
+        await self._with_keys(key_list, version, lambda: self.delete_many(key_list, version))
+
+    async def atouch(
+        self,
+        key: Any,
+        timeout: float | None = DEFAULT_TIMEOUT,
+        version: int | None = None,
+    ) -> bool:
+        """See `touch`."""
+        return await self._with_keys([key], version, lambda: self.touch(key, timeout, version))
+
+    async def aincr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
+        """See `incr`. Unlike Django's default implementation, this is atomic."""
+        return await self._with_keys([key], version, lambda: self.incr(key, delta, version))
+
+    async def adecr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
+        """See `decr`."""
+        return await self._with_keys([key], version, lambda: self.decr(key, delta, version))
+
+    async def aclear(self) -> None:
+        """See `clear`."""
+        await self.in_thread(self.clear)
+
+    async def aget_entry(self, key: Any, version: int | None = None) -> CacheEntry | None:
+        """See `get_entry`."""
+        return await self._with_keys([key], version, lambda: self.get_entry(key, version))
+
+    async def in_thread(self, call: Callable[[], T], *, calls: int = 1) -> T:
+        """Run `call` in a thread pool and await its result.
+
+        `calls` is the maximum number of Redis round trips that `call` makes, and sets the time
+        limit.
+        """
+        return await _threads.run(call, store=self.tiers.values, calls=calls)
+
+    async def _with_keys(
+        self, keys: Sequence[Any], version: int | None, call: Callable[[], T], *, calls: int = 1
+    ) -> T:
+        """Run the blocking cache operation `call` in a thread pool, and await its result.
+
+        If Redis key names can depend on the current tenant, the names of `keys` are computed first,
+        so that the pool's thread uses the keys of the caller's tenant.
+        """
+        calls += len(keys) // PAGE
+        if self._has_fixed_keys:
+            return await self.in_thread(call, calls=calls)
+        with self._pin_names(keys, version, await self._make_names(keys, version)):
+            return await self.in_thread(call, calls=calls)

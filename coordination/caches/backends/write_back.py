@@ -1,0 +1,315 @@
+"""The write-back backend: a write goes to Redis and a journal there, and later to the database."""
+
+import dataclasses
+import logging
+import time
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
+from typing import Any, ClassVar, TypeVar
+
+from django.core.cache.backends.base import default_key_func
+from django.db import Error as DatabaseError
+
+from coordination.caches.backends.coherent import CoherentCache
+from coordination.caches.client.keys import base_prefix
+from coordination.caches.client.options import CacheOptions
+from coordination.caches.client.separate_connection import (
+    run_and_close_connections,
+    run_outside_transaction,
+)
+from coordination.caches.client.tiers import Tiers
+from coordination.caches.client.write_back.durability import DurabilityGuard
+from coordination.caches.client.write_back.flusher import Flusher
+from coordination.caches.client.write_back.options import (
+    WRITE_BACK_KEYS,
+    Durability,
+    parse_journal_options,
+)
+from coordination.caches.client.write_back.source_adapter import SourceAdapter
+from coordination.caches.client.write_back.tenant_schemas import key_layout
+from coordination.caches.core.types import CacheEntry
+from coordination.caches.stores.redis.store import SHARDS, pages, prefix_of, shard_of
+from coordination.caches.stores.redis.write_back.journal import WriteBackJournal
+from coordination.caches.stores.redis.write_back.store import JournalValueStore
+from coordination.connections.django_db import tenants
+from coordination.connections.django_db.database import in_transaction
+from coordination.connections.django_db.testcase import is_innermost
+from coordination.connections.redis.store import RedisStore
+from coordination.exceptions import CoordinationError, NotSupportedByStore
+from coordination.kernel.durations import to_ms
+from coordination.kernel.reprs import short_repr
+from coordination.runtime import clock
+from coordination.runtime.retry import pause_ms
+
+logger = logging.getLogger(__name__)
+
+RETRY_MS, RETRY_MS_MAX = 2, 100
+"""The backoff of a caller that waits for its changes to be flushed."""
+
+T = TypeVar("T")
+
+
+class WriteBackTiers(Tiers):
+    """The state of one write-back cache that all threads of a process share.
+
+    It consists of the local copies, the values in Redis, the journal of changes that are not in the
+    database yet, and the adapter for the backing storage (SOURCE).
+    """
+
+    OPTIONS = WRITE_BACK_KEYS
+
+    def __init__(self, location: str, *, name: str, options: CacheOptions) -> None:
+        """See `Tiers`. Raises a settings error if a write-back option is invalid."""
+        self.journal_options = parse_journal_options(options.backend_options)
+        super().__init__(location, name=name, options=options)
+
+    def make_value_store(self, store: RedisStore) -> JournalValueStore:
+        """Create the Redis store, which appends every change to the write-back journal."""
+        self.source_adapter = SourceAdapter(self.journal_options.source, self.codec)
+        values = JournalValueStore(
+            store,
+            name=self.name,
+            durability=DurabilityGuard(
+                store, self.journal_options, self.flush_keys, prefix=prefix_of(self.name)
+            ),
+            capacity=self.journal_options.high_water,
+            load=self._load,
+            can_load=lambda: self.source_adapter.can_load,
+        )
+        self.journal = WriteBackJournal(values)
+        self.journal_values = values
+        return values
+
+    def write(self, key: bytes, value: Any, **conditions: Any) -> bool:
+        """See `Tiers.write`. Raises InvalidArgument if the source would reject the value."""
+        self.source_adapter.check(key, value)
+        return super().write(key, value, **conditions)
+
+    def write_many(
+        self,
+        values: Mapping[bytes, Any],
+        *,
+        ttl_ms: int | None,
+        display_key: Mapping[bytes, object],
+    ) -> list[bytes]:
+        """See `Tiers.write_many`. Raises InvalidArgument if the source would reject any value."""
+        for key, value in values.items():
+            self.source_adapter.check(key, value)
+        return super().write_many(values, ttl_ms=ttl_ms, display_key=display_key)
+
+    def evict_many(self, keys: Sequence[bytes]) -> list[bool]:
+        """Remove values from Redis and from local copies, without deleting their database rows.
+
+        Return for each key whether it had a cached value. Raises NotSupportedByStore if the cache's
+        SOURCE has no `load` method with which to read the values again.
+        """
+        self.require_readable()
+        existed = []
+        for page in pages(keys):
+            for key, (had_value, version) in zip(
+                page, self.journal_values.evict(page), strict=True
+            ):
+                self._record_write(key, version)
+                existed.append(had_value)
+        return existed
+
+    def require_readable(self) -> None:
+        """Raise NotSupportedByStore if the source has no `load` method."""
+        if not self.source_adapter.can_load:
+            raise NotSupportedByStore(
+                f"Cache {self.name!r} cannot evict values, because its SOURCE has no load() "
+                "method to read them back. Add one, or use delete(), which also deletes from "
+                "the source.",
+                store=self.name,
+            )
+
+    def flush_keys(self, keys: Sequence[bytes], wait_s: float) -> bool:
+        """Write these keys' pending changes to the database. Return whether that finished in time.
+
+        Whole journal shards are flushed, so other keys in the same shards are written too.
+        """
+        return self.flush({shard_of(key) for key in keys}, wait_s)
+
+    def flush(self, shards: Collection[int], wait_s: float) -> bool:
+        """Write the pending changes of these journal shards to the database.
+
+        Return whether that finished within `wait_s`.
+        """
+        deadline, attempt = clock.monotonic() + wait_s, 0
+        last_error: Exception | None = None
+        last_numbers = self.journal.last_numbers(shards)
+        flusher = Flusher(self.journal, self.source_adapter, guest=True)
+        try:
+            while self.journal.has_unflushed(last_numbers):
+                flusher.statement_timeout_ms = max(
+                    RETRY_MS, int((deadline - clock.monotonic()) * 1000)
+                )
+                try:
+                    if self._flush_batch(flusher, list(last_numbers)):
+                        attempt = 0
+                        continue
+                except (CoordinationError, DatabaseError) as error:
+                    last_error = error  # retried by this loop or by `concord flush`
+                attempt += 1
+                wait_ms = pause_ms(attempt, base_ms=RETRY_MS, cap_ms=RETRY_MS_MAX)
+                if (left_s := deadline - clock.monotonic()) <= 0:
+                    if last_error is not None:
+                        logger.warning("cache %s could not be flushed: %s", self.name, last_error)
+                    return False
+                time.sleep(min(wait_ms / 1000, left_s))
+            return True
+        finally:
+            flusher.leave()
+
+    def _flush_batch(self, flusher: Flusher, shards: Collection[int]) -> int:
+        """Write one batch to the database, from the journal shards that no other flusher has
+        leased.
+        """
+        step = partial(flusher.step, shards)
+        # Use the public schema, as `concord flush` does: the journal has every tenant's changes.
+        with tenants.activated({}):
+            return (
+                run_outside_transaction(step, using=self.source_adapter.using)
+                if self._in_transaction()
+                else step()
+            )
+
+    def _load(self, keys: Sequence[bytes]) -> Mapping[bytes, bytes]:
+        # Uncommitted rows must not be cached, because other processes would read them.
+        load = partial(self.source_adapter.load, keys)
+        return (
+            run_outside_transaction(load, using=self.source_adapter.using)
+            if self._in_transaction()
+            else load()
+        )
+
+    def _in_transaction(self) -> bool:
+        # Another connection would not see the rows of a TestCase, which never commits.
+        return in_transaction(self.source_adapter.using) and not is_innermost(
+            self.source_adapter.using
+        )
+
+
+class WriteBackCache(CoherentCache):
+    """A cache that stores each write in Redis at once, and in the database later.
+
+    A write returns once the value and a journal entry for it are in Redis, with the durability of
+    `OPTIONS["DURABILITY"]`. `manage.py concord flush` then writes the journal's changes to the
+    source, the backing storage that `OPTIONS["SOURCE"]` names.
+
+    If the source has a `load` method, a key that is not in Redis is loaded from the source.
+    `timeout` and `clear()` then affect only Redis, while `delete()` also deletes from the source.
+    """
+
+    tiers_class: ClassVar[type[Tiers]] = WriteBackTiers
+    tiers: WriteBackTiers
+
+    def bind_tiers(self, tiers: Tiers) -> None:
+        """See `CoherentCache.bind_tiers`."""
+        super().bind_tiers(tiers)
+        self.tiers.journal_values.loaded_ttl_ms = super()._ttl_ms(self.default_timeout) or None
+        prefix = base_prefix(self.key_prefix)
+        if self.key_func is default_key_func:
+            self.tiers.source_adapter.prefix = f"{prefix}:"
+        if not self._inherits("make_key"):
+            self.tiers.source_adapter.version = str(self.version)
+        if (layout := key_layout(self.key_func, prefix)) is not None:
+            self.tiers.source_adapter.tenant_keys = layout
+
+    def delete_on_commit(self, *keys: Any, version: int | None = None) -> None:
+        """Delete values when the current transaction commits; see `CoherentCache.delete_on_commit`.
+
+        Raises NotSupportedByStore if the cache's SOURCE has a `load` method, because the deletion
+        would also delete the keys' database rows. Call `forget()` after the commit instead.
+        """
+        if self.tiers.source_adapter.can_load:
+            raise NotSupportedByStore(
+                f"Cache {self.tiers.name!r} is write-back, so delete_on_commit() would also "
+                "delete the database rows of these keys. To drop only the cached values, call "
+                "forget() after the commit instead.",
+                store=self.tiers.name,
+            )
+        super().delete_on_commit(*keys, version=version)
+
+    def forget(self, *keys: Any) -> None:
+        """Evict keys from the cache, so that the next read loads them from the cache's SOURCE.
+
+        Call this after changing the keys' database rows directly, bypassing the cache. If a key has
+        a cache write that is not flushed yet, reads still return that write instead of the row.
+        Raises NotSupportedByStore if the source has no `load` method.
+        """
+        self.tiers.evict_many([self._name(key, None) for key in keys])
+
+    async def aforget(self, *keys: Any) -> None:
+        """See `forget`."""
+        await self._with_keys(keys, None, lambda: self.forget(*keys))
+
+    def flush(self, keys: Sequence[Any] | None = None, wait: Any = None) -> bool:
+        """Write the cache's pending changes to the database. Return whether that finished in time.
+
+        Args:
+            keys: flush only the shards (partitions of the journal) that contain these
+                keys. None flushes the whole journal.
+            wait: how long to wait for the database or for other flushers, in seconds or
+                as a timedelta. The default is JOURNAL["WAIT"].
+        """
+        wait_s = self._wait_ms(wait) / 1000
+        if keys is None:
+            return self.tiers.flush(range(SHARDS), wait_s)
+        return self.tiers.flush_keys([self._name(key, None) for key in keys], wait_s)
+
+    async def aflush(self, keys: Sequence[Any] | None = None, wait: Any = None) -> bool:
+        """See `flush`."""
+        calls = self._calls(self._wait_ms(wait))
+        key_list = None if keys is None else list(keys)
+        return await self._with_keys(
+            key_list or (), None, lambda: self.flush(key_list, wait), calls=calls
+        )
+
+    async def in_thread(self, call: Callable[[], T], *, calls: int = 1) -> T:
+        """Run `call` in a thread pool, with a time limit that is extended by JOURNAL["WAIT"].
+
+        A write-back operation may have to load a value from the database, or wait for space in a
+        full journal. The thread's database connections are closed afterwards.
+        """
+        calls += self._calls(self.tiers.journal_options.wait_ms)
+        return await super().in_thread(lambda: run_and_close_connections(call), calls=calls)
+
+    def _wait_ms(self, wait: Any) -> int:
+        if wait is None:
+            return self.tiers.journal_options.wait_ms
+        return to_ms(wait, what="wait", zero=True)
+
+    def _calls(self, wait_ms: int) -> int:
+        """Return `wait_ms` as a multiple of the timeout of one Redis call, rounded up.
+
+        `in_thread` takes its time limit in that unit, as the argument `calls`.
+        """
+        return -(-wait_ms // self.tiers.values.deadline_ms)
+
+    def get_entry(self, key: Any, version: int | None = None) -> CacheEntry | None:
+        """Return the value with its metadata, or None on a miss; see `CoherentCache.get_entry`.
+
+        The entry's `durability` is the cache's DURABILITY setting while the key's latest change is
+        waiting to be flushed, and "db" otherwise.
+        """
+        entry = super().get_entry(key, version)
+        if entry is None:
+            return None
+        (is_unflushed,) = self.tiers.journal_values.is_unflushed([self._name(key, version)])
+        level = self.tiers.journal_options.durability if is_unflushed else Durability.DB
+        return dataclasses.replace(entry, durability=str(level))
+
+    def _name(self, key: Any, version: int | None) -> bytes:
+        if version not in (None, self.version) and self.tiers.source_adapter.can_load:
+            raise NotSupportedByStore(
+                f"Cache {self.tiers.name!r} is write-back and each row has only one key, so "
+                f"version must be {self.version!r}, not {short_repr(version, 40)}.",
+                store=self.tiers.name,
+            )
+        return super()._name(key, version)
+
+    def _ttl_ms(self, timeout: Any) -> int | None:
+        ttl_ms = super()._ttl_ms(timeout)
+        # A value that expires at once must still be written to the source.
+        return 1 if ttl_ms == 0 and self.tiers.source_adapter.can_load else ttl_ms

@@ -1,0 +1,217 @@
+"""`delete_on_commit`: deletes cached values when the transaction that changes their rows commits.
+
+    in the transaction     a `CacheRemoval` row lists the keys
+    just before COMMIT     the values are deleted and the keys marked, which blocks cache fills
+    after COMMIT           the values are deleted again, along with the marks and the row
+
+If the process dies after COMMIT, the marks expire and `concord sweep` processes the row. A
+rollback, also to a savepoint, discards the row and the hooks.
+"""
+
+import logging
+import secrets
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+from weakref import WeakSet
+
+from django.db import DEFAULT_DB_ALIAS, DatabaseError, InterfaceError, connections, transaction
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from coordination.caches.client.aliases import tiers_by_alias
+from coordination.caches.client.tiers import Tiers
+from coordination.connections.django_db import patches, tenants
+from coordination.connections.django_db.introspection import has_table
+from coordination.connections.django_db.testcase import is_innermost
+from coordination.exceptions import CoordinationError, InvalidArgument, NotSupportedByStore
+from coordination.failpoints import hit
+from coordination.kernel.reprs import short_repr
+
+if TYPE_CHECKING:
+    from coordination.caches.stores.tables import CacheRemoval
+
+logger = logging.getLogger(__name__)
+
+MARK_MS = 10_000
+"""The longest time for which `delete_on_commit` blocks `get_or_set` from storing a key.
+
+The block starts just before COMMIT, so that a value computed from the old rows is not cached. If
+the commit takes longer than this, only the `CacheRemoval` row guarantees that such a value is
+deleted.
+"""
+COMMIT_WAIT_MS = 500
+"""How long a commit waits for a cache that does not respond."""
+
+
+class PendingDeletion:
+    """The keys that one `delete_on_commit` call deletes. It is also the `on_commit` hook."""
+
+    def __init__(self, tiers: Tiers, names: Sequence[bytes], row: "CacheRemoval") -> None:
+        self.tiers = tiers
+        self.names = names
+        self.row = row
+        # Django logs this name when a hook raises.
+        self.__qualname__ = "delete_on_commit"
+        self.unreachable: set[Tiers] = set()
+        """The caches for which a deletion after this commit has already failed.
+
+        All `on_commit` hooks of one commit share this set, so that only one of them waits for an
+        unreachable cache.
+        """
+        _pending.add(self)
+
+    def mark(self) -> bool:
+        """Delete the values and block `get_or_set` from storing new ones during the commit.
+
+        Return False if the cache does not respond.
+        """
+        token = self.row.token
+        try:
+            self.tiers.delete_many(
+                self.names, token=token, mark_ms=MARK_MS, deadline_ms=COMMIT_WAIT_MS
+            )
+        except CoordinationError as error:
+            logger.warning(
+                "delete_on_commit could not reach cache %s before the commit; committing "
+                "anyway: %s",
+                self.tiers.name,
+                error,
+            )
+            return False
+        return True
+
+    def __call__(self) -> None:
+        """After the commit, delete the values again, unblock their keys and delete the
+        `CacheRemoval` row.
+        """
+        hit("cache.commit.after")
+        _pending.discard(self)
+        if self.tiers in self.unreachable:
+            return
+        try:
+            self.tiers.delete_many(self.names, token=self.row.token)
+            with tenants.activated({}):
+                self.row.delete(using=self.row._state.db)
+        except (CoordinationError, DatabaseError, InterfaceError) as error:
+            logger.warning(
+                "delete_on_commit failed after the commit (%s); `concord sweep` will delete the "
+                "keys from cache %s",
+                error,
+                self.tiers.name,
+            )
+            self.unreachable.add(self.tiers)
+
+
+_pending: WeakSet[PendingDeletion] = WeakSet()
+"""The deletions in this process whose transaction is still open."""
+
+
+def delete_on_commit(tiers: Tiers, names: Sequence[bytes]) -> None:
+    """Delete cached values when this thread's open transaction commits, or at once if there is
+    none.
+
+    If transactions are open on several databases, the values are deleted after each commit. Raises
+    InvalidArgument if autocommit is off, because Django runs no hooks for manual commits.
+    """
+    for name in names:
+        if b"\0" in name:
+            raise InvalidArgument(
+                f"The cache key {short_repr(name.decode())} has a NUL character, which "
+                "delete_on_commit() cannot store in the database. Use a key without it.",
+                store=tiers.name,
+            )
+    connected = [
+        each for each in connections.all(initialized_only=True) if each.connection is not None
+    ]
+    in_transaction = [
+        each
+        for each in connected
+        if each.in_atomic_block and not is_innermost(each.alias) and not _is_read_only(each)
+    ]
+    for each in connected:
+        if not each.autocommit and not each.in_atomic_block:
+            raise InvalidArgument(
+                f"delete_on_commit() cannot be used while database {each.alias!r} has autocommit "
+                f"off: a manual commit would delete nothing from cache {tiers.name!r}. Use "
+                "atomic(), or call delete() after the commit.",
+                store=tiers.name,
+            )
+    if not in_transaction:
+        tiers.delete_many(names)
+    for connection in in_transaction:
+        with tenants.activated({}):  # `concord sweep` reads the public schema
+            row = _insert_row(tiers, names, using=connection.alias)
+        if patches.commit_is_intercepted(connection.alias):
+            # a prepared transaction is committed without hooks, so `concord sweep` deletes the keys
+            continue
+        patches.before_next_commit(connection, _mark_before_commit)
+        transaction.on_commit(
+            PendingDeletion(tiers, names, row), using=connection.alias, robust=True
+        )
+
+
+def _is_read_only(connection: BaseDatabaseWrapper) -> bool:
+    """Return whether this is a read-only PostgreSQL connection, such as one to a replica.
+
+    ATOMIC_REQUESTS may have opened a transaction on it, in which no `CacheRemoval` row can be
+    written. The default database is assumed to be writable.
+    """
+    if connection.alias == DEFAULT_DB_ALIAS or connection.vendor != "postgresql":
+        return False
+    with connection.cursor() as cursor:
+        cursor.execute("SHOW transaction_read_only")
+        return bool(cursor.fetchone() == ("on",))
+
+
+def _insert_row(tiers: Tiers, names: Sequence[bytes], *, using: str) -> "CacheRemoval":
+    # Imported here because caches can be used before the models are loaded.
+    from coordination.caches.stores.tables import CacheRemoval
+
+    table = CacheRemoval._meta.db_table
+    if not has_table(using, table):
+        raise NotSupportedByStore(
+            f"delete_on_commit() needs the table {table}, which database {using!r} does not "
+            f"have. Run manage.py migrate coordination --database={using}. If the project has "
+            "database routers, first put coordination.routers.CoordinationRouter before them.",
+            store=tiers.name,
+        )
+    aliases = [alias for alias, candidate in tiers_by_alias().items() if candidate is tiers]
+    if not aliases:
+        raise InvalidArgument(
+            f"Cache {tiers.name!r} is not listed in the CACHES setting. Add it there to use "
+            "delete_on_commit() in a transaction.",
+            store=tiers.name,
+        )
+    return CacheRemoval.objects.using(using).create(
+        cache=aliases[0], names=[name.decode() for name in names], token=secrets.token_hex(8)
+    )
+
+
+def has_pending_deletion(tiers: Tiers, name: bytes) -> bool:
+    """Return whether an open transaction of this thread has called `delete_on_commit` for the
+    key.
+    """
+    return bool(_pending) and any(
+        deletion.tiers is tiers and name in deletion.names
+        for connection in connections.all(initialized_only=True)
+        for deletion in _deletions(connection)
+    )
+
+
+def _mark_before_commit(connection: BaseDatabaseWrapper) -> None:
+    """Delete the cached values that this transaction passed to `delete_on_commit`.
+
+    This runs just before COMMIT. It also marks the keys in Redis, which blocks `get_or_set` from
+    caching values computed from the old rows.
+    """
+    # Wait for an unreachable cache only once before the commit and once after it.
+    unreachable: set[Tiers] = set()
+    unreachable_after: set[Tiers] = set()
+    for deletion in _deletions(connection):
+        deletion.unreachable = unreachable_after
+        if deletion.tiers not in unreachable and not deletion.mark():
+            unreachable.add(deletion.tiers)
+
+
+def _deletions(connection: BaseDatabaseWrapper) -> list[PendingDeletion]:
+    """Return the transaction's deletions, except those in savepoints that were rolled back."""
+    return [hook[1] for hook in connection.run_on_commit if isinstance(hook[1], PendingDeletion)]

@@ -1,0 +1,325 @@
+"""`get_or_set` with stampede protection: of all callers that miss a key, only one computes it.
+
+Within a process, the first caller requests a lease from Redis and the others wait for that caller.
+Across processes, one gets the lease and the others wait for the notification of its write. A caller
+that reads a value shortly before it expires may recompute it early. The longer the computation
+takes, the more likely that is (A. Vattani et al., "Optimal probabilistic cache stampede
+prevention", 2015).
+
+The logic is a generator of steps, so that sync and async callers share it.
+"""
+
+import asyncio
+import inspect
+import logging
+import math
+import random
+from collections.abc import Awaitable, Callable, Generator
+from concurrent.futures import Future, wait
+from contextlib import suppress
+from threading import Event
+from typing import Any, NamedTuple
+
+from coordination.caches.client.delete_on_commit import has_pending_deletion
+from coordination.caches.client.tiers import InFlightComputation, Tiers, uncancellable_future
+from coordination.caches.core.types import LocalCopy
+from coordination.caches.stores.redis.compute_leases import ComputeLease, LeaseStatus
+from coordination.caches.stores.redis.store import ABSENT
+from coordination.exceptions import CoordinationError, InvalidArgument
+from coordination.runtime import clock, timeouts
+
+logger = logging.getLogger(__name__)
+
+POLL_S = 0.05
+"""How often a `get_or_set` caller polls Redis while another process computes the value.
+
+Normally a change notification ends the wait. Polling covers a lost notification.
+"""
+DURATIONS_MAX = 50_000
+
+
+class RedisCall(NamedTuple):
+    """A step that the `get_or_set` generator yields to have a blocking Redis call executed."""
+
+    call: Callable[[], Any]
+
+
+class WaitFor(NamedTuple):
+    """A step that the `get_or_set` generator yields to wait up to `seconds` for the future
+    `done`.
+    """
+
+    done: "Future[None]"
+    seconds: float
+
+
+class ComputeValue(NamedTuple):
+    """A step that the `get_or_set` generator yields to have the caller's `default` function
+    called.
+    """
+
+
+GetOrSetSteps = Generator[RedisCall | WaitFor | ComputeValue, Any, Any]
+
+
+class FillRequest(NamedTuple):
+    """The arguments of one `get_or_set` call."""
+
+    name: bytes
+    display_key: object
+    ttl_ms: int | None
+    previous: LocalCopy | None = None
+    """The unexpired value that is being recomputed early, if any."""
+
+
+class GetOrSet:
+    """The logic of `get_or_set` for one cache, shared by sync and async callers.
+
+    It yields each blocking step (call Redis, wait, compute the value) for the caller to execute.
+    """
+
+    def __init__(self, tiers: Tiers) -> None:
+        self._tiers = tiers
+        self._leases = tiers.leases
+
+    def steps(self, request: FillRequest) -> GetOrSetSteps:
+        """Yield the steps that read or compute a value, and return the value."""
+        name = request.name
+        if has_pending_deletion(self._tiers, name):
+            return (yield ComputeValue())
+        copy = self._tiers.local_copy(name) or (yield RedisCall(lambda: self._find(name)))
+        if copy is None:
+            return (
+                (yield ComputeValue())
+                if request.ttl_ms == 0
+                else (yield from self._handle_miss(request))
+            )
+        if not self._should_recompute_early(name, copy):
+            return self._value_of(copy)
+        return (yield from self._handle_miss(request._replace(previous=copy)))
+
+    def _find(self, name: bytes) -> LocalCopy | None:
+        """Return the cached value, or None on a miss.
+
+        A value that cannot be deserialized is deleted and counts as a miss. A write-back cache
+        raises the error instead, because deleting the value would lose data.
+        """
+        try:
+            return self._tiers.find(name)
+        except CoordinationError:
+            raise
+        # a serializer can raise anything for a value that other code wrote
+        except Exception as error:
+            if not self._tiers.values.is_recomputable:
+                raise
+            logger.warning(
+                "The cached value of %r cannot be deserialized; recomputing it",
+                name,
+                exc_info=error,
+            )
+            self._tiers.delete_many([name])
+            return None
+
+    def _should_recompute_early(self, name: bytes, copy: LocalCopy) -> bool:
+        """Decide at random whether to recompute a cached value now, before it expires.
+
+        This prevents a stampede at expiry. The probability rises as the expiry approaches, and with
+        the time that this process last took to compute the value.
+        """
+        duration_s = self._tiers.compute_durations.get(name)
+        if duration_s is None:
+            return False
+        uniform = 1.0 - random.random()  # noqa: S311  not used for security
+        return clock.monotonic() - duration_s * math.log(uniform) >= copy.expires
+
+    def _handle_miss(self, request: FillRequest) -> GetOrSetSteps:
+        """Handle a cache miss. One caller per process requests the lease to compute the value, and
+        the others wait for that caller.
+        """
+        flights, own_flight = self._tiers.in_flight, InFlightComputation()
+        while (flight := flights.setdefault(request.name, own_flight)) is not own_flight:
+            if (previous := self._servable_copy(request)) is not None:
+                return self._value_of(previous)
+            yield WaitFor(flight.done, self._tiers.options.lease_ms / 1000)
+            if flight.error is not None:
+                raise flight.error
+            # Read the cache, not the other caller's result: the key may have changed since.
+            copy = yield RedisCall(lambda: self._find(request.name))
+            if copy is not None:
+                return self._value_of(copy)
+            if not flight.done.done() or not flight.is_stored:
+                return (yield from self._compute_or_wait(request, InFlightComputation()))
+        try:
+            return (yield from self._compute_or_wait(request, own_flight))
+        except Exception as error:
+            own_flight.error = error
+            raise
+        finally:
+            del flights[request.name]
+            own_flight.done.set_result(None)
+
+    def _compute_or_wait(self, request: FillRequest, flight: InFlightComputation) -> GetOrSetSteps:
+        """Compute the value if Redis grants the key's compute lease, or else wait for the lease
+        holder.
+        """
+        name, tiers = request.name, self._tiers
+        number = None if request.previous is None else request.previous.number
+        while True:
+            lease = yield from self._acquire_lease(name, number)
+            if lease.status in (LeaseStatus.ACQUIRED, LeaseStatus.BYPASS):
+                flight.is_stored = lease.status is LeaseStatus.ACQUIRED
+                return (yield from self._compute(request, lease.token))
+            if (previous := self._servable_copy(request)) is not None:
+                return self._value_of(previous)
+            if lease.status is LeaseStatus.HELD_BY_OTHER:
+                notified = tiers.near.change_waiters.setdefault(name, uncancellable_future())
+                yield WaitFor(notified, min(POLL_S, lease.remaining_ms / 1000))
+                tiers.near.change_waiters.pop(name, None)
+            copy = yield RedisCall(lambda: self._find(name))
+            if copy is not None:
+                return self._value_of(copy)
+
+    def _acquire_lease(self, name: bytes, previous: int | None) -> GetOrSetSteps:
+        """Request the lease that lets one caller compute the value.
+
+        If the caller is cancelled, the lease is released, even if Redis grants it afterwards.
+        """
+        acquired: list[ComputeLease] = []
+        cancelled = Event()
+
+        def acquire() -> ComputeLease:
+            lease_ms = self._tiers.options.lease_ms
+            acquired.append(self._leases.acquire(name, lease_ms=lease_ms, previous=previous))
+            if cancelled.is_set():
+                self._release_lease(name, acquired[0].token)
+            return acquired[0]
+
+        try:
+            return (yield RedisCall(acquire))
+        except BaseException:
+            cancelled.set()
+            if acquired:
+                yield RedisCall(lambda: self._release_lease(name, acquired[0].token))
+            raise
+
+    def _compute(self, request: FillRequest, token: str) -> GetOrSetSteps:
+        name, previous = request.name, request.previous
+        started_at = clock.monotonic()
+        try:
+            value = yield ComputeValue()
+        except BaseException as error:
+            if token:
+                yield RedisCall(lambda: self._release_lease(name, token))
+            if previous is None or not isinstance(error, Exception):
+                raise
+            logger.warning(
+                "Early recomputation of %r failed; returning the cached value", name, exc_info=error
+            )
+            return self._value_of(previous)
+        if len(self._tiers.compute_durations) >= DURATIONS_MAX:
+            self._tiers.compute_durations.clear()
+        self._tiers.compute_durations[name] = clock.monotonic() - started_at
+        if token:
+            yield RedisCall(lambda: self._store_result(request, value, token))
+        return value
+
+    def _store_result(self, request: FillRequest, value: Any, token: str) -> None:
+        name, previous = request.name, request.previous
+        try:
+            self._tiers.write(
+                name,
+                value,
+                ttl_ms=request.ttl_ms,
+                display_key=request.display_key,
+                only_if=ABSENT if previous is None else str(previous.number),
+                lease=token,
+            )
+        except InvalidArgument:
+            # Release the lease, or other callers would wait for a value that is never written.
+            self._release_lease(name, token)
+            raise
+
+    def _release_lease(self, name: bytes, token: str) -> None:
+        try:
+            self._leases.release(name, token)
+        except CoordinationError as error:
+            logger.warning(
+                "Could not release the get_or_set lease of %r; it will expire: %s", name, error
+            )
+
+    def _servable_copy(self, request: FillRequest) -> LocalCopy | None:
+        """Return the key's old value to serve while another caller recomputes it, or None.
+
+        The value may have expired up to SERVE_STALE_FOR ago, but has not been overwritten or
+        deleted.
+        """
+        if request.previous is not None:
+            return request.previous
+        serve_stale_s = self._tiers.options.serve_stale_ms / 1000
+        return (
+            self._tiers.recently_expired(request.name, within_s=serve_stale_s)
+            if serve_stale_s
+            else None
+        )
+
+    def _value_of(self, copy: LocalCopy) -> Any:
+        return self._tiers.codec.value_of(copy)
+
+
+def run_steps(steps: GetOrSetSteps, default: Callable[[], Any]) -> Any:
+    """Run the `get_or_set` steps in the current thread and return the value."""
+    send, result = steps.send, None
+    while True:
+        try:
+            step = send(result)
+        except StopIteration as stop:
+            return stop.value
+        send = steps.send
+        try:
+            match step:
+                case RedisCall(call):
+                    result = call()
+                case WaitFor(done, seconds):
+                    result = wait([done], seconds)
+                case ComputeValue():
+                    result = default()
+        except BaseException as error:  # noqa: BLE001  the steps raise it again
+            send, result = steps.throw, error
+
+
+async def arun_steps(
+    steps: GetOrSetSteps,
+    default: Callable[[], Any],
+    run_blocking: Callable[[Callable[[], Any]], Awaitable[Any]],
+) -> Any:
+    """Run the `get_or_set` steps in the event loop. `run_blocking` executes the Redis calls."""
+    send, result = steps.send, None
+    while True:
+        try:
+            step = send(result)
+        except StopIteration as stop:
+            return stop.value
+        send = steps.send
+        try:
+            match step:
+                case RedisCall(call):
+                    result = await run_blocking(call)
+                case WaitFor(done, seconds):
+                    await _wait_for(done, seconds)
+                    result = None
+                case ComputeValue():
+                    result = default()
+                    if inspect.isawaitable(result):
+                        result = await result
+        except BaseException as error:  # noqa: BLE001  the steps raise it again
+            send, result = steps.throw, error
+
+
+async def _wait_for(future: "Future[None]", seconds: float) -> None:
+    waiting = asyncio.wrap_future(future)
+    try:
+        with suppress(TimeoutError):
+            async with timeouts.timeout(seconds):
+                await asyncio.wait([waiting])
+    finally:
+        waiting.cancel()

@@ -1,0 +1,103 @@
+"""Completes `delete_on_commit` calls whose process died after the commit or could not reach
+Redis.
+"""
+
+import logging
+import threading
+from datetime import timedelta
+
+from django.db import DatabaseError, InterfaceError, connections
+from django.db.models import QuerySet
+from django.db.models.functions import Now
+
+from coordination.caches.client.aliases import tiers_by_alias
+from coordination.caches.client.tiers import Tiers
+from coordination.caches.stores.tables import CacheRemoval
+from coordination.connections.django_db.deadlines import statement_deadline
+from coordination.connections.django_db.introspection import has_table
+from coordination.connections.django_db.lifecycle import close_old_connections
+from coordination.connections.django_db.orm_isolation import read_committed
+from coordination.connections.django_db.replicas import is_replica
+from coordination.exceptions import CoordinationError
+
+logger = logging.getLogger(__name__)
+
+BATCH = 100
+IDLE_S = 1.0
+GRACE = timedelta(seconds=2)
+"""How old a `CacheRemoval` row must be before the sweeper processes it.
+
+This gives the process that called `delete_on_commit` time to delete the cache keys itself.
+"""
+
+
+def sweep_database(using: str) -> int:
+    """Delete the cache keys that unfinished `delete_on_commit` calls recorded in this database.
+
+    Each call left a `CacheRemoval` row. Rows older than `GRACE` are processed, at most `BATCH` for
+    each cache. Return the number of rows that were completed.
+    """
+    tiers = tiers_by_alias()
+    due = CacheRemoval.objects.using(using).filter(created_at__lte=Now() - GRACE)
+    # Process each cache separately, so that an unreachable one does not block the others.
+    aliases = list(due.order_by().values_list("cache", flat=True).distinct())
+    return sum(_sweep_cache(due.filter(cache=alias), tiers.get(alias)) for alias in aliases)
+
+
+def _sweep_cache(due: QuerySet[CacheRemoval], tiers: Tiers | None) -> int:
+    """Delete the cache keys listed in one cache's oldest `CacheRemoval` rows, then delete those
+    rows.
+
+    Stop early if the cache fails. Return the number of rows that were completed.
+    """
+    done = []
+    with read_committed(due.db):
+        rows = due
+        if connections[due.db].features.has_select_for_update_skip_locked:
+            rows = due.select_for_update(skip_locked=True)
+        for row in rows.order_by("id")[:BATCH]:
+            try:
+                # If the alias is no longer in CACHES, there is nothing to delete.
+                if tiers is not None:
+                    tiers.delete_many([name.encode() for name in row.names], token=row.token)
+            except CoordinationError as error:
+                logger.warning(
+                    "Could not delete keys from cache %s; will retry: %s", row.cache, error
+                )
+                break
+            done.append(row.id)
+        due.filter(id__in=done).delete()
+    return len(done)
+
+
+def sweep_all() -> int:
+    """Complete the unfinished `delete_on_commit` calls of every database, and return their number.
+
+    Replicas and databases without the `CacheRemoval` table are skipped. Database errors are logged,
+    not raised.
+    """
+    completed = 0
+    for using in connections.settings:
+        try:
+            if not is_replica(using) and has_table(using, CacheRemoval._meta.db_table):
+                with statement_deadline(using):
+                    completed += sweep_database(using)
+        except (DatabaseError, InterfaceError) as error:
+            logger.warning(
+                "Could not process pending cache deletions in database %s: %s",
+                using,
+                str(error).strip(),
+            )
+    return completed
+
+
+def run(stop: threading.Event) -> None:
+    """Keep completing unfinished `delete_on_commit` calls until `stop` is set.
+
+    After an outage of a database or of Redis, the next pass tries again.
+    """
+    while not stop.is_set():
+        completed = sweep_all()
+        close_old_connections()
+        if completed < BATCH:
+            stop.wait(IDLE_S)

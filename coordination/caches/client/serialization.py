@@ -1,0 +1,173 @@
+"""Converts values to bytes and back. Integers are stored as digits, so Redis can add to them."""
+
+import inspect
+from collections.abc import Callable, Mapping
+from typing import Any, Protocol
+
+from django.core.exceptions import ImproperlyConfigured
+from django.utils.module_loading import import_string
+from django_redis.exceptions import CompressorError
+
+from coordination.caches.client.options import OPTIONS_PATH
+from coordination.caches.core.types import LocalCopy
+from coordination.exceptions import InvalidArgument
+from coordination.kernel.reprs import short_repr
+from coordination.kernel.settings.validators import SettingsError
+
+#: Values of these types cannot be mutated, so all readers can share one object.
+IMMUTABLE = frozenset({int, float, bool, str, bytes, type(None)})
+DIGITS_BITS_MAX = 1_024
+"""The size in bits of the largest integer that is stored in Redis as decimal digits.
+
+Larger integers go through the serializer, because Python converts them to digits slowly, or refuses
+to.
+"""
+_METHODS = {"SERIALIZER": ("dumps", "loads"), "COMPRESSOR": ("compress", "decompress")}
+
+
+class Serializer(Protocol):
+    """The interface of a django-redis serializer."""
+
+    def dumps(self, value: Any) -> bytes: ...
+
+    def loads(self, value: bytes) -> Any: ...
+
+
+class Compressor(Protocol):
+    """The interface of a django-redis compressor."""
+
+    def compress(self, value: bytes) -> bytes: ...
+
+    def decompress(self, value: bytes) -> bytes: ...
+
+
+class Codec:
+    """Serializes and compresses the values of one cache."""
+
+    def __init__(
+        self,
+        *,
+        serializer: Serializer,
+        compressor: Compressor | None,
+        frozen: bool,
+        bytes_max: int,
+    ) -> None:
+        """Set up the codec with a serializer, an optional compressor and a size limit for stored
+        values.
+
+        With `frozen`, all reads of a local copy return the same object, which callers must never
+        mutate.
+        """
+        self.copy: Callable[[bytes], Any] = serializer.loads
+        """Deserializes the payload of a local copy into a new object."""
+        self._serializer = serializer
+        self._compressor = compressor
+        self._frozen = frozen
+        self._bytes_max = bytes_max
+
+    def encode(self, value: Any, *, key: object) -> tuple[bytes, bytes]:
+        """Return the bytes for Redis and the uncompressed bytes for the local copy.
+
+        Raises InvalidArgument if the value cannot be serialized or is too large.
+        """
+        if type(value) is int and value.bit_length() <= DIGITS_BITS_MAX:
+            serialized = b"%d" % value
+            return serialized, serialized
+        try:
+            serialized = self._serializer.dumps(value)
+        except Exception as error:
+            raise InvalidArgument(
+                f"The value of {short_repr(key)}, a {type(value).__name__}, cannot be stored: "
+                f"{error}",
+                name=str(key),
+            ) from error
+        if isinstance(value, int) and serialized.isdigit():
+            # msgpack encodes an IntEnum as one byte, which may happen to be an ASCII digit.
+            serialized = b"%d" % value
+        stored = serialized if self._compressor is None else self._compressor.compress(serialized)
+        if len(stored) > self._bytes_max:
+            raise InvalidArgument(
+                f"The value of {short_repr(key)} takes {len(stored)} bytes; the limit is "
+                f"{self._bytes_max} (OPTIONS['VALUE_BYTES_MAX']).",
+                name=str(key),
+            )
+        return stored, serialized
+
+    def decode(self, stored: bytes, *, key: bytes = b"") -> tuple[Any, bytes | None]:
+        """Deserialize bytes from Redis. Return the value, and the bytes that its local copy must
+        keep.
+
+        The second item is None if all readers can share the value; see `copy_payload`. Errors of
+        the serializer propagate, with a note that names the key.
+        """
+        if stored.removeprefix(b"-").isdigit():
+            return int(stored), None
+        serialized = self._decompressed(stored)
+        try:
+            value = self._serializer.loads(serialized)
+        except Exception as error:
+            error.add_note(
+                f"The cached value of {short_repr(key.decode(), 200)} cannot be deserialized: it "
+                "was written by different code, or with another SERIALIZER or COMPRESSOR. "
+                "Delete the key, or increase the cache's VERSION."
+            )
+            raise
+        return value, self.copy_payload(value, serialized)
+
+    def value(self, stored: bytes) -> Any:
+        """Deserialize a value without preparing a local copy."""
+        if stored.removeprefix(b"-").isdigit():
+            return int(stored)
+        return self._serializer.loads(self._decompressed(stored))
+
+    def value_of(self, copy: LocalCopy) -> Any:
+        """Return a local copy's value: a newly deserialized object, or the shared one if that is
+        safe.
+        """
+        return copy.value if copy.payload is None else self.copy(copy.payload)
+
+    def copy_payload(self, value: Any, serialized: bytes) -> bytes | None:
+        """Return the bytes that a local copy keeps so that each read can deserialize its own
+        object.
+
+        Return None if readers can share `value`, because it is immutable or COPY is "frozen".
+        """
+        shared = self._frozen or type(value) in IMMUTABLE or isinstance(value, int)
+        return None if shared else serialized
+
+    def _decompressed(self, stored: bytes) -> bytes:
+        if self._compressor is None:
+            return stored
+        try:
+            return self._compressor.decompress(stored)
+        except CompressorError:
+            return stored  # the value was too short to be compressed
+
+
+def load_codec_class(path: str, options: Mapping[str, object], *, what: str) -> Any:
+    """Instantiate a serializer or compressor from its dotted path.
+
+    Raises a settings error that names the option `what` if that fails.
+    """
+    try:
+        codec_class = import_string(path)
+        # django-redis passes the options by name; a class written for Concord may name them freely.
+        parameters = inspect.signature(codec_class).parameters
+        by_name = "options" in parameters or any(
+            each.kind is each.VAR_KEYWORD for each in parameters.values()
+        )
+        codec = codec_class(options=dict(options)) if by_name else codec_class(dict(options))
+    except (ImportError, TypeError, ValueError, ImproperlyConfigured) as error:
+        raise SettingsError(
+            f"{OPTIONS_PATH}[{what!r}] is {path!r}, which cannot be imported or instantiated: "
+            f"{error}"
+        ) from None
+    first, second = _METHODS[what]
+    # Django's RedisSerializer has both methods, but would take the options for a pickle protocol.
+    is_djangos = path.startswith("django.core.")
+    if is_djangos or not (hasattr(codec, first) and hasattr(codec, second)):
+        raise SettingsError(
+            f"{OPTIONS_PATH}[{what!r}] is {path!r}, but must be a class like django-redis's: "
+            f"it takes the cache's options, and has the methods {first}() and {second}()."
+        )
+    return codec

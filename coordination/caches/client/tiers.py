@@ -1,0 +1,490 @@
+"""The two tiers of a cache: its values in Redis and this process's local copies.
+
+Django creates a backend object for each thread or request. They all share one `Tiers` per process.
+"""
+
+import math
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from concurrent.futures import Future
+from contextvars import ContextVar
+from datetime import timedelta
+from numbers import Number
+from typing import Any, ClassVar
+
+from coordination import runtime
+from coordination.caches.client.consistency_levels import ReadContext, request_writes
+from coordination.caches.client.near_cache import NearCache
+from coordination.caches.client.notification_listener import ChangeListener
+from coordination.caches.client.options import CacheOptions, CopyMode
+from coordination.caches.client.serialization import DIGITS_BITS_MAX, Codec, load_codec_class
+from coordination.caches.core.types import (
+    CacheEntry,
+    LocalCopy,
+    NotifyMode,
+    OnStale,
+    ReadLevel,
+    StoredValue,
+    ValueVersion,
+    expiry_time,
+)
+from coordination.caches.stores.redis.compute_leases import (
+    ComputeLeaseStore,
+)
+from coordination.caches.stores.redis.store import (
+    SHARDS,
+    InexactIncrement,
+    RedisValueStore,
+    pages,
+    shard_of,
+)
+from coordination.connections.redis.store import RedisStore
+from coordination.exceptions import (
+    CoordinationError,
+    InvalidArgument,
+    OutcomeUnknown,
+    StoreUnavailable,
+)
+from coordination.kernel.reprs import short_repr
+from coordination.runtime import clock
+
+NOTIFY_VALUE_BYTES_MAX = 4_096
+"""The largest value that `NotifyMode.AUTO` includes in a notification."""
+
+
+class InFlightComputation:
+    """A `get_or_set` computation in this process, which other callers can wait for."""
+
+    def __init__(self) -> None:
+        self.done = uncancellable_future()
+        self.error: Exception | None = None
+        self.is_stored = True
+        """False if the computed value will not be stored in Redis. A waiting caller then computes
+        the value itself instead of waiting again.
+        """
+
+
+def uncancellable_future() -> "Future[None]":
+    """Return a future that its waiters cannot cancel."""
+    future: Future[None] = Future()
+    future.set_running_or_notify_cancel()
+    return future
+
+
+class Tiers:
+    """The state of one cache in this process. Reads and writes both the local copies and Redis."""
+
+    OPTIONS: ClassVar[tuple[str, ...]] = ()
+    """The additional OPTIONS keys of this kind of cache."""
+
+    def __init__(self, location: str, *, name: str, options: CacheOptions) -> None:
+        """Set up the tiers. No connection is opened before the first call.
+
+        Args:
+            location: the URL of a Redis database.
+            name: identifies the cache within that database.
+            options: the cache's parsed OPTIONS.
+        """
+        limits = {
+            "connect_ms": options.connect_ms,
+            "deadline_ms": options.deadline_ms,
+            "protocol": options.protocol,
+            "objects": options.connection_objects,
+        }
+        store = RedisStore(f"cache {name}", location, options=limits)
+        self.name = name
+        self.location = location
+        """The full URL, with the password and whatever django-redis options add to LOCATION."""
+        self.options = options
+        self.codec = Codec(
+            serializer=load_codec_class(options.serializer, options.raw, what="SERIALIZER"),
+            compressor=load_codec_class(options.compressor, options.raw, what="COMPRESSOR")
+            if options.compressor
+            else None,
+            frozen=options.copy is CopyMode.FROZEN,
+            bytes_max=options.value_bytes_max,
+        )
+        self.values = self.make_value_store(store)
+        self.near = NearCache(
+            shards=SHARDS,
+            entries_max=options.entries_max,
+            bytes_max=options.bytes_max,
+            decode=self.codec.decode,
+            drop_unread=options.notify is NotifyMode.AUTO,
+            keep_stale=options.on_stale is OnStale.SERVE,
+        )
+        self.names: defaultdict[object, dict[str, bytes]] = defaultdict(dict)
+        """Memoised key names, per prefix and version, because `make_key` is slow."""
+        self.reading: ContextVar[ReadContext | None] = ContextVar("reading", default=None)
+        self.max_staleness_s = options.max_staleness_ms / 1000 if options.near else 0.0
+        """How long local copies may be read after the last answered ping to Redis (sync probe) was
+        sent.
+        """
+        self.probe_after_s = self.max_staleness_s / 2
+        """The time since the local copies were last confirmed after which a read pings Redis again.
+
+        It is half of MAX_STALENESS, so that the reply normally arrives before the copies become too
+        stale to read.
+        """
+        self.listener = self.make_listener(resend_after_s=self.max_staleness_s / 4)
+        self.leases = ComputeLeaseStore(self.values)
+        self.in_flight: dict[bytes, InFlightComputation] = {}
+        """The `get_or_set` computations that are running in this process."""
+        self.compute_durations: dict[bytes, float] = {}
+        """How many seconds the last computation of each key took."""
+        runtime.register(reset=self.reset_after_fork, pause=self.listener.pause)
+
+    def make_value_store(self, store: RedisStore) -> RedisValueStore:
+        """Create the object that reads and writes the cache's values in Redis. Subclasses override
+        this.
+        """
+        return RedisValueStore(store, name=self.name)
+
+    def make_listener(self, *, resend_after_s: float) -> ChangeListener:
+        """Create the listener for the cache's change notifications. Subclasses override this."""
+        return ChangeListener(self.values, self.near, resend_after_s=resend_after_s)
+
+    def find(self, key: bytes) -> LocalCopy | None:
+        """Return the key's local copy if it is fresh enough, or else read the key from Redis.
+
+        "Fresh enough" depends on MAX_STALENESS and on the caller's consistency level. Return None
+        on a miss. Raises StoreUnavailable if Redis is needed and does not respond. A read never
+        raises OutcomeUnknown.
+        """
+        return self.find_many([key]).get(key)
+
+    def find_many(self, keys: Sequence[bytes]) -> dict[bytes, LocalCopy]:
+        """Return the values that exist. Keys without a fresh copy are read from Redis together.
+
+        Raises like `find`.
+        """
+        context = self.reading.get()
+        found: dict[bytes, LocalCopy] = {}
+        stale: dict[bytes, LocalCopy] = {}
+        if self.options.near and (context is None or context.level is not ReadLevel.LINEARIZABLE):
+            # Read these before the copies, which may not reflect notifications that arrive later.
+            fresh_at, received_numbers = self.near.fresh_at, self.near.numbers
+            for key in keys:
+                copy = self.near.copies.get(key)
+                if copy is None or clock.monotonic() >= copy.expires:
+                    continue
+                is_fresh = self._is_fresh(fresh_at) and (
+                    context is None
+                    or context.ticket.allows(
+                        copy.shard, max(copy.number, received_numbers[copy.shard])
+                    )
+                )
+                (found if is_fresh else stale)[key] = copy
+                if is_fresh:
+                    copy.hits += 1
+                    copy.read_at = clock.monotonic()
+        missing = [key for key in keys if key not in found]
+        if missing:
+            found |= self._read_through(missing, stale if context is None else {})
+        if context is not None:
+            context.record_read(found.values(), requested=len(keys), numbers=self.values.numbers)
+        return found
+
+    def _read_through(
+        self, keys: Sequence[bytes], stale: Mapping[bytes, LocalCopy]
+    ) -> dict[bytes, LocalCopy]:
+        """Read keys from Redis, applying ON_STALE if Redis does not respond."""
+        on_stale = self.options.on_stale
+        if on_stale is OnStale.RAISE and self.listener.is_probe_overdue(self.max_staleness_s):
+            raise StoreUnavailable(
+                f"Cache {self.name}: its local copies may be stale, because Redis has not "
+                f"answered a sync probe for {self.max_staleness_s} s. The read fails because "
+                "ON_STALE is 'raise'.",
+                store=self.values.alias,
+            )
+        try:
+            found = self.fetch(keys)
+        except CoordinationError as error:
+            if len(stale) == len(keys) and on_stale is OnStale.SERVE:
+                return dict(stale)
+            if isinstance(error, StoreUnavailable):
+                raise
+            raise StoreUnavailable(
+                f"Cache {self.name!r} could not be read: {error}",
+                store=self.values.alias,
+                reason=error.reason,
+            ) from error
+        present = {key: copy for key, copy in zip(keys, found, strict=True) if copy is not None}
+        self.near.fetched += len(keys)
+        self.near.absent += len(keys) - len(present)
+        return present
+
+    def _is_fresh(self, fresh_at: float) -> bool:
+        """Return whether local copies last confirmed at `fresh_at` are still within MAX_STALENESS.
+
+        Once half of that time has passed, this also asks Redis for a new confirmation.
+        """
+        age_s = clock.monotonic() - fresh_at
+        if age_s > self.probe_after_s:
+            self.listener.request_probe()
+        return age_s <= self.max_staleness_s
+
+    def local_copy(self, key: bytes) -> LocalCopy | None:
+        """Return the key's local copy if it may be served without asking Redis, or else None.
+
+        The copy must be unexpired and within MAX_STALENESS, and the caller must be reading at the
+        default consistency level, "bounded".
+        """
+        fresh_at = self.near.fresh_at
+        copy = self.near.copies.get(key)
+        if copy is None or self.reading.get() is not None:
+            return None
+        if not self._is_fresh(fresh_at) or clock.monotonic() >= copy.expires:
+            return None
+        copy.hits += 1
+        copy.read_at = clock.monotonic()
+        return copy
+
+    def recently_expired(self, key: bytes, *, within_s: float) -> LocalCopy | None:
+        """Return the key's local copy if it expired less than `within_s` ago, or else None.
+
+        The result is also None if the key has been overwritten or deleted since, if the copy is
+        staler than MAX_STALENESS, or if the caller's consistency level is stricter than "bounded".
+        """
+        fresh_at = self.near.fresh_at
+        copy = self.near.copies.get(key)
+        if copy is None or self.reading.get() is not None or not self._is_fresh(fresh_at):
+            return None
+        return copy if copy.expires <= clock.monotonic() < copy.expires + within_s else None
+
+    def entry(self, key: bytes) -> CacheEntry | None:
+        """Return the value that `find` returns, with its metadata."""
+        fresh_at = self.near.fresh_at
+        copy = self.find(key)
+        if copy is None:
+            return None
+        now = clock.monotonic()
+        if self.near.clock_us:
+            at_us = int(now * 1_000_000) + self.near.clock_us
+        else:
+            seconds, micros = self.values.store.call_at_key(self.values.prefix, "TIME")
+            at_us = int(seconds) * 1_000_000 + int(micros)
+        return CacheEntry(
+            value=self.codec.value_of(copy),
+            version=copy.number,
+            age=max(0, at_us - copy.at_us) / 1_000_000,
+            bound=now - max(fresh_at, copy.since),
+            read_at=now,
+        )
+
+    def fetch(self, keys: Sequence[bytes]) -> list[LocalCopy | None]:
+        """Read values from Redis and keep local copies of them."""
+        if not self.options.near:
+            return [self._decode_copy(key, stored, 0.0) for key, stored in self._read(keys)]
+        self._is_fresh(self.near.fresh_at)
+        fills = [self.near.begin_fill(key) for key in keys]
+        found: list[LocalCopy | None] = [None] * len(keys)
+        try:
+            sent_at = clock.monotonic()
+            found = [self._decode_copy(key, stored, sent_at) for key, stored in self._read(keys)]
+        finally:
+            for key, fill, copy in zip(keys, fills, found, strict=True):
+                self.near.finish_fill(key, fill, copy)
+        return found
+
+    def _read(self, keys: Sequence[bytes]) -> list[tuple[bytes, StoredValue | None]]:
+        found = [stored for page in pages(keys) for stored in self.values.read(page)]
+        return list(zip(keys, found, strict=True))
+
+    def _decode_copy(
+        self, key: bytes, stored: StoredValue | None, sent_at: float
+    ) -> LocalCopy | None:
+        if stored is None:
+            return None
+        value, payload = self.codec.decode(stored.payload, key=key)
+        size = len(stored.payload)
+        return _make_copy(key, value, payload, size, stored.version, sent_at, stored.ttl_ms)
+
+    def write(
+        self,
+        key: bytes,
+        value: Any,
+        *,
+        ttl_ms: int | None,
+        display_key: object,
+        only_if: str = "",
+        lease: str = "",
+    ) -> bool:
+        """Write a value to Redis and keep a local copy. Return False if the write's condition
+        failed.
+
+        The conditions are `only_if` and `lease`; see `RedisValueStore.write`. `display_key` is the
+        key as the caller gave it, for error messages.
+
+        Raises InvalidArgument, StoreUnavailable (nothing was changed) or OutcomeUnknown.
+        """
+        stored, serialized = self.codec.encode(value, key=display_key)
+        fill = self.near.begin_fill(key) if self.options.near else None
+        copy = version = None
+        try:
+            sent_at = clock.monotonic()
+            version = self.values.write(
+                key,
+                stored,
+                ttl_ms=ttl_ms,
+                send_value=self._sends_value(stored),
+                only_if=only_if,
+                lease=lease,
+            )
+            if version is not None:
+                payload = self.codec.copy_payload(value, serialized)
+                copy = _make_copy(key, value, payload, len(serialized), version, sent_at, ttl_ms)
+        except OutcomeUnknown:
+            # A notification follows if the write was applied, but this caller must not read the old
+            # copy before it arrives.
+            self.near.drop(key)
+            raise
+        finally:
+            if fill is not None:
+                self.near.finish_fill(key, fill, copy)
+        if version is not None:
+            self._advance_ticket(shard_of(key), version.number, is_own=not lease)
+        return version is not None
+
+    def write_many(
+        self,
+        values: Mapping[bytes, Any],
+        *,
+        ttl_ms: int | None,
+        display_key: Mapping[bytes, object],
+    ) -> list[bytes]:
+        """Write several values. Return the keys that were rejected."""
+        encoded = {
+            key: self.codec.encode(value, key=display_key[key])[0] for key, value in values.items()
+        }
+        send_value = {key: self._sends_value(stored) for key, stored in encoded.items()}
+        rejected: list[bytes] = []
+        for page in pages(list(encoded)):
+            payloads = {key: encoded[key] for key in page}
+            try:
+                versions = self.values.write_many(payloads, ttl_ms=ttl_ms, send_value=send_value)
+            except StoreUnavailable as error:
+                if page[0] == next(iter(encoded)):
+                    raise
+                versions = [error] * len(page)  # the earlier pages were written
+            for key, version in zip(page, versions, strict=True):
+                if isinstance(version, CoordinationError):
+                    rejected.append(key)
+                else:
+                    self._record_write(key, version)
+        return rejected
+
+    def delete_many(self, keys: Sequence[bytes], **transaction: Any) -> list[bool]:
+        """Delete values. Return for each key whether it had one.
+
+        `transaction` holds the keyword arguments of `RedisValueStore.delete_many`.
+        """
+        existed: list[bool] = []
+        for page in pages(keys):
+            removed = self.values.delete_many(page, **transaction)
+            for key, (had_value, version) in zip(page, removed, strict=True):
+                self._record_write(key, version)
+                existed.append(had_value)
+        return existed
+
+    def touch(self, key: bytes, *, ttl_ms: int | None) -> bool:
+        """Set a new time to live. Return False if the key has no value."""
+        version = self.values.touch(key, ttl_ms=ttl_ms)
+        if version is not None:
+            self._record_write(key, version)
+        return version is not None
+
+    def add(self, key: bytes, amount: Any) -> Any:
+        """Increment a cached number by `amount`. Return the sum, or None if the key has no value.
+
+        Redis adds integers itself. Other numbers are added in this process, in a compare-and-set
+        loop. Raises InvalidArgument if `amount` is not a finite number.
+        """
+        is_finite = not isinstance(amount, float) or math.isfinite(amount)
+        if not isinstance(amount, int | Number | timedelta) or not is_finite:
+            raise InvalidArgument(f"delta must be a finite number, not {short_repr(amount)}.")
+        if type(amount) is int and amount.bit_length() <= DIGITS_BITS_MAX:
+            try:
+                added = self.values.add(key, amount)
+            except InexactIncrement:
+                pass
+            else:
+                if added is None:
+                    return None
+                self._record_write(key, added[0])
+                return added[1]
+        while True:
+            (stored,) = self.values.read([key])
+            if stored is None:
+                return None
+            total = self.codec.decode(stored.payload, key=key)[0] + amount
+            unchanged = str(stored.version.number)
+            # A value that must not be cached has a TTL of 0, which Redis rejects.
+            ttl_ms = None if stored.ttl_ms is None else max(1, stored.ttl_ms)
+            if self.write(key, total, ttl_ms=ttl_ms, display_key=key, only_if=unchanged):
+                return total
+
+    def clear(self) -> None:
+        """Delete every value."""
+        for shard, number in enumerate(self.values.clear()):
+            self._advance_ticket(shard, number)
+        self.near.clear()
+
+    def close(self) -> None:
+        """Stop the listener and close idle connections."""
+        self.listener.close()
+        self.values.store.close()
+
+    def reset_after_fork(self) -> None:
+        """Reset the state after a fork, or after gevent has patched this process."""
+        self.near.reset_after_fork()
+        self.in_flight, self.compute_durations = {}, {}
+        self.listener.reset_after_fork()
+
+    def _sends_value(self, stored: bytes) -> bool:
+        notify = self.options.notify
+        return notify is NotifyMode.UPDATE or (
+            notify is NotifyMode.AUTO and len(stored) <= NOTIFY_VALUE_BYTES_MAX
+        )
+
+    def _record_write(self, key: bytes, version: ValueVersion) -> None:
+        """Drop the outdated local copy after a write, and record the version for
+        read-your-writes.
+        """
+        if self.options.near:
+            self.near.invalidate(key, version.number, version.at_us)
+        self._advance_ticket(shard_of(key), version.number)
+
+    def _advance_ticket(self, shard: int, number: int, *, is_own: bool = True) -> None:
+        """Record a write's sequence number, so that the session reads nothing older afterwards.
+
+        Only explicit writes (`is_own`), not `get_or_set` results, go into the read-your-writes
+        cookie.
+        """
+        context, tickets = self.reading.get(), request_writes.get()
+        if context is not None:
+            context.ticket.see(shard, number)
+        if tickets is not None and is_own:
+            tickets[self].see(shard, number)
+
+
+def _make_copy(
+    key: bytes,
+    value: Any,
+    payload: bytes | None,
+    size: int,
+    version: ValueVersion,
+    sent_at: float,
+    ttl_ms: int | None,
+) -> LocalCopy:
+    """Return the local copy of a value that was current at `sent_at`."""
+    return LocalCopy(
+        value,
+        payload,
+        size=size,
+        shard=shard_of(key),
+        number=version.number,
+        at_us=version.at_us,
+        since=sent_at,
+        expires=expiry_time(sent_at, ttl_ms),
+    )

@@ -1,0 +1,173 @@
+"""Enforces a write-back cache's `DURABILITY`, and applies backpressure when its journal is full."""
+
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any
+
+from coordination.caches.client.write_back.options import Durability, JournalOptions, WhenFull
+from coordination.caches.stores.redis.write_back.store import FULL, Send
+from coordination.connections.redis.errors import is_rejection
+from coordination.connections.redis.server_info import server_info
+from coordination.connections.redis.store import RedisStore
+from coordination.exceptions import (
+    CoordinationError,
+    NotSupportedByStore,
+    OutcomeUnknown,
+    StoreUnavailable,
+)
+from coordination.runtime import clock
+from coordination.runtime.retry import pause_ms
+
+RETRY_MS, RETRY_MS_MAX = 5, 200
+"""The backoff of a write that waits for space in the journal."""
+
+FlushKeys = Callable[[Sequence[bytes], float], bool]
+"""A function that flushes the given keys' pending changes to the database.
+
+It takes the keys and a timeout in seconds, and returns whether the flush finished in time.
+"""
+
+
+def durability_errors(store: RedisStore, durability: Durability, *, at: str) -> Iterator[str]:
+    """Yield a message for each problem in Redis's setup that prevents this level of durability.
+
+    `at` is a Redis key that selects the server to check, which matters in a cluster. Raises
+    StoreUnavailable if the server does not respond.
+    """
+    facts = _read_config(store, at)
+    policy = facts.get("maxmemory-policy", "noeviction")
+    if policy.startswith("allkeys"):
+        yield (
+            f"{store.address} can evict journal entries when it runs out of memory "
+            f"(maxmemory-policy {policy}). Set the policy to noeviction or volatile-lru."
+        )
+    appendonly, appendfsync = facts.get("appendonly"), facts.get("appendfsync")
+    if durability is Durability.AOF and appendonly != "yes":
+        yield (
+            f"DURABILITY 'aof' needs `appendonly yes` on {store.address}, but the setting is "
+            f"{appendonly!r}."
+        )
+    if durability is Durability.FSYNC and (appendonly, appendfsync) != ("yes", "always"):
+        yield (
+            "DURABILITY 'fsync' needs `appendonly yes` and `appendfsync always` on "
+            f"{store.address}, but the settings are {appendonly!r} and {appendfsync!r}."
+        )
+    if (
+        durability is Durability.REPLICA
+        and server_info(store, at=at).get("connected_slaves") == "0"
+    ):
+        yield f"DURABILITY 'replica' needs a replica of {store.address}, but none is connected."
+
+
+def _read_config(store: RedisStore, at: str) -> Mapping[str, str]:
+    config: dict[str, str] = {}
+    for name in ("maxmemory-policy", "appendonly", "appendfsync"):
+        try:
+            reply = store.call_at_key(at, "CONFIG", "GET", name)
+        except CoordinationError as error:
+            if not is_rejection(error):
+                raise
+            # Hosted servers may deny CONFIG GET. INFO has two of the three settings.
+            return _config_from_info(server_info(store, at=at), f"unknown: {error}")
+        config |= {reply[0].decode(): reply[1].decode()} if reply else {}
+    return config
+
+
+def _config_from_info(facts: Mapping[str, str], unknown: str) -> Mapping[str, str]:
+    return {
+        "maxmemory-policy": facts.get("maxmemory_policy", "noeviction"),
+        "appendonly": {"1": "yes", "0": "no"}.get(facts.get("aof_enabled", ""), unknown),
+        "appendfsync": unknown,
+    }
+
+
+class DurabilityGuard:
+    """Makes each write of one cache wait until it is as durable as `DURABILITY` requires."""
+
+    def __init__(
+        self, store: RedisStore, options: JournalOptions, flush: FlushKeys, *, prefix: str
+    ) -> None:
+        """Set up the guard without contacting Redis.
+
+        Args:
+            store: the cache's Redis.
+            options: the cache's journal options.
+            flush: flushes keys to the database.
+            prefix: the prefix of the cache's Redis keys.
+        """
+        self._store = store
+        self._marker_key = f"{prefix}replicated"
+        self._options = options
+        self._flush = flush
+        self._verified = False
+
+    def verify(self) -> None:
+        """Raise NotSupportedByStore if Redis's configuration cannot provide DURABILITY.
+
+        After one success, this process does not check again.
+        """
+        if self._verified:
+            return
+        for error in durability_errors(self._store, self._options.durability, at=self._marker_key):
+            raise NotSupportedByStore(error, store=self._store.alias)
+        self._verified = True
+
+    def handle_full_journal(self, retry: Send, write_through: Send, key: bytes) -> Any:
+        """Handle a write that Redis rejected because the journal of unflushed changes is full.
+
+        Depending on JOURNAL["WHEN_FULL"], call `retry` until there is space, raise StoreUnavailable
+        at once, or call `write_through` to exceed the limit and then wait for the key's flush.
+        Return Redis's reply to the write. Retrying raises StoreUnavailable after JOURNAL["WAIT"].
+        """
+        options, alias = self._options, self._store.alias
+        if options.when_full is WhenFull.THROUGH:
+            reply = write_through()
+            if reply is not None:
+                self._wait_for_flush([key])
+            return reply
+        deadline, attempt = clock.monotonic() + options.wait_ms / 1000, 0
+        while options.when_full is WhenFull.BLOCK and (now := clock.monotonic()) < deadline:
+            attempt += 1
+            wait_ms = pause_ms(attempt, base_ms=RETRY_MS, cap_ms=RETRY_MS_MAX)
+            time.sleep(min(wait_ms / 1000, deadline - now))
+            if (reply := retry()) != FULL:
+                return reply
+        raise StoreUnavailable(
+            f"{alias}: the write-back journal is full ({options.high_water} changes are not in "
+            "the database yet). Check that `manage.py concord flush` is running and that the "
+            "database is reachable.",
+            store=alias,
+            reason="the journal is full",
+        )
+
+    def wait_until_durable(self, keys: Sequence[bytes]) -> None:
+        """Wait until the changes of these keys have the configured durability.
+
+        Raises OutcomeUnknown if they were written but their durability was not confirmed in time.
+        """
+        if self._options.durability is Durability.DB:
+            self._wait_for_flush(keys)
+        elif self._options.durability is Durability.REPLICA:
+            self._wait_for_replica()
+
+    def _wait_for_flush(self, keys: Sequence[bytes]) -> None:
+        seconds = self._options.wait_ms / 1000
+        if not self._flush(keys, seconds):
+            raise OutcomeUnknown(
+                f"{self._store.alias}: the change is in the journal, but was not flushed to the "
+                f"database within {seconds:g} s.",
+                store=self._store.alias,
+            )
+
+    def _wait_for_replica(self) -> None:
+        # WAIT covers only its own connection's last write, so write a marker after the change.
+        wait_ms = self._store.deadline_ms // 2
+        _, replicas = self._store.pipeline(
+            [("SET", self._marker_key, 1, "PX", 1000), ("WAIT", 1, wait_ms)]
+        )
+        if not replicas:
+            raise OutcomeUnknown(
+                f"{self._store.alias}: the change is in Redis, but no replica confirmed it within "
+                f"{wait_ms} ms.",
+                store=self._store.alias,
+            )

@@ -1,0 +1,407 @@
+"""Flushes the journal of a write-back cache to the database: each change once, in order per key.
+
+A batch is one transaction that writes the rows, the dead letters (rejected changes) and each
+journal shard's *watermark*, the position of its last flushed entry. After a crash, the watermark
+shows the next flusher which entries are already written. It also stores a fencing token, so a
+flusher whose shard lease has expired writes nothing.
+
+    lease shards ─▶ read entries ─▶ latest per key ─▶ [ fence │ rows │ dead letters │ watermarks ]
+         ▲                                                            │ commit
+         └─────────────────────── trim the journal ◀──────────────────┘
+"""
+
+import uuid
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+
+from django.core.exceptions import ObjectDoesNotExist, ValidationError
+from django.db import DataError, IntegrityError, connections, transaction
+
+from coordination import failpoints
+from coordination.caches.client.write_back.source_adapter import KeyChange, SourceAdapter
+from coordination.caches.stores.redis.store import SHARDS
+from coordination.caches.stores.redis.write_back.journal import (
+    JournalEntry,
+    ShardLeases,
+    WriteBackJournal,
+)
+from coordination.connections.django_db.database import in_transaction
+from coordination.connections.django_db.deadlines import (
+    atomic_with_deadline,
+    translate_connection_errors,
+)
+from coordination.exceptions import ConflictError
+from coordination.kernel.text_sanitizer import storable
+from coordination.runtime import clock
+from coordination.runtime.process_identity import identity
+
+if TYPE_CHECKING:
+    from coordination.caches.stores.tables import CacheWatermark
+
+LEASE_MS = 10_000
+"""The duration of a flusher's lease on its journal shards (partitions of the journal).
+
+If the flusher does not renew the lease in time, other flushers can take the shards.
+"""
+RENEW_S = LEASE_MS / 3000
+ROWS_MIN, ROWS_MAX = 50, 2_000
+BATCH_S, BATCH_BYTES = 1.0, 16 * 1024 * 1024
+"""The limits on the duration and the payload size of one flush batch.
+
+After a batch that exceeds either limit, the number of journal entries in a batch is halved.
+"""
+ROW_ERRORS = (
+    *(ConflictError, DataError, IntegrityError, ValidationError, ObjectDoesNotExist),
+    *(ValueError, TypeError, LookupError, ArithmeticError, AttributeError),
+)
+"""Errors caused by one row. Any other error is treated as a temporary database problem."""
+
+
+ATTEMPTS_MAX = 10
+"""The maximum number of attempts to write a change that the cache's SOURCE keeps rejecting."""
+C = TypeVar("C", bound=KeyChange)
+_SET_TIMEOUTS = """
+SELECT set_config('application_name', 'concord flush', true), set_config('lock_timeout', %s, true),
+    set_config('statement_timeout', %s, true)
+"""
+# PostgreSQL 15.18 was observed not to end such sessions at idle_in_transaction_session_timeout.
+_TERMINATE_FROZEN = """
+SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+WHERE datname = current_database() AND application_name = 'concord flush'
+    AND state = 'idle in transaction'
+    AND state_change < clock_timestamp() - %s * interval '1 millisecond'
+"""
+_DEAD_LETTER_KEYS = (
+    "SELECT d.key FROM concord_cache_dead_letter d WHERE journal = %s AND shard IN ({shards})"
+)
+
+
+class ShardLeaseLost(Exception):
+    """Another flusher has taken over a shard, so the batch is rolled back."""
+
+
+class RetriedChange(NamedTuple):
+    """A dead letter that is being retried."""
+
+    key: bytes
+    payload: bytes | None
+
+
+class RejectedChange(NamedTuple, Generic[C]):
+    """A change that the source rejected."""
+
+    change: C
+    error: Exception
+
+    @property
+    def reason(self) -> str:
+        """The error text to store in the dead letter."""
+        return storable(f"{type(self.error).__name__}: {self.error}")
+
+
+class Flusher:
+    """Flushes one cache's journal to the database. Any number of flushers can run concurrently."""
+
+    def __init__(
+        self, journal: WriteBackJournal, source_adapter: SourceAdapter, *, guest: bool = False
+    ) -> None:
+        """Create a flusher that has not leased any journal shards yet.
+
+        A `guest` is a temporary flusher, as in `cache.flush()`. It leases only shards that are
+        free.
+        """
+        self._journal = journal
+        self._source_adapter = source_adapter
+        self._guest = guest
+        self._owner = f"{identity()}:{uuid.uuid4().hex[:8]}"
+        self._leases = ShardLeases("", {})
+        self._renew_at = 0.0
+        self._batch_size = ROWS_MIN
+        self._next_shard = 0
+        self._failed = False
+        self.statement_timeout_ms = LEASE_MS
+        """The database's timeout for one statement."""
+
+    def step(self, shards: Collection[int] = range(SHARDS)) -> int:
+        """Flush one batch and return the number of journal entries in it.
+
+        Database and Redis errors propagate. No change is lost in that case: the next step retries
+        the batch.
+        """
+        now = clock.monotonic()
+        if now >= self._renew_at or not self._leases.tokens:
+            self._leases = self._journal.acquire_shards(
+                self._owner, lease_ms=LEASE_MS, shards=shards, guest=self._guest
+            )
+            self._renew_at = now + RENEW_S
+        if not self._leases.tokens:
+            return 0
+        entries = self._journal.read_oldest(
+            self._next_shards(), limit=self._batch_size, deadline_ms=LEASE_MS
+        )
+        if not entries:
+            return 0
+        failpoints.hit("cache-flush.read")
+        try:
+            if self._failed:
+                self._terminate_frozen_flushers()
+            rejected = self._write(entries)
+        except ShardLeaseLost:
+            self._renew_at = 0.0
+            return 0
+        except Exception:
+            self._batch_size = max(1, self._batch_size // 2)
+            self._failed = True
+            raise
+        failpoints.hit("cache-flush.commit.after")
+        if not self._journal.acknowledge(self._leases, entries):
+            self._renew_at = 0.0
+        self._evict(_conflicting_keys(rejected))
+        self._adjust_batch_size(entries, clock.monotonic() - now)
+        return len(entries)
+
+    def retry(self) -> None:
+        """Try again to write the dead letters (rejected changes) of this flusher's journal shards.
+
+        A change may succeed now, for example because a row that it refers to has been created
+        since. Each change gets at most `ATTEMPTS_MAX` attempts.
+        """
+        from coordination.caches.stores.tables import CacheDeadLetter
+
+        if not self._leases.tokens:
+            return
+        dead_letter_rows = CacheDeadLetter.objects.using(self._source_adapter.using).filter(
+            journal=self._leases.journal, shard__in=self._leases.tokens, attempts__lt=ATTEMPTS_MAX
+        )
+        if not dead_letter_rows.exists():
+            return
+        with _transaction(self._source_adapter.using):
+            try:
+                self._fence(self._leases.tokens)
+            except ShardLeaseLost:
+                return
+            # Read them again, now that the watermark lock keeps other flushers from deleting them.
+            retried = {row.key.encode(): row for row in dead_letter_rows.all()[:ROWS_MIN]}
+            changes = [
+                RetriedChange(key, None if row.payload is None else bytes(row.payload))
+                for key, row in retried.items()
+            ]
+            rejections = self._apply(changes, isolate_errors=True)
+            rejected_keys = {rejection.change.key for rejection in rejections}
+            for key, row in retried.items():
+                if key in rejected_keys:
+                    row.attempts += 1
+                    row.save(using=dead_letter_rows.db, update_fields=["attempts"])
+                else:
+                    row.delete(using=dead_letter_rows.db)
+        exhausted = [key for key in rejected_keys if retried[key].attempts >= ATTEMPTS_MAX]
+        # Evict conflicts again, because the flusher that found them may have died before it did so.
+        self._evict([*_conflicting_keys(rejections), *exhausted])
+
+    def leave(self) -> None:
+        """Release the shards, so that other flushers can take them at once."""
+        if not self._leases.tokens:
+            return
+        self._journal.acquire_shards(
+            self._owner, lease_ms=0, shards=range(SHARDS), guest=self._guest
+        )
+        self._leases, self._renew_at = ShardLeases("", {}), 0.0
+
+    def _next_shards(self) -> list[int]:
+        """Return the leased journal shards from which to read the next batch.
+
+        If the batch size is smaller than the number of shards, the shards take turns.
+        """
+        shards = sorted(self._leases.tokens)
+        first = self._next_shard % len(shards)
+        self._next_shard = first + self._batch_size
+        return [*shards[first:], *shards[:first]][: self._batch_size]
+
+    def _adjust_batch_size(self, entries: Sequence[JournalEntry], seconds: float) -> None:
+        size = sum(len(entry.payload or b"") for entry in entries)
+        if seconds > BATCH_S or size > BATCH_BYTES:
+            self._batch_size = max(1, self._batch_size // 2)
+        elif len(entries) >= self._batch_size // 2:
+            self._batch_size = min(ROWS_MAX, self._batch_size * 2)
+
+    def _evict(self, keys: Sequence[bytes]) -> None:
+        """Evict values that the database rejected, so that the next read loads the row instead."""
+        if keys and self._source_adapter.can_load:
+            self._journal.evict(keys)
+
+    def _write(self, entries: Sequence[JournalEntry]) -> "list[RejectedChange[JournalEntry]]":
+        try:
+            return self._commit(entries, isolate_errors=False)
+        except ROW_ERRORS:
+            # Find the failing rows by bisecting with savepoints, which is slower.
+            return self._commit(entries, isolate_errors=True)
+
+    def _commit(
+        self, entries: Sequence[JournalEntry], *, isolate_errors: bool
+    ) -> "list[RejectedChange[JournalEntry]]":
+        """Write a batch in one transaction and return the rejected changes.
+
+        Raises ShardLeaseLost if another flusher has taken over a shard.
+        """
+        with _transaction(self._source_adapter.using):
+            watermark_rows = self._fence({entry.shard for entry in entries})
+            unflushed = [
+                entry for entry in entries if not _is_flushed(entry, watermark_rows[entry.shard])
+            ]
+            rejected: list[RejectedChange[JournalEntry]] = []
+            if unflushed:
+                latest = {entry.key: entry for entry in unflushed}
+                rejected = self._apply(list(latest.values()), isolate_errors=isolate_errors)
+                self._update_dead_letters(latest, rejected)
+                self._advance_watermarks(watermark_rows, unflushed)
+            failpoints.hit("cache-flush.commit.before")
+        return rejected
+
+    def _terminate_frozen_flushers(self) -> None:
+        """Terminate the PostgreSQL sessions of flushers that are stuck in an open transaction.
+
+        A session counts as stuck once it has been idle in its transaction for `LEASE_MS`. Its row
+        locks would block other flushers.
+        """
+        connection = connections[self._source_adapter.using]
+        if connection.vendor == "postgresql":
+            with translate_connection_errors(connection.alias), connection.cursor() as cursor:
+                cursor.execute(_TERMINATE_FROZEN, [LEASE_MS])
+        self._failed = False
+
+    def _fence(self, shards: Collection[int]) -> "dict[int, CacheWatermark]":
+        """Lock and return the rows that record how far each journal shard is flushed (watermarks).
+
+        Raises ShardLeaseLost if a row has a newer fencing token than this flusher's.
+        """
+        from coordination.caches.stores.database import watermarks
+
+        using, journal = self._source_adapter.using, self._leases.journal
+        if connections[using].vendor == "postgresql":
+            with connections[using].cursor() as cursor:
+                lock_timeout_ms = min(self.statement_timeout_ms, LEASE_MS // 2)
+                cursor.execute(
+                    _SET_TIMEOUTS, [str(lock_timeout_ms), str(self.statement_timeout_ms)]
+                )
+        locked_rows = watermarks.lock_rows(using, journal, shards)
+        for shard, watermark in locked_rows.items():
+            if watermark.token > self._leases.tokens[shard]:
+                raise ShardLeaseLost
+        return locked_rows
+
+    def _apply(self, changes: Sequence[C], *, isolate_errors: bool) -> "list[RejectedChange[C]]":
+        """Write changes, at most one per key, to the cache's SOURCE.
+
+        With `isolate_errors`, a failing batch is bisected, and the changes that fail alone are
+        returned.
+        """
+        if not isolate_errors:
+            self._source_adapter.write(changes)
+            return []
+        using = self._source_adapter.using
+        try:
+            with transaction.atomic(using=using):
+                self._source_adapter.write(changes)
+                # Django's foreign keys are deferred, so they would only be checked at the commit.
+                connections[using].check_constraints()
+        except ROW_ERRORS as error:
+            if len(changes) == 1:
+                return [RejectedChange(changes[0], error)]
+            middle = len(changes) // 2
+            return [
+                *self._apply(changes[:middle], isolate_errors=True),
+                *self._apply(changes[middle:], isolate_errors=True),
+            ]
+        return []
+
+    def _update_dead_letters(
+        self,
+        latest: Mapping[bytes, JournalEntry],
+        rejected: "Iterable[RejectedChange[JournalEntry]]",
+    ) -> None:
+        """Store rejected changes as dead letters, and delete dead letters that the batch
+        supersedes.
+        """
+        from coordination.caches.stores.tables import CacheDeadLetter
+
+        journal = self._leases.journal
+        dead_letter_rows = CacheDeadLetter.objects.using(self._source_adapter.using).filter(
+            journal=journal
+        )
+        with connections[self._source_adapter.using].cursor() as cursor:
+            cursor.execute(
+                _DEAD_LETTER_KEYS.format(shards=", ".join(map(str, self._leases.tokens))), [journal]
+            )
+            dead_keys = {key for (key,) in cursor.fetchall()}
+        if dead_keys and (superseded := dead_keys & {_storable_key(key) for key in latest}):
+            dead_letter_rows.filter(key__in=superseded).delete()
+        dead_letter_rows.bulk_create(
+            CacheDeadLetter(
+                journal=journal,
+                shard=each.change.shard,
+                key=_storable_key(each.change.key),
+                number=each.change.number,
+                payload=each.change.payload,
+                reason=each.reason,
+                # A key with NUL is stored escaped, and a retry would write to that other key.
+                attempts=ATTEMPTS_MAX if b"\0" in each.change.key else 1,
+            )
+            for each in rejected
+        )
+
+    def _advance_watermarks(
+        self, watermark_rows: "Mapping[int, CacheWatermark]", entries: Iterable[JournalEntry]
+    ) -> None:
+        from coordination.caches.stores.database import watermarks
+
+        for entry in entries:
+            watermark = watermark_rows[entry.shard]
+            # After a crash, Redis may count from a lower number. That does not mean entries were
+            # lost.
+            if entry.written > watermark.written + 1:
+                watermark.lost += entry.written - watermark.written - 1
+            watermark.number, watermark.at_us, watermark.written = (
+                entry.number,
+                entry.at_us,
+                entry.written,
+            )
+            watermark.token = self._leases.tokens[entry.shard]
+        changed = [watermark_rows[shard] for shard in {entry.shard for entry in entries}]
+        watermarks.save_rows(self._source_adapter.using, changed)
+
+
+@contextmanager
+def _transaction(using: str) -> Iterator[None]:
+    """Run the block in `atomic()` with query deadlines, and at READ COMMITTED on PostgreSQL.
+
+    At a stricter isolation level, any concurrent write to one of the flushed rows would abort the
+    batch. A transaction that is already open keeps its level.
+    """
+    starts_transaction = connections[using].vendor == "postgresql" and not in_transaction(using)
+    with atomic_with_deadline(using):
+        if starts_transaction:
+            with connections[using].cursor() as cursor:
+                cursor.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
+        yield
+
+
+def _is_flushed(entry: JournalEntry, watermark: "CacheWatermark") -> bool:
+    """Return whether the journal entry is already in the database, according to its shard's
+    watermark.
+
+    The watermark row records the last flushed entry. A flushed entry is still in the journal if a
+    flusher died between committing the entry and removing it from Redis.
+    """
+    # Compare the time too: a Redis that lost its last second of writes reuses sequence numbers.
+    return entry.number <= watermark.number and entry.at_us <= watermark.at_us
+
+
+def _conflicting_keys(rejected: "Iterable[RejectedChange[Any]]") -> list[bytes]:
+    """Return the keys that were rejected because another writer changed their rows."""
+    return [each.change.key for each in rejected if isinstance(each.error, ConflictError)]
+
+
+def _storable_key(key: bytes) -> str:
+    """Return a key as text that PostgreSQL can store."""
+    return key.decode(errors="replace").replace("\0", "\\0")

@@ -1,0 +1,242 @@
+"""Sources of write-back caches: the interface, and `ModelSource` for the rows of a Django model.
+
+`OPTIONS["SOURCE"]` names a class with `store` and `delete` methods, and optionally `load` to read
+keys on a cache miss.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from functools import cached_property
+from typing import Any, ClassVar, Protocol
+
+from django.apps import apps
+from django.core.exceptions import FieldDoesNotExist
+from django.db import connections, models
+from django.utils.module_loading import import_string
+
+from coordination.caches.stores.database.bulk_upsert import BulkUpsert
+from coordination.caches.stores.database.version_conflicts import (
+    VERSION_FIELD,
+    check_row_versions,
+    is_versioned,
+)
+from coordination.exceptions import InvalidArgument
+from coordination.kernel.reprs import short_repr
+
+DEFAULT = "default"
+
+
+class WriteBackSource(Protocol):
+    """The interface of a write-back cache's SOURCE, the backing storage that it flushes to.
+
+    `load`, `check` and `using` are optional. `using` is the alias of the source's database and
+    defaults to "default". Writes to that database happen exactly once, because `store` and `delete`
+    run in the transaction that records the flush's progress. Their other side effects can be
+    repeated after a crash.
+    """
+
+    def store(self, batch: Mapping[str, Any]) -> None:
+        """Write the latest value of each key.
+
+        Raise ConflictError if another writer changed a row after its value was read. The change
+        then becomes a dead letter, and the next read loads the row again.
+        """
+
+    def delete(self, batch: Sequence[str]) -> None:
+        """Delete keys. Some of them may not exist."""
+
+
+class ModelSource:
+    """A source that maps each cache key to one row of a model.
+
+        class Products(ModelSource):
+            model = "shop.Product"
+            key = "product:{id}"
+            fields = ("name", "price")
+
+    The value of "product:7" is then `{"name": …, "price": …}` from the row whose `id` is 7. If
+    `fields` is a single name, not a tuple, the value is that field's value, and `incr` works on it.
+    Missing rows are created with the defaults of their other fields.
+    """
+
+    model: ClassVar[type[models.Model] | str]
+    key: ClassVar[str]
+    """The key pattern, with the name of a unique field in braces."""
+    fields: ClassVar[str | Sequence[str]]
+    using: ClassVar[str] = DEFAULT
+
+    def load(self, keys: Sequence[str]) -> dict[str, Any]:
+        """Return the values of the keys that have a row."""
+        names = {
+            unique_value: key for key in keys if (unique_value := self._parse_key(key)) is not None
+        }
+        rows = self._rows.filter(**{f"{self._unique_field.name}__in": list(names)})
+        return {
+            names[row_key]: self._value(values)
+            for row_key, *values in rows.values_list(self._unique_field.attname, *self._field_names)
+        }
+
+    def store(self, batch: Mapping[str, Any]) -> None:
+        """Insert or update a row for each key."""
+        values = {self._parse_key(key): value for key, value in batch.items()}
+        if self._checks_version:
+            read_versions = {
+                key: value[VERSION_FIELD] for key, value in values.items() if VERSION_FIELD in value
+            }
+            check_row_versions(self._rows, self._unique_field.attname, read_versions)
+        rows = [
+            (key, *((value,) if self._is_single_field else map(value.get, self._written_fields)))
+            for key, value in values.items()
+        ]
+        self._upsert.run(connections[self.using], rows)
+
+    def delete(self, batch: Sequence[str]) -> None:
+        """Delete the rows of these keys."""
+        unique_values = [self._parse_key(key) for key in batch]
+        self._rows.filter(**{f"{self._unique_field.name}__in": unique_values}).delete()
+
+    def check(self, key: str, value: Any) -> None:
+        """Raise InvalidArgument if `key` or `value` does not fit the model."""
+        if self._parse_key(key) is None:
+            raise InvalidArgument(
+                f"{type(self).__name__} cannot map the key {short_repr(key)} to a row. Its keys "
+                f"must have the form {self.key!r}.",
+                name=key,
+            )
+        if self._is_single_field:
+            return
+        if not isinstance(value, Mapping) or set(value) | self._optional_fields != set(
+            self._field_names
+        ):
+            raise InvalidArgument(
+                f"{type(self).__name__} needs a dict with the keys "
+                f"{', '.join(self._field_names)} as "
+                f"the value of {short_repr(key)}, not {short_repr(value)}.",
+                name=key,
+            )
+        if self._checks_version and type(value.get(VERSION_FIELD, 0)) is not int:
+            raise InvalidArgument(
+                f"The {VERSION_FIELD} of {short_repr(key)} is {short_repr(value[VERSION_FIELD])}. "
+                "Pass the "
+                "integer that was read, or leave it out to overwrite the row unconditionally.",
+                name=key,
+            )
+
+    def verify(self) -> None:
+        """Raise InvalidArgument if `model`, `key` or `fields` is invalid."""
+        try:
+            _ = self._pattern, self._upsert
+        except (AttributeError, LookupError, FieldDoesNotExist) as error:
+            raise InvalidArgument(f"{type(self).__name__}: {error}") from error
+
+    def _value(self, values: Sequence[Any]) -> Any:
+        return (
+            values[0]
+            if self._is_single_field
+            else dict(zip(self._field_names, values, strict=True))
+        )
+
+    def _parse_key(self, key: str) -> Any:
+        """Return the value of the model's unique field that a cache key contains: 7 for
+        "product:7".
+
+        Return None if the key does not match the pattern `key`, or if the value is invalid or not
+        in its canonical form, as in "product:07".
+        """
+        match = self._pattern.fullmatch(key)
+        if match is None or "\0" in key:  # PostgreSQL rejects NUL even in a query
+            return None
+        try:
+            value = self._unique_field.to_python(match[1])
+        except Exception:  # noqa: BLE001  a field can raise anything for invalid text
+            return None
+        # Reject "product:07": a second key for row 7 would cache it twice and break the bulk
+        # upsert.
+        return value if str(value) == match[1] else None
+
+    @cached_property
+    def _model(self) -> type[models.Model]:
+        return apps.get_model(self.model) if isinstance(self.model, str) else self.model
+
+    @property
+    def _rows(self) -> models.QuerySet[Any]:
+        return self._model._base_manager.using(self.using)
+
+    @cached_property
+    def _is_single_field(self) -> bool:
+        return isinstance(self.fields, str)
+
+    @cached_property
+    def _field_names(self) -> tuple[str, ...]:
+        return (self.fields,) if isinstance(self.fields, str) else tuple(self.fields)
+
+    @cached_property
+    def _checks_version(self) -> bool:
+        """Whether a flush checks that no other writer has changed a row since its value was cached.
+
+        That requires a `VersionedModel`, and `fields` must be a sequence that includes "version".
+        """
+        return (
+            not self._is_single_field
+            and VERSION_FIELD in self._field_names
+            and is_versioned(self._model)
+        )
+
+    @cached_property
+    def _optional_fields(self) -> set[str]:
+        """The fields that a value may omit."""
+        return {VERSION_FIELD} if self._checks_version else set()
+
+    @cached_property
+    def _written_fields(self) -> tuple[str, ...]:
+        return tuple(name for name in self._field_names if name not in self._optional_fields)
+
+    @cached_property
+    def _key_parts(self) -> tuple[str, str, str]:
+        match = re.fullmatch(r"([^{}]*)\{(\w+)\}([^{}]*)", self.key)
+        if match is None:
+            raise InvalidArgument(
+                f"{type(self).__name__}.key is {self.key!r}; it needs one field in braces, as in "
+                "'product:{id}'."
+            )
+        return match[1], match[2], match[3]
+
+    @cached_property
+    def _pattern(self) -> re.Pattern[str]:
+        before, _, after = self._key_parts
+        return re.compile(f"{re.escape(before)}(.+){re.escape(after)}", re.DOTALL)
+
+    @cached_property
+    def _unique_field(self) -> models.Field[Any, Any]:
+        name = self._key_parts[1]
+        meta = self._model._meta
+        field = meta.pk if name == "pk" else meta.get_field(name)
+        if not isinstance(field, models.Field) or not field.unique:
+            raise InvalidArgument(
+                f"{type(self).__name__}.key names {name!r}, which is not a unique field."
+            )
+        return field
+
+    @cached_property
+    def _upsert(self) -> BulkUpsert:
+        return BulkUpsert(self._model, self._unique_field, self._written_fields)
+
+
+def load_source(source_option: Any) -> Any:
+    """Return the source object for `OPTIONS["SOURCE"]`. Raises InvalidArgument if it is invalid."""
+    source = source_option
+    if isinstance(source_option, str):
+        try:
+            source = import_string(source_option)
+        except ImportError as error:
+            raise InvalidArgument(f"SOURCE {source_option!r}: {error}") from error
+    if isinstance(source, type):
+        source = source()
+    for method in ("store", "delete"):
+        if not callable(getattr(source, method, None)):
+            raise InvalidArgument(f"SOURCE {source_option!r} must have a `{method}` method.")
+    if isinstance(source, ModelSource):
+        source.verify()
+    return source

@@ -1,0 +1,160 @@
+"""Translates between the cache's Redis keys and payloads and the project's `SOURCE` class."""
+
+import re
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cached_property
+from typing import Any, Protocol
+
+from coordination.caches.client.serialization import Codec
+from coordination.caches.client.write_back import tenant_schemas
+from coordination.caches.client.write_back.model_source import DEFAULT, ModelSource, load_source
+from coordination.exceptions import InvalidArgument
+
+
+class KeyChange(Protocol):
+    """The latest change of one key. A `payload` of None is a deletion."""
+
+    @property
+    def key(self) -> bytes: ...
+
+    @property
+    def payload(self) -> bytes | None: ...
+
+
+class SourceAdapter:
+    """Loads values from and writes changes to a write-back cache's backing storage (SOURCE)."""
+
+    def __init__(self, source_option: Any, codec: Codec) -> None:
+        """Take `OPTIONS["SOURCE"]`. It is imported on first use, because models may not be
+        ready.
+        """
+        self._source_option = source_option
+        self._codec = codec
+        self.prefix: str | None = None
+        """The prefix of the cache's keys. Keys are passed to the source without prefix and
+        version.
+        """
+        self.version: str | None = None
+        """The version text to remove from a cache key, with the prefix, before SOURCE gets the key.
+
+        Keys have the form `prefix:version:key`. A key with other text in the version's place is
+        passed on whole, because an overridden `make_key` may put a tenant there. With None, any
+        text in that place is removed.
+        """
+        self.tenant_keys: re.Pattern[str] | None = None
+        """The regex that splits a key into its django-tenants schema and the rest, or None if keys
+        do not start with a schema.
+        """
+
+    @cached_property
+    def source(self) -> Any:
+        """The source object. Raises InvalidArgument if `SOURCE` is not a valid source."""
+        source = load_source(self._source_option)
+        if isinstance(source, ModelSource):
+            self._check_tenancy(source)
+        return source
+
+    @property
+    def using(self) -> str:
+        """The alias of the source's database."""
+        using: str = getattr(self.source, "using", DEFAULT)
+        return using
+
+    @cached_property
+    def can_load(self) -> bool:
+        """Whether the source has a `load` method."""
+        return callable(getattr(self.source, "load", None))
+
+    def check(self, key: bytes, value: Any) -> None:
+        """Raise InvalidArgument if the source would reject the value."""
+        check: Callable[[str, Any], None] | None = getattr(self.source, "check", None)
+        if check is not None:
+            check(self._source_key(key), value)
+
+    def load(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
+        """Return the serialized values of the keys that the source has."""
+        by_schema: defaultdict[str | None, dict[str, bytes]] = defaultdict(dict)
+        for key in keys:
+            by_schema[self._schema(key)][self._source_key(key)] = key
+        payloads = {}
+        for schema, names in by_schema.items():
+            with tenant_schemas.use_schema(schema, self.using):
+                values: Mapping[str, Any] = self.source.load(list(names))
+            for name, value in values.items():
+                payloads[names[name]] = self._codec.encode(value, key=name)[0]
+        return payloads
+
+    def write(self, changes: Iterable[KeyChange]) -> None:
+        """Apply deletions and writes. Each key must occur only once.
+
+        Raises ValueError if a payload can no longer be deserialized, and LookupError if a tenant's
+        table is missing. Errors of the source propagate.
+        """
+        by_schema: defaultdict[str | None, list[KeyChange]] = defaultdict(list)
+        for change in changes:
+            by_schema[self._schema(change.key)].append(change)
+        for schema, schema_changes in by_schema.items():
+            if schema is not None:
+                table = self.source._model._meta.db_table if self._is_model_source else ""
+                tenant_schemas.check_exists(schema, self.using, table=table)
+            with tenant_schemas.use_schema(schema, self.using):
+                self._write(schema_changes)
+
+    def _write(self, changes: Iterable[KeyChange]) -> None:
+        stored, removed = {}, []
+        for change in changes:
+            if change.payload is None:
+                removed.append(self._source_key(change.key))
+            else:
+                stored[self._source_key(change.key)] = self._deserialize(change.payload)
+        # Delete first, so that the new rows can reuse unique values of the deleted ones.
+        if removed:
+            self.source.delete(removed)
+        if stored:
+            self.source.store(stored)
+
+    def _deserialize(self, payload: bytes) -> Any:
+        try:
+            return self._codec.value(payload)
+        except Exception as error:
+            raise ValueError(
+                f"the cached value can no longer be deserialized: {error!r}"
+            ) from error
+
+    @property
+    def _is_model_source(self) -> bool:
+        return isinstance(self.source, ModelSource)
+
+    def _schema(self, key: bytes) -> str | None:
+        match = self.tenant_keys and self.tenant_keys.fullmatch(key.decode())
+        return match["schema"] if match else None
+
+    def _source_key(self, key: bytes) -> str:
+        name = key.decode()
+        # A custom source gets the whole key, because it may need the schema in it.
+        if (
+            self.tenant_keys
+            and self._is_model_source
+            and (match := self.tenant_keys.fullmatch(name))
+        ):
+            return match["key"]
+        if self.prefix is None or not name.startswith(self.prefix):
+            return name
+        version, _, rest = name.removeprefix(self.prefix).partition(":")
+        # An overridden make_key may put a tenant there, which must not be dropped as a version.
+        return rest if self.version in (None, version) else name
+
+    def _check_tenancy(self, source: ModelSource) -> None:
+        is_per_tenant = tenant_schemas.is_per_tenant(source._model, source.using)
+        model = f"{type(source).__name__}: {source._model._meta.label}"
+        if is_per_tenant and self.tenant_keys is None:
+            raise InvalidArgument(
+                f"{model} has a table in each tenant's schema, but the cache's keys do not "
+                f"name it. Set the cache's KEY_FUNCTION to {tenant_schemas.KEY_FUNCTION!r}."
+            )
+        if self.tenant_keys is not None and not is_per_tenant:
+            raise InvalidArgument(
+                f"{model} has one table for all tenants, but each tenant would cache its rows "
+                "under different keys. Remove the cache's KEY_FUNCTION."
+            )

@@ -1,0 +1,59 @@
+"""Parses the OPTIONS of write-migrate caches: `OWNER`, `READS` and `OWNER_LEASE`."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+
+from coordination.caches.client.options import OPTIONS_PATH, CacheOptions, parse_choice
+from coordination.kernel.settings.validators import SettingsError, dotted_path, duration
+
+WRITE_MIGRATE_KEYS = ("OWNER", "READS", "OWNER_LEASE")
+LEASE_SHARE = 0.75
+"""The default `OWNER_LEASE`, as a fraction of the timeout of a cache call (`DEADLINE`).
+
+It is below 1 because a write may have to wait for the lease of a key's dead owner to expire.
+"""
+
+
+class NonOwnerReads(StrEnum):
+    """How a process reads a key that it does not own (`OPTIONS["READS"]`)."""
+
+    SNAPSHOT = "snapshot"
+    """Read a key that another process owns from a local copy, at most MAX_STALENESS out of date."""
+    FORWARD = "forward"
+    """Always read a key that another process owns from Redis."""
+    STEAL = "steal"
+    """Take ownership of a key when reading it, so that later reads come from this process's
+    memory.
+    """
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OwnerOptions:
+    """The parsed write-migrate options of one cache."""
+
+    owner: str
+    """The policy that chooses the owner of an unowned key; see `initial_owner`."""
+    non_owner_reads: NonOwnerReads
+    lease_ms: int
+    """How long a process keeps the ownership of its cache keys without renewing its lease."""
+
+
+def parse_owner_options(options: CacheOptions) -> OwnerOptions:
+    """Parse the options. Raises a settings error if one is invalid."""
+    raw: Mapping[str, object] = options.backend_options
+    default_s = options.deadline_ms / 1000 * LEASE_SHARE
+    lease_ms = duration(raw, "OWNER_LEASE", default_s, OPTIONS_PATH)
+    if lease_ms >= options.deadline_ms:
+        raise SettingsError(
+            f"{OPTIONS_PATH}['OWNER_LEASE'], {lease_ms / 1000} s, must be shorter than 'DEADLINE', "
+            f"{options.deadline_ms / 1000} s: a write may have to wait for a "
+            "dead owner's lease to expire."
+        )
+    return OwnerOptions(
+        owner=dotted_path(raw, "OWNER", "writer", OPTIONS_PATH),
+        non_owner_reads=parse_choice(
+            NonOwnerReads, raw, "READS", NonOwnerReads.SNAPSHOT, OPTIONS_PATH
+        ),
+        lease_ms=lease_ms,
+    )

@@ -1,0 +1,1 @@
+"""Pure cache logic: value types, Pub/Sub messages, staleness measurement and audit findings."""

@@ -1,0 +1,91 @@
+"""Lists the project's Concord caches for the auditor, which checks for stale reads and lost writes.
+
+The auditor reads each process's staleness report, and the write counts of write-back caches.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass
+from typing import Any
+
+from django.conf import settings
+from django.core.cache import caches
+from django.db import DatabaseError
+
+from coordination import conf
+from coordination.caches.backends.coherent import CoherentCache
+from coordination.caches.backends.write_back import WriteBackCache
+from coordination.caches.balance import balance
+from coordination.caches.core.staleness_check import ProcessReport
+from coordination.caches.observe.auditor import CacheAuditor
+from coordination.caches.stores.redis.staleness_reports import ReportStore
+from coordination.exceptions import StoreUnavailable
+
+
+@dataclass(frozen=True, slots=True)
+class AuditedCache:
+    """One entry of `CACHES`, with the methods that the staleness auditor needs (`AuditTarget`)."""
+
+    alias: str
+    cache: CoherentCache
+
+    def describe(self) -> Mapping[str, Any]:
+        """Return the `CacheRecord` columns that come from the cache's settings."""
+        tiers = self.cache.tiers
+        return {
+            "name": tiers.name,
+            "policy": policy_of(type(self.cache)),
+            "address": tiers.values.store.address,
+            "max_staleness_ms": tiers.options.max_staleness_ms,
+        }
+
+    def journal(self) -> Mapping[str, Any] | None:
+        """Return a write-back cache's counts of flushed, pending, rejected and lost writes, as a
+        dict.
+
+        The keys are the fields of `Balance`. Return None for other kinds of cache. Raises
+        StoreUnavailable or OutcomeUnknown if Redis or the database does not respond.
+        """
+        if not isinstance(self.cache, WriteBackCache):
+            return None
+        try:
+            return asdict(balance(self.cache))
+        except DatabaseError as error:
+            raise StoreUnavailable(str(error), store=self.alias) from error
+
+    def reports(self) -> Mapping[str, ProcessReport]:
+        """Return the latest staleness report of each process that uses the cache.
+
+        Raises StoreUnavailable or OutcomeUnknown.
+        """
+        return ReportStore(self.cache.tiers.values).read()
+
+
+def policy_of(backend: type[CoherentCache]) -> str:
+    """Return the policy name of a backend or its subclass, e.g. `write-notify` for
+    `WriteNotifyCache`.
+    """
+    concord_class = next(
+        each for each in backend.__mro__ if each.__module__.startswith("coordination.caches.")
+    )
+    parts = re.findall("[A-Z][a-z]+", concord_class.__name__.removesuffix("Cache"))
+    return "-".join(parts).lower()
+
+
+def audited_caches() -> list[AuditedCache]:
+    """Return the project's Concord caches. A cache with several aliases appears under the first."""
+    by_identity: dict[tuple[str, int, str], AuditedCache] = {}
+    for alias in settings.CACHES:
+        cache = caches[alias]
+        if isinstance(cache, CoherentCache):
+            store = cache.tiers.values.store
+            key = store.address, store.database, cache.tiers.name
+            by_identity.setdefault(key, AuditedCache(alias, cache))
+    return list(by_identity.values())
+
+
+def make_auditor() -> CacheAuditor:
+    """Return an auditor for the project's caches."""
+    return CacheAuditor(conf.current().transactions.using, audited_caches())

@@ -1,0 +1,16 @@
+"""The monitoring work that `manage.py concord observe` runs for caches.
+
+`CacheProjection` copies operator actions to the intervention log, and a loop runs the staleness
+auditor.
+"""
+
+from coordination.caches.observe import audited_caches as caches
+from coordination.caches.observe.projection import CacheProjection
+from coordination.observing.pipeline import LoopRole, ObserverLoop, ObserverPipeline
+
+
+def _make_loops(using: str) -> list[ObserverLoop]:
+    return [ObserverLoop("cache auditor", LoopRole.AUDITOR, caches.make_auditor().step)]
+
+
+PIPELINE = ObserverPipeline(make_projection=CacheProjection, make_loops=_make_loops)

@@ -1,0 +1,112 @@
+"""Logs operator actions on caches as events, and copies them to the intervention log.
+
+The intervention log is the history of manual actions. Caches emit no other events, because there
+would be one for every write.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from coordination import conf
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement, StatementError
+from coordination.kernel.events import StoreEvent
+from coordination.kernel.text_sanitizer import note_text, storable
+from coordination.observing import interventions
+from coordination.observing.interventions import intervention
+from coordination.observing.projections import ProjectedEvent
+
+OBJECT: Final = "cache"
+_ATTEMPTS: Final = 5
+_UNIQUE_VIOLATION: Final = "23505"
+_APPEND: Final = """
+INSERT INTO concord_event (kind, object, name, version, at, node, actor, data)
+SELECT %s, 'cache', %s, coalesce(max(version), 0) + 1, clock_timestamp(), %s, %s, %s::jsonb
+FROM concord_event WHERE object = 'cache' AND name = %s
+"""
+_VERSIONS: Final = """
+SELECT name, max(version) FROM concord_event
+WHERE object = 'cache' AND name = ANY(%s::text[]) AND seq IS NOT NULL GROUP BY name
+"""
+_CLEAR: Final = "DELETE FROM concord_intervention WHERE object = 'cache'"
+
+
+def log_action(kind: str, alias: str, *, actor: str, data: Mapping[str, Any]) -> None:
+    """Log an operator action on the cache with this alias. Errors of `database.run` propagate."""
+    settings = conf.current()
+    data = {key: storable(each) if isinstance(each, str) else each for key, each in data.items()}
+    values = (kind, alias, settings.node, note_text(actor, what="actor"), json.dumps(data), alias)
+    for attempts_left in reversed(range(_ATTEMPTS)):
+        try:
+            database.run(settings.transactions.using, Statement(_APPEND, values))
+        except StatementError as error:
+            # A concurrent action took this version number, so try the next one.
+            if error.sqlstate != _UNIQUE_VIOLATION or not attempts_left:
+                raise
+        else:
+            return
+
+
+class CacheProjection:
+    """Copies operator actions on caches from the event log to the intervention log.
+
+    The observer (`concord observe`) runs this projection. The `CacheRecord` rows are written by the
+    staleness auditor instead.
+    """
+
+    object = OBJECT
+    pruned = False
+
+    def load(self, using: str, names: Sequence[str]) -> Mapping[str, int]:
+        """Return, for each of these cache aliases, the version of its latest processed event.
+
+        A cache's events are its operator actions, and their versions count up from 1. An event is
+        processed once the observer has given it a position (`seq`) in the event feed.
+        """
+        return dict(database.run(using, Statement(_VERSIONS, (list(names),)))[0].rows)
+
+    def version(self, record: int) -> int:
+        """Return the version of the cache's latest processed event, which is `record` itself.
+
+        The observer keeps a state (`record`) for each object whose events it processes. For a
+        cache, that state is only this number.
+        """
+        return record
+
+    def apply(self, _record: int | None, event: StoreEvent, _seq: int) -> int:
+        """Return the event's version, which is the only state that the observer keeps for a
+        cache.
+        """
+        return event.version
+
+    def row(self, record: int) -> dict[str, Any]:
+        """Return `{"version": record}`, which represents the cache's state in the event feed.
+
+        `record` is the version of the cache's latest processed event.
+        """
+        return {"version": record}
+
+    def save(self, steps: Sequence[ProjectedEvent]) -> list[Statement]:
+        """Return the SQL statements that add these operator actions to the intervention log."""
+        rows = [
+            intervention(
+                step,
+                actor=step.event.actor,
+                action=step.event.kind.partition(".")[2],
+                name=step.event.name,
+                reason=str(step.event.data.get("reason", "")),
+            )
+            for step in steps
+        ]
+        return interventions.save(rows)
+
+    def clear(self) -> list[Statement]:
+        """Return the statements that delete all cache interventions."""
+        return [Statement(_CLEAR)]
+
+    def prune(self) -> list[Statement]:
+        """Prune nothing, because operator actions are rare."""
+        return []

@@ -1,0 +1,48 @@
+"""Locks and advances the watermarks, which record how far each journal shard has been flushed."""
+
+from collections.abc import Collection, Iterable
+
+from django.db import connections
+
+from coordination.caches.stores.database.bulk_upsert import BulkUpsert
+from coordination.caches.stores.tables import CacheWatermark
+
+UPDATED_FIELDS = ("token", "number", "at_us", "written", "lost")
+# Raw SQL, because Django takes longer to build this query than PostgreSQL takes to run it.
+_LOCK = """
+SELECT * FROM concord_cache_watermark WHERE journal = %s AND shard IN ({shards}) ORDER BY shard
+"""
+
+
+def lock_rows(using: str, journal: str, shards: Collection[int]) -> dict[int, CacheWatermark]:
+    """Lock and return the `CacheWatermark` row of each of these journal shards, creating missing
+    rows.
+
+    Each row records how far its shard has been flushed. The locks last until the commit.
+    """
+    connection, rows = connections[using], CacheWatermark.objects.using(using)
+    lock = _LOCK.format(shards=", ".join(map(str, shards)))
+    if connection.features.has_select_for_update:
+        lock += connection.ops.for_update_sql()
+    by_shard = {watermark.shard: watermark for watermark in rows.raw(lock, [journal])}
+    if len(by_shard) < len(shards):
+        missing = sorted(set(shards) - set(by_shard))
+        rows.bulk_create(
+            [CacheWatermark(journal=journal, shard=shard) for shard in missing],
+            ignore_conflicts=True,
+        )
+        by_shard = {watermark.shard: watermark for watermark in rows.raw(lock, [journal])}
+    return by_shard
+
+
+def save_rows(using: str, watermarks: Iterable[CacheWatermark]) -> None:
+    """Save watermarks that `lock_rows` returned."""
+    # Django's bulk_update takes ten times as long.
+    upsert = BulkUpsert(CacheWatermark, CacheWatermark._meta.pk, UPDATED_FIELDS)
+    upsert.run(
+        connections[using],
+        [
+            (watermark.pk, *(getattr(watermark, name) for name in UPDATED_FIELDS))
+            for watermark in watermarks
+        ],
+    )

@@ -1,0 +1,1 @@
+"""Cached values in Redis, and the Lua scripts that change them."""

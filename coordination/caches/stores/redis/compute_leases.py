@@ -1,0 +1,77 @@
+"""The leases of `get_or_set`, which let only one of the callers that miss a key compute it.
+
+A lease ends when the value is written or deleted. A result that is still being computed may then be
+outdated, so it is not stored.
+
+Source: R. Nishtala et al., "Scaling Memcache at Facebook", 2013, §3.2.1.
+"""
+
+import secrets
+from enum import StrEnum
+from typing import NamedTuple
+
+from coordination.caches.stores.redis.store import RedisValueStore, lua_source
+
+COMPUTE_MAX_MS = 600_000
+"""The longest time that a `get_or_set` computation may take for its result to be cached."""
+
+
+class LeaseStatus(StrEnum):
+    """Redis's answer to a `get_or_set` caller that asks for the lease to compute a missing value.
+
+    The values are replies of acquire_lease.lua.
+    """
+
+    ACQUIRED = "acquired"
+    HELD_BY_OTHER = "held"
+    """Wait: another caller is computing the value."""
+    BYPASS = "bypass"
+    """The caller must compute the value without caching it.
+
+    Either a `delete_on_commit` transaction is about to change the rows that the value is computed
+    from, or Redis is out of memory.
+    """
+    VALUE_EXISTS = "exists"
+    """Read again: the key has a value now."""
+
+
+class ComputeLease(NamedTuple):
+    """The reply to a lease request."""
+
+    status: LeaseStatus
+    token: str = ""
+    remaining_ms: int = 0
+    """How much longer to wait for the current lease holder."""
+
+
+class ComputeLeaseStore:
+    """The leases that let only one `get_or_set` caller compute a missing value.
+
+    Every method can raise StoreUnavailable or OutcomeUnknown.
+    """
+
+    def __init__(self, values: RedisValueStore) -> None:
+        self._values = values
+        self._acquire = values.store.script(lua_source("acquire_lease"))
+        self._release = values.store.script(lua_source("release_lease"))
+
+    def acquire(self, key: bytes, *, lease_ms: int, previous: int | None) -> ComputeLease:
+        """Request the lease to compute a missing value, or to replace version `previous` of it."""
+        keys = self._values.keys_of(key)
+        token = secrets.token_hex(8)
+        number = "" if previous is None else previous
+        status, *details = self._acquire(keys, (token, lease_ms, COMPUTE_MAX_MS, number))
+        match LeaseStatus(status.decode()):
+            case LeaseStatus.ACQUIRED:
+                return ComputeLease(LeaseStatus.ACQUIRED, token=details[0].decode())
+            case LeaseStatus.HELD_BY_OTHER:
+                return ComputeLease(LeaseStatus.HELD_BY_OTHER, remaining_ms=details[0])
+            case other:
+                return ComputeLease(other)
+
+    def release(self, key: bytes, token: str) -> None:
+        """Give up the lease to compute a key's value without storing a result.
+
+        Another `get_or_set` caller can then acquire the lease and compute the value.
+        """
+        self._release(self._values.keys_of(key)[3:4], (token,))

@@ -1,0 +1,69 @@
+-- Run a script on a value that django-redis may have left under its own key.
+--
+-- KEYS and ARGV as the wrapped script declares them (see set.lua), followed by
+-- KEYS  legacy  string  the key as django-redis names it; the value is the payload alone
+--       marker  string  exists if this cache took over from django-redis
+-- ARGV  mode    'read' copies the legacy entry, 'write' moves it, 'remove' deletes it,
+--               'touch' sets its expiry in place, or moves it if it was copied before,
+--               'ttl' changes nothing and returns the PTTL of whichever entry is valid
+--       from_django_redis  '1' if the cache's settings were written for django-redis
+--   → the reply of the wrapped script
+local LEGACY, MARKER = unpack(KEYS, #KEYS - 1)
+local MODE, FROM_DJANGO_REDIS = unpack(ARGV, #ARGV - 1)
+local KEYS, ARGV = {unpack(KEYS, 1, #KEYS - 2)}, {unpack(ARGV, 1, #ARGV - 2)}
+
+local function change()
+--#change
+end
+
+-- A release without this script left legacy entries in place when it deleted or wrote values.
+-- They are outdated in a cache that it has written to, so only an unused cache takes them over.
+local function is_unused()
+    if redis.call('EXISTS', KEYS[2]) == 1 then return false end
+    local numbers = string.match(KEYS[2], '^(.*:)%d+$')
+    for shard = 0, 15 do
+        if redis.call('EXISTS', numbers .. shard) == 1 then return false end
+    end
+    return true
+end
+
+local unused = is_unused()
+local kind = redis.call('TYPE', LEGACY).ok
+-- After clear(), no legacy entry is valid.
+local is_valid = kind ~= 'none' and redis.call('EXISTS', KEYS[3]) == 0
+    and (unused or FROM_DJANGO_REDIS == '1' or redis.call('EXISTS', MARKER) == 1)
+-- The token of cache.lock() is not a value: a copy would outlive the lock, and clear() keeps it.
+local is_lock = kind == 'string' and redis.call('STRLEN', LEGACY) == 32
+    and string.match(redis.call('GET', LEGACY), '^%x+$') ~= nil
+
+if MODE == 'ttl' then
+    local found = change()
+    return found and found[2] or (is_valid or is_lock) and redis.call('PTTL', LEGACY) or -2
+end
+
+-- Update in place: it may be a lock with a custom token, which a move would release.
+if MODE == 'touch' and (is_valid or is_lock) and redis.call('EXISTS', KEYS[1]) == 0 then
+    if ARGV[2] == '' then redis.call('PERSIST', LEGACY) else redis.call('PEXPIRE', LEGACY, ARGV[2]) end
+    return '0 0 0'  -- no process has a copy, so there is no new version
+end
+
+local payload = is_valid and kind == 'string' and not is_lock and MODE ~= 'remove'
+    and redis.call('GET', LEGACY)
+local ttl = payload and redis.call('PTTL', LEGACY)
+if payload and ttl ~= 0 and redis.call('EXISTS', KEYS[1]) == 0 then
+--#allow_when_oom
+--#next_version
+    redis.call('SET', KEYS[1], head .. '\n' .. payload)
+    if ttl > 0 then redis.call('PEXPIRE', KEYS[1], ttl) end
+    local shard = string.match(KEYS[2], '%d+$')
+    redis.call('PUBLISH', ARGV[3], 'i ' .. shard .. ' ' .. #ARGV[6] .. ' - ' .. head .. '\n' .. ARGV[6])
+end
+
+local reply = change()
+if payload and reply and MODE ~= 'read' then redis.call('DEL', LEGACY) end
+if (is_valid or is_lock) and MODE == 'remove' then
+    redis.call('DEL', LEGACY)
+    reply = '1' .. string.sub(reply, 2)
+end
+if (unused or is_valid) and redis.call('EXISTS', KEYS[2]) == 1 then redis.pcall('SET', MARKER, '') end
+return reply

@@ -1,0 +1,6 @@
+-- Read a value.
+--
+-- KEYS as in set.lua
+--   → {stored value, PTTL}, or false if there is no value
+--#current_value
+return stored and {stored, redis.call('PTTL', KEYS[1])}

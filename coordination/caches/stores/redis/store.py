@@ -1,0 +1,388 @@
+"""The values of one cache in Redis.
+
+Each change runs one Lua script, which assigns a sequence number, stores the value and publishes a
+notification. All keys of a cache share a cluster hash slot, so that one script can use several of
+them.
+"""
+
+import logging
+import zlib
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from coordination.caches.core.pubsub_messages import (
+    CLEARED,
+    INVALIDATED,
+    UPDATED,
+    notification_prefix,
+)
+from coordination.caches.core.types import StoredValue, ValueVersion
+from coordination.connections.redis.store import Argument, Command, RedisStore, Script
+from coordination.exceptions import CoordinationError
+
+logger = logging.getLogger(__name__)
+
+SHARDS = 16
+"""Keys are hashed into this many shards, each with its own sequence of changes. A process that
+misses a change drops its copies of one shard, not of the whole cache.
+"""
+PAGE = 1_000
+HEADER_BYTES = 48
+"""The version header at the start of a value is always shorter than this."""
+ABSENT, PRESENT = "absent", "present"
+_FRAGMENTS = ("set", "delete", "current_value", "allow_when_oom", "next_version")
+_HERE = Path(__file__).parent
+
+
+@cache
+def lua_source(operation: str) -> str:
+    """Return the Lua source of an operation."""
+    return expand_includes((_HERE / f"{operation}.lua").read_text())
+
+
+def expand_includes(text: str, fragments: Sequence[str] = _FRAGMENTS) -> str:
+    """Replace each `--#name` line with the shared fragment name.lua."""
+    for fragment in fragments:
+        text = text.replace(f"--#{fragment}\n", (_HERE / f"{fragment}.lua").read_text())
+    return text
+
+
+class InexactIncrement(Exception):
+    """Redis cannot do this increment exactly, so the caller has to add the numbers in Python.
+
+    The cached value is not an integer, or a number is beyond ±(2^53-1), the range in which Lua adds
+    exactly.
+    """
+
+
+class BatchedScript(Script):
+    """A Lua script whose single calls run as a batch of one, through the method `many`.
+
+    A subclass therefore only has to override `many` to change every call.
+    """
+
+    def __call__(
+        self,
+        keys: Sequence[Argument],
+        arguments: Sequence[Argument] = (),
+        *,
+        deadline_ms: int | None = None,
+    ) -> Any:
+        """Run the script once through `many`, and raise the reply if it is an error."""
+        (reply,) = self.many([(keys, arguments)], deadline_ms=deadline_ms)
+        if isinstance(reply, CoordinationError):
+            raise reply
+        return reply
+
+
+class RedisValueStore:
+    """The values of one cache.
+
+    Every method can raise StoreUnavailable (nothing was changed) or OutcomeUnknown within the
+    deadline.
+    """
+
+    is_recomputable = True
+    """Whether a cached value can be deleted without losing data. False for write-back caches."""
+
+    def __init__(self, store: RedisStore, *, name: str) -> None:
+        """Set up access to the values of one cache, without contacting Redis.
+
+        `name` distinguishes the cache from others in the same Redis database.
+        """
+        self.store = store
+        self.alias = store.alias
+        self.deadline_ms = store.deadline_ms
+        self.prefix = prefix_of(name)
+        # Pub/Sub ignores database numbers. Earlier releases use the channel without the number:
+        # each side finds the other's writes by its sync probes, within the staleness bound.
+        self.channel = f"{self.prefix}changes:db{store.database}"
+        self._value = f"{self.prefix}value:".encode()
+        self._numbers = [f"{self.prefix}number:{shard}" for shard in range(SHARDS)]
+        self._cleared = [f"{self.prefix}cleared:{shard}" for shard in range(SHARDS)]
+        self._lease = f"{self.prefix}lease:".encode()
+        self._marks = f"{self.prefix}marks:".encode()
+        self._set = self.mutation_script("set")
+        self._fill = self.mutation_script("fill")
+        self._delete = self.mutation_script("delete")
+        self._touch = self.mutation_script("touch")
+        self._incr = self.mutation_script("incr")
+        self._clear = store.script(lua_source("clear"))
+        self._remove_cleared = store.script(lua_source("remove_cleared"))
+        self._probe = store.script(lua_source("sync_probe"))
+
+    def mutation_script(self, operation: str) -> Script:
+        """Return the script of an operation that changes values."""
+        return self.store.script(lua_source(operation))
+
+    def read(
+        self, keys: Sequence[bytes], *, deadline_ms: int | None = None
+    ) -> list[StoredValue | None]:
+        """Return the values of these keys with their remaining time to live, in one round trip."""
+        replies = self.store.pipeline(self.read_commands(keys), deadline_ms=deadline_ms)
+        return self.read_replies(replies)
+
+    def read_commands(self, keys: Sequence[bytes]) -> list[Command]:
+        """Return the commands that read these keys."""
+        commands: list[Command] = []
+        for key in keys:
+            value = self._value + key
+            commands.append(("MGET", self._cleared[shard_of(key)], value))
+            commands.append(("PTTL", value))
+        return commands
+
+    def read_replies(self, replies: Sequence[Any]) -> list[StoredValue | None]:
+        """Return the values in the replies to `read_commands`."""
+        return [
+            parse_stored(cleared, value, remaining_ms)
+            for (cleared, value), remaining_ms in zip(replies[::2], replies[1::2], strict=True)
+        ]
+
+    def write(
+        self,
+        key: bytes,
+        payload: bytes,
+        *,
+        ttl_ms: int | None,
+        send_value: bool,
+        only_if: str = "",
+        lease: str = "",
+    ) -> ValueVersion | None:
+        """Write a value and return its version, or None if a condition did not hold.
+
+        Args:
+            key: the key's name.
+            payload: the serialized value.
+            ttl_ms: the time to live, or None for no expiry.
+            send_value: whether the notification includes the new value.
+            only_if: `ABSENT`, `PRESENT`, or the version number that the key must still have.
+            lease: the token of a `get_or_set` lease that must still be valid.
+        """
+        call = self._set_call(key, payload, ttl_ms=ttl_ms, send_value=send_value, only_if=only_if)
+        if not lease:
+            return _version(self._set(*call))
+        return _version(self._fill(self.keys_of(key), (*call[1], lease)))
+
+    def write_many(
+        self,
+        payloads: Mapping[bytes, bytes],
+        *,
+        ttl_ms: int | None,
+        send_value: Mapping[bytes, bool],
+    ) -> list[ValueVersion | CoordinationError]:
+        """Write several values in one round trip. A rejected write gets an error in place of its
+        version.
+        """
+        calls = [
+            self._set_call(key, payload, ttl_ms=ttl_ms, send_value=send_value[key])
+            for key, payload in payloads.items()
+        ]
+        return [
+            reply if isinstance(reply, CoordinationError) else parse_version(reply)
+            for reply in self._set.many(calls)
+        ]
+
+    def delete_many(
+        self,
+        keys: Sequence[bytes],
+        *,
+        token: str = "",
+        mark_ms: int | None = None,
+        deadline_ms: int | None = None,
+    ) -> list[tuple[bool, ValueVersion]]:
+        """Delete values in one round trip. Return for each key whether it existed, and its new
+        version.
+
+        Args:
+            keys: the keys' names.
+            token: for `delete_on_commit`, identifies the database transaction that
+                changes the rows from which the values are computed.
+            mark_ms: with `token`, block `get_or_set` from storing these keys for this
+                long. A later deletion with the same token and no `mark_ms` ends the block.
+            deadline_ms: overrides the store's deadline.
+        """
+        marks = (token, "" if mark_ms is None else mark_ms) if token else ()
+        calls = [(self.keys_of(key), (*self._call(key, INVALIDATED)[1], *marks)) for key in keys]
+        return parse_deletions(self._delete.many(calls, deadline_ms=deadline_ms))
+
+    def touch(self, key: bytes, *, ttl_ms: int | None) -> ValueVersion | None:
+        """Set a new time to live. Return the new version, or None if the key has no value."""
+        return _version(self._touch(*self._call(key, INVALIDATED, ttl_ms=ttl_ms)))
+
+    def add(self, key: bytes, amount: int) -> tuple[ValueVersion, int] | None:
+        """Add to an integer. Return the version and the sum, or None if the key has no value.
+
+        Raises InexactIncrement, without writing, if Redis cannot add exactly.
+        """
+        reply = self._incr(*self._call(key, INVALIDATED, payload=b"%d" % amount))
+        if reply is None:
+            return None
+        if reply == 0:
+            raise InexactIncrement
+        header, _, total = reply.partition(b"\n")
+        return parse_version(header), int(total)
+
+    def clear(self) -> list[int]:
+        """Delete every value of this cache. Other keys in the Redis database are not affected.
+
+        First, a marker in each shard (group of keys) makes all its existing values count as
+        missing. The values are then deleted to free the memory. Returns the sequence number of the
+        clear in each shard.
+        """
+        calls = [
+            (
+                # KEYS[1] is unused, but must be a Concord key: an ACL may deny all others.
+                (self._cleared[shard], self._numbers[shard], self._cleared[shard]),
+                ("", "", self.channel, notification_prefix(CLEARED, shard, b"", None), "", ""),
+            )
+            for shard in range(SHARDS)
+        ]
+        cleared: list[Any] = []
+        for reply in self._clear.many(calls):
+            if isinstance(reply, CoordinationError):
+                raise reply
+            cleared.append(reply)
+        try:
+            for values in self.keys(self._value):
+                floors = [cleared[shard_of(value.removeprefix(self._value))] for value in values]
+                self._remove_cleared(values, floors)
+        except CoordinationError as error:
+            # The values are already hidden, so the clear has succeeded.
+            logger.warning(
+                "%s was cleared, but its old values could not be deleted and still use memory: %s",
+                self.alias,
+                error,
+            )
+        return [int(number) for number in cleared]
+
+    def keys_of(self, key: bytes) -> tuple[Argument, ...]:
+        """Return the Redis keys that belong to a cache key, as the KEYS of acquire_lease.lua."""
+        (value, number, cleared), _ = self._call(key, INVALIDATED)
+        return value, number, cleared, self._lease + key, self._marks + key
+
+    def versions(self, keys: Sequence[bytes], *, deadline_ms: int) -> list[ValueVersion | None]:
+        """Return the versions of these keys without reading their values."""
+        commands = [("GETRANGE", self._value + key, 0, HEADER_BYTES) for key in keys]
+        headers = self.store.pipeline(commands, deadline_ms=deadline_ms)
+        return [_version(header.partition(b"\n")[0] or None) for header in headers]
+
+    def numbers(self) -> list[int]:
+        """Return the sequence number of the latest change in each shard (group of keys) of the
+        cache.
+        """
+        return [int(number or 0) for number in self.store.call("MGET", *self._numbers)]
+
+    def names(self, prefix: bytes) -> Iterator[list[bytes]]:
+        """Yield pages of the cache keys that start with `prefix`."""
+        for page in self.keys(self._value + prefix):
+            yield [each.removeprefix(self._value) for each in page]
+
+    def keys(self, prefix: bytes) -> Iterator[list[bytes]]:
+        """Yield pages of the Redis keys that start with `prefix`."""
+        return self.store.keys(escape_glob(prefix) + b"*")
+
+    def send_probe(self, channel: str, probe_id: int) -> None:
+        """Ping Redis (a sync probe), so that this process can confirm that its local copies are
+        current.
+
+        Redis replies by publishing the latest sequence number of every shard on `channel`, to which
+        only this process subscribes.
+        """
+        self._probe(self._numbers, (channel, probe_id))
+
+    def send_probe_nowait(self, channel: str, probe_id: int) -> bool:
+        """Like `send_probe`, but without blocking. Return False if no connection is idle."""
+        keys = self._numbers
+        sent = self.store.begin([("EVALSHA", self._probe.sha, len(keys), *keys, channel, probe_id)])
+        if sent is None:
+            return False
+        sent.abandon()
+        return True
+
+    def _set_call(
+        self, key: bytes, payload: bytes, *, ttl_ms: int | None, send_value: bool, only_if: str = ""
+    ) -> tuple[Sequence[Argument], Sequence[Argument]]:
+        """Return the KEYS and ARGV of set.lua."""
+        kind = UPDATED if send_value else INVALIDATED
+        keys, arguments = self._call(key, kind, payload=payload, ttl_ms=ttl_ms, only_if=only_if)
+        return (*keys, self._lease + key), arguments
+
+    def _call(
+        self,
+        key: bytes,
+        kind: bytes,
+        *,
+        payload: bytes = b"",
+        ttl_ms: int | None = None,
+        only_if: str = "",
+    ) -> tuple[Sequence[Argument], Sequence[Argument]]:
+        """Return the KEYS and ARGV that all mutation scripts share; see set.lua."""
+        shard = shard_of(key)
+        return (
+            (self._value + key, self._numbers[shard], self._cleared[shard]),
+            (
+                payload,
+                "" if ttl_ms is None else ttl_ms,
+                self.channel,
+                notification_prefix(kind, shard, key, ttl_ms),
+                only_if,
+                key,
+            ),
+        )
+
+
+def prefix_of(name: str) -> str:
+    """Return the prefix of a cache's Redis keys."""
+    return f"concord:{{cache-{name}}}:"
+
+
+def shard_of(key: bytes) -> int:
+    """Return the key's shard: the group of keys whose changes share one sequence counter."""
+    # CRC-32 only spreads keys over shards. It is not used for security.
+    return zlib.crc32(key) % SHARDS
+
+
+def pages(keys: Sequence[bytes]) -> list[Sequence[bytes]]:
+    """Split keys into pages of one round trip each. Each page gets the full deadline."""
+    return [keys[first : first + PAGE] for first in range(0, len(keys), PAGE)]
+
+
+def parse_stored(
+    cleared: bytes | None, value: bytes | None, remaining_ms: int
+) -> StoredValue | None:
+    """Parse a value from Redis. Return None if it is missing, expired or cleared."""
+    # it expired between the two commands, or is expiring now
+    if value is None or remaining_ms in (-2, 0):
+        return None
+    header, _, payload = value.partition(b"\n")
+    version = parse_version(header)
+    if cleared is not None and version.number <= int(cleared):
+        return None
+    return StoredValue(version, payload, None if remaining_ms < 0 else remaining_ms)
+
+
+def _version(header: bytes | None) -> ValueVersion | None:
+    return None if header is None else parse_version(header)
+
+
+def parse_deletions(replies: Sequence[Any]) -> list[tuple[bool, ValueVersion]]:
+    """Parse replies of delete.lua into (existed, version). Raises the first error among them."""
+    for reply in replies:
+        if isinstance(reply, CoordinationError):
+            raise reply
+    return [(reply[:1] == b"1", parse_version(reply[2:])) for reply in replies]
+
+
+def parse_version(header: bytes) -> ValueVersion:
+    """Parse the version header that starts each value and is the reply of most scripts."""
+    number, seconds, micros = header.split(b" ")
+    return ValueVersion(int(number), int(seconds) * 1_000_000 + int(micros))
+
+
+def escape_glob(text: bytes) -> bytes:
+    """Escape `text` so that, as a Redis glob pattern, it matches only itself."""
+    for special in (b"\\", b"*", b"?", b"[", b"]"):
+        text = text.replace(special, b"\\" + special)
+    return text

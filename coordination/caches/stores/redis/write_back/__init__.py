@@ -1,0 +1,1 @@
+"""The Redis side of write-back caches: values and the journal of unflushed changes."""

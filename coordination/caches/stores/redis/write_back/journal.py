@@ -1,0 +1,181 @@
+"""The flushers' access to a write-back cache's journal, the Redis streams of unflushed changes.
+
+The journal has one stream for each shard (group of keys). A flusher leases shards, reads their
+oldest entries, and removes the entries once they are in the database.
+"""
+
+import uuid
+from collections.abc import Collection, Mapping, Sequence
+from typing import NamedTuple
+
+from coordination.caches.stores.redis.store import SHARDS, lua_source
+from coordination.caches.stores.redis.write_back.store import JournalValueStore
+from coordination.exceptions import CoordinationError
+
+
+class JournalEntry(NamedTuple):
+    """One change in the journal."""
+
+    shard: int
+    number: int
+    at_us: int
+    """The time of the write on the Redis clock."""
+    written: int
+    """The number of changes ever journaled in this shard, including this one."""
+    key: bytes
+    payload: bytes | None
+    """The serialized new value, or None if the change is a deletion."""
+
+
+class ShardLeases(NamedTuple):
+    """The shards that one flusher has leased."""
+
+    journal: str
+    """The journal's id. A journal that is recreated gets a new one."""
+    tokens: Mapping[int, int]
+    """The fencing token of each leased journal shard, by shard number.
+
+    The next flusher that leases a shard gets a higher token.
+    """
+
+
+class ShardCounts(NamedTuple):
+    """Entry counts of one journal shard, and the age of its oldest unflushed entry."""
+
+    written: int
+    unflushed: int
+    oldest_ms: int
+
+
+class WriteBackJournal:
+    """The journal of one cache. Every method can raise StoreUnavailable or OutcomeUnknown."""
+
+    def __init__(self, values: JournalValueStore) -> None:
+        self._store = values.store
+        self._values = values
+        self._leases = f"{values.prefix}leases"
+        self._flushers = f"{values.prefix}flushers"
+        self._assign_shards = self._store.script(lua_source("write_back/assign_shards"))
+        self._acknowledge = self._store.script(lua_source("write_back/acknowledge"))
+        self._count_entries = self._store.script(lua_source("write_back/count_entries"))
+
+    def name(self) -> str:
+        """Return the journal's id, or "" if no flusher has run yet."""
+        return (self._store.call("HGET", self._leases, "journal") or b"").decode()
+
+    def acquire_shards(
+        self, owner: str, *, lease_ms: int, shards: Collection[int], guest: bool
+    ) -> ShardLeases:
+        """Lease or renew this flusher's fair share of the journal shards. `lease_ms=0` releases
+        them.
+
+        A `guest` (a temporary flusher) takes only unleased shards, and does not count when the
+        shares are calculated.
+        """
+        name = f"{self._values.prefix}{uuid.uuid4().hex}"
+        arguments = (owner, lease_ms, "1" if guest else "", name, *shards)
+        journal, *pairs = self._assign_shards((self._flushers, self._leases), arguments)
+        tokens = {
+            int(shard): int(token) for shard, token in zip(pairs[::2], pairs[1::2], strict=True)
+        }
+        return ShardLeases(journal.decode(), tokens)
+
+    def read_oldest(
+        self, shards: Collection[int], *, limit: int, deadline_ms: int
+    ) -> list[JournalEntry]:
+        """Return the oldest entries of each shard, about `limit` in total."""
+        per_shard = max(1, limit // max(1, len(shards)))
+        journals = self._values.journals
+        replies = self._store.pipeline(
+            [("XRANGE", journals[shard], "-", "+", "COUNT", per_shard) for shard in shards],
+            deadline_ms=deadline_ms,
+        )
+        return [
+            _entry(shard, fields)
+            for shard, entries in zip(shards, replies, strict=True)
+            for _, fields in entries
+        ]
+
+    def acknowledge(self, leases: ShardLeases, entries: Sequence[JournalEntry]) -> bool:
+        """Remove entries from the journal after they have been flushed to the database.
+
+        `entries` must be ordered oldest first. Return False if this flusher has lost its lease on
+        one of the entries' shards.
+        """
+        numbers: dict[int, dict[bytes, int]] = {entry.shard: {} for entry in entries}
+        for entry in entries:
+            numbers[entry.shard][entry.key] = entry.number
+        calls = []
+        for shard, last in numbers.items():
+            pairs = [part for pair in last.items() for part in pair]
+            journal, dirty = self._values.journals[shard], self._values.dirty[shard]
+            arguments = (shard, leases.tokens[shard], max(last.values()), *pairs)
+            calls.append(((self._leases, journal, dirty), arguments))
+        replies = self._acknowledge.many(calls)
+        for reply in replies:
+            if isinstance(reply, CoordinationError):
+                raise reply
+        return all(replies)
+
+    def evict(self, keys: Sequence[bytes]) -> None:
+        """See `JournalValueStore.evict`."""
+        self._values.evict(keys)
+
+    def last_numbers(self, shards: Collection[int]) -> dict[int, int]:
+        """Return the sequence number of the last entry of each non-empty shard."""
+        replies = self._store.pipeline(
+            [("XREVRANGE", self._values.journals[shard], "+", "-", "COUNT", 1) for shard in shards]
+        )
+        return {
+            shard: _number(entries[0][0])
+            for shard, entries in zip(shards, replies, strict=True)
+            if entries
+        }
+
+    def has_unflushed(self, last_numbers: Mapping[int, int]) -> bool:
+        """Return whether any entry that was in the journal at an earlier time is still unflushed.
+
+        `last_numbers` is the result of `last_numbers()` at that time: the sequence number of each
+        shard's newest entry. Later entries are ignored.
+        """
+        if not last_numbers:
+            return False
+        replies = self._store.pipeline(
+            [
+                ("XRANGE", self._values.journals[shard], "-", "+", "COUNT", 1)
+                for shard in last_numbers
+            ]
+        )
+        return any(
+            entries and _number(entries[0][0]) <= end
+            for entries, end in zip(replies, last_numbers.values(), strict=True)
+        )
+
+    def count_entries(self, numbers: Mapping[int, int]) -> list[ShardCounts]:
+        """Return, for each journal shard, how many entries were ever written and how many are
+        unflushed.
+
+        `numbers` maps each shard to the sequence number of its last flushed entry. Each result also
+        has the age of the shard's oldest unflushed entry.
+        """
+        calls = [
+            ((self._values.journals[shard], self._values.written[shard]), (numbers.get(shard, 0),))
+            for shard in range(SHARDS)
+        ]
+        counts = []
+        for reply in self._count_entries.many(calls):
+            if isinstance(reply, CoordinationError):
+                raise reply
+            counts.append(ShardCounts(*reply))
+        return counts
+
+
+def _number(entry_id: bytes) -> int:
+    return int(entry_id.partition(b"-")[0])
+
+
+def _entry(shard: int, fields: Sequence[bytes]) -> JournalEntry:
+    number, seconds, micros, written, _ = fields[3].split(b" ")
+    at_us = int(seconds) * 1_000_000 + int(micros)
+    payload = fields[5] if len(fields) > 4 else None
+    return JournalEntry(shard, int(number), at_us, int(written), fields[1], payload)

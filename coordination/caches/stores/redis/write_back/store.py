@@ -1,0 +1,360 @@
+"""The store of a write-back cache. The script that changes a value also appends it to the journal.
+
+A missing key is looked up in the journal, and in the source only if it has no unflushed change. The
+result is written back to Redis unless the key has been changed in the meantime.
+"""
+
+import re
+from collections.abc import Callable, Mapping, Sequence
+from functools import cache, partial
+from pathlib import Path
+from typing import Any, NamedTuple, Protocol
+
+from coordination.caches.core.pubsub_messages import INVALIDATED
+from coordination.caches.core.types import StoredValue, ValueVersion
+from coordination.caches.stores.redis.store import (
+    ABSENT,
+    SHARDS,
+    BatchedScript,
+    RedisValueStore,
+    expand_includes,
+    lua_source,
+    parse_deletions,
+    parse_version,
+    shard_of,
+)
+from coordination.connections.redis.store import Argument, RedisStore, Script
+from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
+
+LOAD_TOKEN_MS = 10_000
+"""The time limit for loading a missing value from SOURCE. A slower result is not cached."""
+ATTEMPTS = 3
+FULL = -1
+_HERE = Path(__file__).parent
+_JOURNAL_MARKER = re.compile(r"--#journal (.*)\n")
+
+Send = Callable[[], Any]
+ScriptCall = tuple[Sequence[Argument], Sequence[Argument]]
+LoadPayloads = Callable[[Sequence[bytes]], Mapping[bytes, bytes]]
+"""A function that loads keys from the cache's SOURCE, and returns their serialized values by key.
+
+Keys that the source does not have are left out.
+"""
+
+
+@cache
+def journal_lua(operation: str, *, capacity: int | None = None) -> str:
+    """Return an operation's Lua source, extended to append the change to the write-back journal.
+
+    With `capacity`, the script rejects the change if the journal shard already has that many
+    entries.
+    """
+    text = expand_includes((_HERE.parent / f"{operation}.lua").read_text(), ["set"])
+    text = text.replace("--#allow_when_oom\n", "")  # a journal entry needs memory
+    if capacity is not None:
+        # Check first, so that a rejected change does not use up a sequence number.
+        limit = (_HERE / "check_capacity.lua").read_text()
+        text = text.replace(
+            "--#next_version\n", f"local capacity = {capacity}\n{limit}--#next_version\n"
+        )
+    entry = (_HERE / "append_entry.lua").read_text()
+    return expand_includes(
+        _JOURNAL_MARKER.sub(lambda found: f"local written, ttl = {found[1]}\n{entry}", text)
+    )
+
+
+class DurabilityPolicy(Protocol):
+    """The checks and waits that make a write-back write durable before it is acknowledged."""
+
+    def verify(self) -> None:
+        """Raise NotSupportedByStore if Redis cannot provide the durability."""
+
+    def handle_full_journal(self, retry: Send, write_through: Send, key: bytes) -> Any:
+        """Handle a write that found the journal full.
+
+        `retry` sends the write again. `write_through` sends it without the journal's size limit.
+        """
+
+    def wait_until_durable(self, keys: Sequence[bytes]) -> None:
+        """Wait until the changes of these keys have the configured durability."""
+
+
+class JournalScript(BatchedScript):
+    """A mutation script that also appends to the journal."""
+
+    def __init__(self, operation: str, values: "JournalValueStore") -> None:
+        super().__init__(values.store, journal_lua(operation, capacity=values.capacity))
+        self._write_through = values.store.script(journal_lua(operation))
+        self._values = values
+
+    def many(self, calls: Sequence[ScriptCall], *, deadline_ms: int | None = None) -> list[Any]:
+        """See `Script.many`. Also applies backpressure and waits for durability."""
+        durability = self._values.durability
+        durability.verify()
+        calls = [
+            (self._values.journal_keys(keys, _key(arguments)), arguments)
+            for keys, arguments in calls
+        ]
+        replies = super().many(calls, deadline_ms=deadline_ms)
+        for index, reply in enumerate(replies):
+            if reply == FULL:
+                replies[index] = self._handle_full_journal(calls[index])
+        written = [
+            _key(arguments)
+            for (_, arguments), reply in zip(calls, replies, strict=True)
+            if reply is not None and not isinstance(reply, CoordinationError)
+        ]
+        if written:
+            try:
+                durability.wait_until_durable(written)
+            except StoreUnavailable as error:
+                raise OutcomeUnknown(
+                    f"The change is in Redis, but its durability could not be confirmed: {error}",
+                    store=self._values.alias,
+                    reason=error.reason,
+                ) from error
+        return replies
+
+    def _handle_full_journal(self, call: ScriptCall) -> Any:
+        retry, write_through = partial(Script.__call__, self), self._write_through
+        try:
+            return self._values.durability.handle_full_journal(
+                lambda: retry(*call), lambda: write_through(*call), _key(call[1])
+            )
+        except CoordinationError as error:
+            return error
+
+
+class MissLocation(NamedTuple):
+    """Where to find the value of a key that is missing from Redis."""
+
+    entry_number: bytes = b""
+    """The sequence number of its journal entry, if it has one."""
+    load_token: bytes = b""
+    """Set if the value must be loaded from SOURCE. Redis caches the loaded value only while this
+    token is still valid.
+    """
+    payload: bytes | None = None
+    ttl_ms: int | None = None
+
+
+class JournalValueStore(RedisValueStore):
+    """The values of one write-back cache."""
+
+    is_recomputable = False
+
+    def __init__(
+        self,
+        store: RedisStore,
+        *,
+        name: str,
+        durability: DurabilityPolicy,
+        capacity: int,
+        load: LoadPayloads,
+        can_load: Callable[[], bool],
+    ) -> None:
+        """Set up the store without contacting Redis.
+
+        Args:
+            store: the cache's Redis.
+            name: identifies the cache within its Redis database.
+            durability: what must hold before a write is acknowledged.
+            capacity: the maximum number of journal entries.
+            load: loads payloads from the source.
+            can_load: returns whether the source can be read. It is called lazily.
+        """
+        self.durability = durability
+        self.capacity = -(-capacity // SHARDS)
+        super().__init__(store, name=name)
+        self.journals = [f"{self.prefix}journal:{shard}" for shard in range(SHARDS)]
+        self.dirty = [f"{self.prefix}dirty:{shard}" for shard in range(SHARDS)]
+        self.written = [f"{self.prefix}written:{shard}" for shard in range(SHARDS)]
+        self._load = load
+        self._can_load = can_load
+        self.loaded_ttl_ms: int | None = None
+        """The time to live of values loaded from the source."""
+        self._locate_missing = store.script(lua_source("write_back/locate_missing"))
+        self._restore = store.script(lua_source("write_back/restore"))
+        self._evict = store.script(lua_source("write_back/evict"))
+
+    def mutation_script(self, operation: str) -> Script:
+        """Return the script of a mutation, extended to append to the journal."""
+        return JournalScript(operation, self)
+
+    def read(
+        self, keys: Sequence[bytes], *, deadline_ms: int | None = None
+    ) -> list[StoredValue | None]:
+        """Return the values of these keys from Redis, the journal or the source."""
+        found = super().read(keys, deadline_ms=deadline_ms)
+        for attempt in range(1, ATTEMPTS + 1):
+            missing = [index for index, stored in enumerate(found) if stored is None]
+            if not missing:
+                break
+            missed = self._load_missing(
+                [keys[index] for index in missing], is_last_attempt=attempt == ATTEMPTS
+            )
+            superseded = []
+            for index, stored in zip(missing, missed, strict=True):
+                if stored is SUPERSEDED:
+                    superseded.append(index)
+                else:
+                    found[index] = stored
+            if not superseded:
+                break
+            newer = super().read([keys[index] for index in superseded], deadline_ms=deadline_ms)
+            for index, stored in zip(superseded, newer, strict=True):
+                found[index] = stored
+        return found
+
+    def write(
+        self,
+        key: bytes,
+        payload: bytes,
+        *,
+        ttl_ms: int | None,
+        send_value: bool,
+        only_if: str = "",
+        lease: str = "",
+    ) -> ValueVersion | None:
+        """Write a value and append it to the journal; see `RedisValueStore.write`.
+
+        With `only_if=ABSENT`, nothing is written if the key is missing from Redis but has a value
+        in the journal or in the cache's SOURCE.
+        """
+        if only_if == ABSENT and self.read([key]) != [None]:
+            return None
+        return super().write(
+            key, payload, ttl_ms=ttl_ms, send_value=send_value, only_if=only_if, lease=lease
+        )
+
+    def touch(self, key: bytes, *, ttl_ms: int | None) -> ValueVersion | None:
+        """Set a new time to live; see `RedisValueStore.touch`.
+
+        A value that is missing from Redis is first loaded from the journal or the cache's SOURCE.
+        """
+        version = super().touch(key, ttl_ms=ttl_ms)
+        if version is None and self.read([key]) != [None]:
+            version = super().touch(key, ttl_ms=ttl_ms)
+        return version
+
+    def add(self, key: bytes, amount: int) -> tuple[ValueVersion, int] | None:
+        """Increment an integer value; see `RedisValueStore.add`.
+
+        A value that is missing from Redis is first loaded from the journal or the cache's SOURCE.
+        """
+        added = super().add(key, amount)
+        if added is None and self.read([key]) != [None]:
+            added = super().add(key, amount)
+        return added
+
+    def evict(self, keys: Sequence[bytes]) -> list[tuple[bool, ValueVersion]]:
+        """Delete cached values without journaling, so the next read uses the journal or the
+        source.
+        """
+        calls = [(self._all_keys(key), self._call(key, INVALIDATED)[1]) for key in keys]
+        return parse_deletions(self._evict.many(calls))
+
+    def is_unflushed(self, keys: Sequence[bytes]) -> list[bool]:
+        """Return for each key whether its latest change is still unflushed."""
+        commands = [("HEXISTS", self.dirty[shard_of(key)], key) for key in keys]
+        return [reply == 1 for reply in self.store.pipeline(commands)]
+
+    def _load_missing(
+        self, keys: Sequence[bytes], *, is_last_attempt: bool
+    ) -> "list[StoredValue | None]":
+        """Load the values of keys that Redis does not have, and put them back into Redis.
+
+        A value comes from the journal if the key has an unflushed change, and otherwise from the
+        cache's SOURCE. The result for a key is None if it has no value, and `SUPERSEDED` if it was
+        written during the load. On the last attempt, such a key gets the loaded value instead,
+        which is then not cached.
+        """
+        misses = self._locate(keys)
+        to_load = [key for key, miss in misses.items() if miss is not None and miss.load_token]
+        loaded = self._load(to_load) if to_load else {}
+        found = {}
+        for key, miss in misses.items():
+            if miss is None:
+                continue
+            payload = loaded.get(key) if miss.load_token else miss.payload
+            if payload is not None:
+                ttl_ms = self.loaded_ttl_ms if miss.load_token else miss.ttl_ms
+                found[key] = miss._replace(payload=payload, ttl_ms=ttl_ms)
+        filled = self._restore_values(found, is_last_attempt=is_last_attempt)
+        return [filled.get(key) for key in keys]
+
+    def _locate(self, keys: Sequence[bytes]) -> dict[bytes, MissLocation | None]:
+        load_token_ms = LOAD_TOKEN_MS if self._can_load() else ""
+        replies = self._locate_missing.many(
+            [(self._all_keys(key), (key, load_token_ms)) for key in keys]
+        )
+        misses: dict[bytes, MissLocation | None] = {}
+        for key, reply in zip(keys, replies, strict=True):
+            match reply:
+                case CoordinationError():
+                    raise reply
+                case None:
+                    misses[key] = None
+                case [load_token]:
+                    misses[key] = MissLocation(load_token=load_token)
+                case [number, life, payload]:
+                    # Even if it has expired, this is the value that the source will have after the
+                    # flush.
+                    remaining_ms = None if life == b"" else int(life)
+                    if remaining_ms is not None and remaining_ms <= 0:
+                        remaining_ms = self.loaded_ttl_ms
+                    misses[key] = MissLocation(number, b"", payload, remaining_ms)
+        return misses
+
+    def _restore_values(
+        self, misses: Mapping[bytes, MissLocation], *, is_last_attempt: bool
+    ) -> dict[bytes, StoredValue]:
+        if not misses:
+            return {}
+        calls = []
+        for key, miss in misses.items():
+            _, arguments = self._call(
+                key, INVALIDATED, payload=miss.payload or b"", ttl_ms=miss.ttl_ms
+            )
+            calls.append((self._all_keys(key), (*arguments, miss.entry_number, miss.load_token)))
+        found = {}
+        for (key, miss), reply in zip(misses.items(), self._restore.many(calls), strict=True):
+            assert miss.payload is not None
+            if isinstance(reply, bytes):
+                found[key] = StoredValue(parse_version(reply), miss.payload, miss.ttl_ms)
+            elif is_last_attempt or isinstance(reply, CoordinationError):
+                # The value is current but is not in Redis, so a local copy would never be
+                # invalidated. A TTL of 0 keeps the copy from being reused.
+                version = ValueVersion(int(miss.entry_number or miss.load_token), 0)
+                found[key] = StoredValue(version, miss.payload, 0)
+            else:
+                found[key] = SUPERSEDED
+        return found
+
+    def journal_keys(self, keys: Sequence[Argument], key: bytes) -> Sequence[Argument]:
+        """Return a script's KEYS followed by those that append_entry.lua needs."""
+        shard = shard_of(key)
+        # Pad to five keys. A script that declares fewer never uses the padding.
+        padding = [keys[0]] * (5 - len(keys))
+        # "leave" is the stored name of the load token.
+        load_token = b"%bleave:%b" % (self.prefix.encode(), key)
+        return (
+            *keys,
+            *padding,
+            self.journals[shard],
+            self.dirty[shard],
+            load_token,
+            self.written[shard],
+        )
+
+    def _all_keys(self, key: bytes) -> Sequence[Argument]:
+        return self.journal_keys(self.keys_of(key), key)
+
+
+SUPERSEDED = StoredValue(ValueVersion(0, 0), b"", 0)
+
+
+def _key(arguments: Sequence[Argument]) -> bytes:
+    key = arguments[5]
+    assert isinstance(key, bytes)
+    return key

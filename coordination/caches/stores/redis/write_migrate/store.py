@@ -1,0 +1,281 @@
+"""The Redis store of a write-migrate cache. While a process (node) owns a key, only that process
+may change the key.
+"""
+
+from collections.abc import Sequence
+from enum import Enum
+
+from coordination.caches.core.types import StoredValue
+from coordination.caches.stores.redis.store import (
+    RedisValueStore,
+    escape_glob,
+    lua_source,
+    parse_stored,
+)
+from coordination.caches.stores.redis.write_migrate.owner_script import (
+    FORCE,
+    NO_OWNER,
+    PASSIVE,
+    REQUEST,
+    NextOwner,
+    OwnerCheckedScript,
+    ReleaseBackoff,
+    not_released_error,
+)
+from coordination.caches.stores.redis.write_migrate.ownership import NodeOwnership, PlacementPolicy
+from coordination.connections.redis.store import RedisStore, Script
+from coordination.exceptions import CoordinationError, InvalidArgument, OutcomeUnknown
+from coordination.kernel.names import validate_identifier
+from coordination.kernel.reprs import short_repr
+
+ANY_NODE = "*"
+DRAIN = b"d"
+"""The message that tells a node to stop owning keys."""
+DRAINED_MS = 24 * 3_600_000
+"""How long Redis stores a request for a process to stop owning keys (a drain request).
+
+A process that was frozen or missed the Pub/Sub message finds the request when it next renews its
+lease.
+"""
+UNCONTENDED_MS = 1_000
+"""How long one process must have owned a key for the next change of owner to count as normal.
+
+Quicker changes count as contention, and can leave the key unowned for a cooldown.
+"""
+FREE_TRANSFERS, COOLDOWN_MS, COOLDOWN_MS_MAX = 3, 100, 10_000
+"""After `FREE_TRANSFERS` quick changes of owner, a key stays unowned for a cooldown.
+
+The cooldown doubles each time, from `COOLDOWN_MS` up to `COOLDOWN_MS_MAX`.
+"""
+
+
+class NodeStatus(Enum):
+    """The result of a process's attempt to renew its lease on the cache keys that it owns.
+
+    The values are replies of renew_node_lease.lua.
+    """
+
+    NEW = b"new"
+    """The process had no lease and got a new one. Other processes may have taken its keys
+    meanwhile.
+    """
+    RENEWED = b"renewed"
+    DRAINED = b"drained"
+    """The node was told to stop owning keys, and gets no new lease."""
+
+
+class OwnedValueStore(RedisValueStore):
+    """The values of one write-migrate cache, as one node reads and changes them.
+
+    A write waits until the key's owner releases it or the owner's lease expires. If neither happens
+    within the deadline, it raises StoreUnavailable.
+    """
+
+    def __init__(
+        self,
+        store: RedisStore,
+        *,
+        name: str,
+        ownership: NodeOwnership,
+        placement: PlacementPolicy,
+        steals: bool,
+    ) -> None:
+        """Set up the store without contacting Redis.
+
+        Args:
+            store: the cache's Redis.
+            name: identifies the cache within its Redis database.
+            ownership: the keys that this node owns.
+            placement: chooses the owner of an unowned key.
+            steals: whether this node takes ownership of every key that it reads.
+        """
+        self.ownership = ownership
+        self._placement = placement
+        self._steals = steals
+        super().__init__(store, name=name)
+        self.nodes = f"{self.prefix}node:"
+        self._owner = f"{self.prefix}owner:".encode()
+        # This read never waits for another owner, because the listener thread uses it too.
+        self._fetch = self._fetch_script(lambda _: ownership.node, PASSIVE)
+        self._steal = self._fetch_script(lambda _: ownership.node, REQUEST)
+        self._request_release = self._fetch_script(lambda _: None, REQUEST)
+        self._release = store.script(lua_source("write_migrate/release_key"))
+        self._renew_lease = store.script(lua_source("write_migrate/renew_node_lease"))
+
+    def mutation_script(self, operation: str) -> Script:
+        """See `RedisValueStore.mutation_script`."""
+        if operation == "delete":
+            # A deleted key needs no owner. The version is the second field of the reply.
+            return OwnerCheckedScript(
+                self.store,
+                operation,
+                self.prefix,
+                self.ownership,
+                next_owner=lambda _: None,
+                number_at=1,
+            )
+        next_owner = self._placement.after_write
+        return OwnerCheckedScript(
+            self.store, operation, self.prefix, self.ownership, next_owner=next_owner
+        )
+
+    def _fetch_script(self, next_owner: NextOwner, mode: str) -> OwnerCheckedScript:
+        return OwnerCheckedScript(
+            self.store, "fetch", self.prefix, self.ownership, next_owner=next_owner, mode=mode
+        )
+
+    def read(
+        self, keys: Sequence[bytes], *, deadline_ms: int | None = None
+    ) -> list[StoredValue | None]:
+        """See `RedisValueStore.read`. Reading a key that this node owns renews the ownership."""
+        scripts = {key: self._read_script(key) for key in keys}
+        values: dict[bytes, StoredValue | None] = {}
+        for script in set(scripts.values()):
+            script_keys = [key for key in keys if scripts[key] is script]
+            if script is None:
+                values.update(
+                    zip(
+                        script_keys, super().read(script_keys, deadline_ms=deadline_ms), strict=True
+                    )
+                )
+                continue
+            replies = script.many(
+                [self._call(key, b"") for key in script_keys], deadline_ms=deadline_ms
+            )
+            for key, reply in zip(script_keys, replies, strict=True):
+                if isinstance(reply, CoordinationError):
+                    raise reply
+                values[key] = None if reply is None else parse_stored(None, *reply)
+        return [values[key] for key in keys]
+
+    def clear(self) -> list[int]:
+        """See `RedisValueStore.clear`. Also waits until every owner has released its keys.
+
+        Until then, an owner can still read a cleared value from its memory.
+        """
+        cleared = super().clear()
+        owned = self.ownership.tracked_keys
+        try:
+            for page in self.keys(self._owner):
+                names = [name.removeprefix(self._owner) for name in page]
+                calls = [self._call(key, b"") for key in names if key not in owned]
+                for reply in self._request_release.many(calls) if calls else ():
+                    if isinstance(reply, CoordinationError):
+                        raise reply
+        except CoordinationError as error:
+            raise OutcomeUnknown(
+                "The cache was cleared in Redis, but the processes that own keys may still read "
+                f"old values from their memory: {error}",
+                store=self.alias,
+            ) from error
+        return cleared
+
+    def owner(self, key: bytes) -> str | None:
+        """Return the name of the process (node) that owns a key, or None if no live process
+        does.
+        """
+        record = self.store.call("GET", self._owner + key)
+        node = NO_OWNER if record is None else record.split(b" ", 1)[0].decode()
+        is_live = node != NO_OWNER and self.store.call("EXISTS", self.nodes + node)
+        return node if is_live else None
+
+    def live_nodes(self) -> list[str]:
+        """Return the names of the processes (nodes) that can own keys now.
+
+        Those are the processes that are subscribed to their own Pub/Sub channel and have an
+        unexpired lease.
+        """
+        pattern = escape_glob(self.nodes.encode()) + b"*"
+        leases = self.store.call_at_key(self.nodes, "PUBSUB", "CHANNELS", pattern)
+        live = self.store.call("MGET", *leases) if leases else ()
+        return sorted(
+            lease.decode().removeprefix(self.nodes)
+            for lease, value in zip(leases, live, strict=True)
+            if value is not None
+        )
+
+    def transfer(self, key: bytes, to: str) -> bool:
+        """Make the process (node) named `to` the owner of a key. Return False if the key has no
+        value.
+
+        Raises InvalidArgument, and leaves the owner unchanged, if that process is not live. Raises
+        StoreUnavailable if the current owner does not release the key in time.
+        """
+        validate_identifier(to, what="node")
+        call = self._call(key, b"")
+        backoff = ReleaseBackoff(self.deadline_ms)
+        while True:
+            state, reply = self._fetch.once(call, node=ANY_NODE, epoch=0, next_owner=to, mode=FORCE)
+            if state == b"gone":
+                raise self._unknown_node_error(to)
+            if state != b"busy":
+                return reply is not None
+            if not backoff.pause():
+                raise not_released_error(reply, store=self.store, deadline_ms=None)
+
+    def drain(self, node: str) -> None:
+        """Tell another node to stop owning keys until its process exits, and wait for its lease to
+        end.
+
+        Raises InvalidArgument if the node is not live. Raises OutcomeUnknown if it still has a
+        lease at the deadline; it will stop when it receives the request.
+        """
+        validate_identifier(node, what="node")
+        lease, drained = self._node_keys(node)
+        if not self.store.call_at_key(lease, "PUBSUB", "NUMSUB", lease)[1]:
+            raise self._unknown_node_error(node)
+        self.store.pipeline([("SET", drained, "", "PX", DRAINED_MS), ("PUBLISH", lease, DRAIN)])
+        backoff = ReleaseBackoff(self.deadline_ms)
+        while self.store.call("EXISTS", lease):
+            if not backoff.pause():
+                raise OutcomeUnknown(
+                    f"Node {node!r} did not confirm the drain request within {self.deadline_ms} "
+                    "ms. It will stop owning keys when it receives the request.",
+                    store=self.alias,
+                )
+
+    def renew_lease(self, lease_ms: int) -> NodeStatus:
+        """Start or extend the lease that lets this process own cache keys.
+
+        A process that has been told to stop owning keys gets no lease, and the result is `DRAINED`.
+        """
+        return NodeStatus(self._renew_lease(self._node_keys(self.ownership.node), (lease_ms,)))
+
+    def is_drained(self) -> bool:
+        """Return whether this Redis database holds a request for this process to stop owning
+        keys.
+        """
+        return bool(self.store.call("EXISTS", self._node_keys(self.ownership.node)[1]))
+
+    def end_lease(self, *, deadline_ms: int | None = None) -> None:
+        """End this node's lease, so that any node can take its keys."""
+        self.store.call("DEL", *self._node_keys(self.ownership.node), deadline_ms=deadline_ms)
+
+    def release_key(self, key: bytes, epoch: int) -> None:
+        """Tell Redis that this node no longer owns a key."""
+        limits = (UNCONTENDED_MS, FREE_TRANSFERS, COOLDOWN_MS, COOLDOWN_MS_MAX)
+        self._release((self._owner + key,), (self.ownership.node, epoch, *limits))
+
+    def _node_keys(self, node: str) -> tuple[str, str]:
+        """Return the Redis keys of a node's lease and of its drain request."""
+        return f"{self.nodes}{node}", f"{self.prefix}drained:{node}"
+
+    def _unknown_node_error(self, name: str) -> InvalidArgument:
+        live = ", ".join(self.live_nodes()) or "none"
+        return InvalidArgument(
+            f"Node {short_repr(name, 100)} is not a live node of this cache. Live nodes: {live}.",
+            store=self.alias,
+        )
+
+    def _read_script(self, key: bytes) -> OwnerCheckedScript | None:
+        """Return the script that reads the key and acquires or renews its ownership, or None for a
+        plain read.
+        """
+        ownership = self.ownership
+        if ownership.is_drained:
+            return None
+        if key in ownership.tracked_keys:
+            return self._fetch
+        if self._steals:
+            return self._steal
+        return self._fetch if self._placement.after_read(key) == ownership.node else None

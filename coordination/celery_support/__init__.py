@@ -1,0 +1,1 @@
+"""Celery code that the primitives share: the app, JSON tasks, stored signatures and routing."""

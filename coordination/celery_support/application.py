@@ -1,0 +1,138 @@
+"""Chooses the Celery app of this process: the project's own, or one built from Django's settings.
+
+The rest of Concord uses `celery.current_app`, which this module sets up.
+"""
+
+import os
+from importlib import import_module
+from importlib.util import find_spec
+from typing import Any, Final
+
+from celery import Celery, _state, current_app
+from django.apps import apps
+from django.conf import settings
+
+from coordination.celery_support import default_routes
+from coordination.kernel.urls import is_well_formed
+
+NO_BROKER: Final = "no Celery broker is configured (CELERY_BROKER_URL)"
+_NAME: Final = "coordination"
+_SERVER_SCHEMES: Final = ("amqp", "pyamqp", "redis", "sentinel")
+_CELERYS_FALLBACK: Final = "default"
+"""The name of the app that Celery creates if there is none. It ignores Django's settings."""
+
+_DEFAULTS: Final = {
+    "broker_connection_timeout": 5,
+    "task_publish_retry_policy": {"max_retries": 1, "interval_start": 0, "interval_max": 0.1},
+    # Remote control would let any client of the broker stop the workers.
+    "worker_enable_remote_control": False,
+}
+# No `visibility_timeout`: a worker applies its own to the messages of every project on the broker.
+_REDIS_TRANSPORT: Final = {
+    "socket_connect_timeout": 5,
+    "socket_timeout": 10,
+    "socket_keepalive": True,
+}
+
+
+def install() -> None:
+    """Add Concord's routes to the project's Celery app, or create an app if there is none.
+
+    This reads no Celery configuration and opens no connection.
+    """
+    state: Any = _state
+    app = state._tls.current_app or state.default_app
+    if (app is None or app.main == _CELERYS_FALLBACK) and _is_configured_by_django():
+        app = _create()
+    if app is not None:
+        adopt(app)
+    # The project may create its app later, for example in wsgi.py.
+    celery: Any = Celery
+    celery.builtin_fixups.add(f"{__name__}:adopt_if_current")
+
+
+def adopt(app: Any) -> None:
+    """Add Concord's task routes to a Celery app, and make it the default app of all threads.
+
+    If another app of the project is already the default, that app stays the default.
+    """
+    state: Any = _state
+    if state.default_app is None or not _is_projects(state.default_app):
+        app.set_default()
+    default_routes.install(app)
+
+
+def adopt_if_current(app: Any) -> None:
+    """Call `adopt` on a newly created Celery app. Celery runs this function as a fixup.
+
+    An app with `set_as_current=False` is skipped, because it is only a client of another broker.
+    """
+    if app.set_as_current:
+        adopt(app)
+
+
+def import_projects_app() -> None:
+    """Import the `celery.py` in the top-level package of the settings module, as `celery --app`
+    does.
+
+    Do nothing if the project has already created its Celery app, or has no such module.
+    """
+    package, dot, _ = (settings.SETTINGS_MODULE or "").partition(".")
+    if dot and not project_has_app() and find_spec(f"{package}.celery") is not None:
+        import_module(f"{package}.celery")
+
+
+def project_has_app() -> bool:
+    """Return whether the project has created a Celery app of its own."""
+    return _is_projects(current_app)
+
+
+def has_broker() -> bool:
+    """Return whether a broker is configured. Celery's default, amqp://localhost, does not count."""
+    conf = current_app.conf
+    return bool(conf.broker_write_url or conf.broker_transport)
+
+
+def has_malformed_broker_url(app: Any) -> bool:
+    """Return whether any of the app's broker URLs is malformed, such as by an unescaped password.
+
+    Celery would parse part of such a password as the host, and so reveal it.
+    """
+    urls = app.conf.broker_write_url
+    candidates = urls.split(";") if isinstance(urls, str) else urls or ()
+    return not all(is_well_formed(url) for url in candidates if url.startswith(_SERVER_SCHEMES))
+
+
+def set_defaults(app: Any, defaults: dict[str, Any]) -> None:
+    """Apply each of these Celery settings that the project has not set."""
+    app.conf.update({key: it for key, it in defaults.items() if not app.conf.value_set_for(key)})
+
+
+def _is_projects(app: Any) -> bool:
+    return app.main not in (_NAME, _CELERYS_FALLBACK)
+
+
+def _is_configured_by_django() -> bool:
+    names = [*dir(settings), *os.environ.keys() & {"CELERY_BROKER_URL"}]
+    # Celery's fallback app reads the module `celeryconfig`.
+    return any(name.startswith("CELERY_") for name in names) and find_spec("celeryconfig") is None
+
+
+def _create() -> Any:
+    app: Any = Celery(_NAME, set_as_current=False)
+    app.config_from_object("django.conf:settings", namespace="CELERY")
+    app.autodiscover_tasks(lambda: [config.name for config in apps.get_app_configs()])
+    app.on_after_configure.connect(_add_defaults)
+    return app
+
+
+def _add_defaults(sender: Any, **_: Any) -> None:
+    """Apply Concord's default settings to the Celery app that Concord created.
+
+    The defaults add the broker timeouts that Celery lacks, limit publish retries and turn off
+    remote control of workers. The project's own settings take precedence.
+    """
+    set_defaults(sender, _DEFAULTS)
+    if str(sender.conf.broker_write_url).startswith(("redis://", "rediss://", "sentinel://")):
+        options = _REDIS_TRANSPORT | dict(sender.conf.broker_transport_options or {})
+        sender.conf.broker_transport_options = options

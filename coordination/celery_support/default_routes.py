@@ -1,0 +1,76 @@
+"""Routes Concord's Celery tasks to this service's queues, unless the project routes them.
+
+The queues are named after the service's NODE setting, as in `NODE.call`.
+"""
+
+from typing import Any, Final
+
+from celery.app.routes import Router
+from celery.signals import celeryd_after_setup
+
+from coordination import conf
+
+TASK_PREFIX: Final = "coordination."
+RUN_GRANTED_TASK: Final = "coordination.lock.run_granted"
+_SUFFIXES: Final = {
+    "coordination.branch.prepare": "prepare",
+    "coordination.branch.precommit": "finish",
+    "coordination.branch.finish": "finish",
+    "coordination.transaction.vote": "decide",
+}
+
+
+class DefaultRoute:
+    """A Celery router for Concord's tasks. It is consulted after the project's `task_routes`."""
+
+    def __init__(self, app: Any) -> None:
+        self._app = app
+
+    def __call__(self, name: str, *_: Any, **__: Any) -> dict[str, str] | None:
+        """Return the route to this service's queue for one of Concord's tasks, else None.
+
+        Also return None if that queue is not declared and Celery may not create missing queues.
+        """
+        if not name.startswith(TASK_PREFIX):
+            return None
+        queue = f"{conf.current().node}.{_SUFFIXES.get(name, 'call')}"
+        queues = self._app.amqp.queues
+        return {"queue": queue} if queues.create_missing or queue in queues else None
+
+
+def install(app: Any) -> None:
+    """Append `DefaultRoute` to the app's routing table whenever Celery builds it.
+
+    The setting `task_routes` stays as it is, so the project can still read and replace it.
+    """
+    amqp = app.amqp
+    if "flush_routes" in vars(amqp):
+        return
+    build_table = amqp.flush_routes
+
+    def flush_routes() -> None:
+        build_table()
+        amqp._rtable = [*amqp._rtable, DefaultRoute(app)]
+
+    amqp.flush_routes, amqp._rtable = flush_routes, None
+    vars(amqp).pop("router", None)
+
+
+@celeryd_after_setup.connect(dispatch_uid=__name__)
+def _follow_rerouted_tasks(instance: Any, **_: Any) -> None:
+    """Make a worker that consumes Celery's default queue also consume the `NODE.call` queue.
+
+    `DefaultRoute` moves Concord's tasks from the default queue to that one, and this worker may be
+    the project's only worker.
+    """
+    app = instance.app
+    queues, routes = app.amqp.queues, list(app.amqp.routes)
+    if not routes or not isinstance(routes[-1], DefaultRoute):
+        return
+    if app.conf.task_default_queue not in queues.consume_from:
+        return
+    projects_router: Any = Router(routes[:-1], app=app)
+    if projects_router.lookup_route(RUN_GRANTED_TASK, (), {}, {}) is None and (
+        route := routes[-1](RUN_GRANTED_TASK)
+    ):
+        queues.select_add(queues[route["queue"]])

@@ -1,0 +1,91 @@
+"""Validates Celery signatures that are stored to be sent later, or that arrive in a message.
+
+A signature in a message is untrusted input, so only allowed tasks and options are accepted.
+"""
+
+from fnmatch import fnmatchcase
+from typing import Any
+
+from celery import Signature, current_app
+
+from coordination import conf
+from coordination.celery_support import routing
+from coordination.exceptions import InvalidArgument
+from coordination.kernel.json_values import json_arguments
+from coordination.kernel.reprs import short_repr
+
+ARGUMENTS_BYTES_MAX = 64 * 1024
+PARTS = frozenset({"task", "args", "kwargs", "immutable"})
+OPTIONS = frozenset({"queue", "priority", "countdown", "expires"})
+
+
+def to_payload(signature: "Signature[Any]", *results: object, what: str) -> dict[str, Any]:
+    """Validate a Celery signature and return it as a dict, to be stored with `typed_values.wrap`.
+
+    `results` are placeholders for the values that will be prepended to the task's arguments when
+    the signature is sent. Raises InvalidArgument if the signature cannot be serialized as JSON, has
+    no broker or queue to go to, or has arguments that its registered task does not accept. These
+    checks run now because there is no caller to report an error to when the task is sent.
+    """
+    payload = dict(signature)
+    payload.pop("chord_size", None)
+    json_arguments(payload, what=what, typed=True)
+    routing.require_routable(payload, what=what)
+    task: Any = current_app.tasks.get(signature["task"])
+    if task is None or not task.typing or signature.get("subtask_type"):
+        return payload
+    prepended = () if signature["immutable"] else results
+    try:
+        task.__header__(*prepended, *signature["args"], **signature["kwargs"])
+    except TypeError as error:
+        raise InvalidArgument(
+            f"{what} has arguments that its task does not accept: {error}."
+        ) from error
+    return payload
+
+
+def parse_allowed(payload: object, *, what: str = "then") -> "Signature[Any]":
+    """Parse an untrusted Celery signature, which must name a single allowed task.
+
+    Raises InvalidArgument if the CONTINUATIONS setting does not allow the task, or if the signature
+    has unsupported fields. Chains, chords and links are rejected because they could start other
+    tasks.
+    """
+    task = payload.get("task") if isinstance(payload, dict) else None
+    patterns = conf.current().continuations
+    if not isinstance(task, str) or not any(fnmatchcase(task, pattern) for pattern in patterns):
+        raise InvalidArgument(
+            f"{what} names task {short_repr(task, 100)}, which COORDINATION['CONTINUATIONS'] does "
+            "not allow."
+        )
+    assert isinstance(payload, dict)
+    parts = {part: value for part, value in payload.items() if value}
+    options = parts.pop("options", {})
+    if not isinstance(options, dict):
+        raise InvalidArgument(f"options of {what} must be a mapping, not {short_repr(options)}.")
+    unknown = {*set(parts) - PARTS, *set(options) - OPTIONS}
+    if unknown:
+        raise InvalidArgument(
+            f"{what} may contain only {', '.join(sorted(PARTS))} and the options "
+            f"{', '.join(sorted(OPTIONS))}; not {', '.join(sorted(map(repr, unknown)))}."
+        )
+    _check_values(parts, options, what=what)
+    return Signature(**parts, options=options)
+
+
+def _check_values(parts: dict[str, Any], options: dict[str, Any], *, what: str) -> None:
+    for part, kind in (("args", list | tuple), ("kwargs", dict), ("immutable", bool)):
+        if part in parts and not isinstance(parts[part], kind):
+            raise InvalidArgument(
+                f"{part} of {what} has the wrong type: {short_repr(parts[part])}."
+            )
+    if not isinstance(options.get("queue", ""), str):
+        raise InvalidArgument(f"queue of {what} must be a str, not {short_repr(options['queue'])}.")
+    for option in ("priority", "countdown", "expires"):
+        value = options.get(option, 0)
+        if not isinstance(value, int | float) or isinstance(value, bool) or not value >= 0:
+            raise InvalidArgument(f"{option} of {what} must be 0 or more, not {short_repr(value)}.")
+    arguments = {"args": list(parts.get("args", ())), "kwargs": dict(parts.get("kwargs", {}))}
+    json_arguments(
+        arguments, what=f"arguments of {what}", bytes_max=ARGUMENTS_BYTES_MAX, typed=True
+    )

@@ -1,0 +1,68 @@
+"""Django system checks for Concord. Importing this package registers them.
+
+Most checks only read settings. Those that contact the servers run only when a database is named
+(``manage.py check --database default``) and in ``manage.py concord doctor``. The ids are stable,
+and docs/reference/checks.md lists them.
+"""
+
+from coordination.checks.alerting import check_alert_mail_backend, check_alerts
+from coordination.checks.celery_setup import (
+    OP_ID_TTL_MS_MIN,
+    check_celery,
+    check_result_backend,
+    check_result_backend_on_deploy,
+)
+from coordination.checks.configuration import (
+    check_ambiguous_values,
+    check_caches,
+    check_misnamed_settings,
+    check_no_failpoints,
+    check_settings,
+)
+from coordination.checks.databases import (
+    check_coordinator,
+    check_database_stores,
+    check_last_resources,
+    check_participants,
+    vendor_of,
+)
+from coordination.checks.registration import TAG, Check
+from coordination.checks.servers import check_servers
+from coordination.checks.stores import (
+    check_acceptors,
+    check_redis_is_not_shared,
+    check_redis_urls,
+    check_server_settings,
+    check_store_clients,
+    check_store_files,
+)
+from coordination.checks.tenants import check_tenant_apps
+
+__all__ = [
+    "OP_ID_TTL_MS_MIN",
+    "TAG",
+    "Check",
+    "check_acceptors",
+    "check_alert_mail_backend",
+    "check_alerts",
+    "check_ambiguous_values",
+    "check_caches",
+    "check_celery",
+    "check_coordinator",
+    "check_database_stores",
+    "check_last_resources",
+    "check_misnamed_settings",
+    "check_no_failpoints",
+    "check_participants",
+    "check_redis_is_not_shared",
+    "check_redis_urls",
+    "check_result_backend",
+    "check_result_backend_on_deploy",
+    "check_server_settings",
+    "check_servers",
+    "check_settings",
+    "check_store_clients",
+    "check_store_files",
+    "check_tenant_apps",
+    "vendor_of",
+]

@@ -1,0 +1,62 @@
+"""Checks that the channels of COORDINATION["ALERTS"] can deliver."""
+
+import ssl
+from collections.abc import Iterator
+
+from django.conf import settings as django_settings
+from django.core.checks import CheckMessage, Error, Warning, register  # noqa: A004
+
+from coordination.checks.registration import TAG, with_settings
+from coordination.connections.django_db.database import is_postgresql
+from coordination.kernel.settings.values import Settings
+
+_DEVELOPMENT_BACKENDS = tuple(
+    f"django.core.mail.backends.{name}.EmailBackend"
+    for name in ("console", "dummy", "filebased", "locmem")
+)
+
+
+@register(TAG)
+@with_settings
+def check_alerts(settings: Settings) -> Iterator[CheckMessage]:
+    """Check that incidents are recorded (E190) and that the webhook's CA file loads (E191)."""
+    webhook, using = settings.alerts.webhook, settings.transactions.using
+    has_channel = webhook or settings.alerts.email
+    if has_channel and using in django_settings.DATABASES and not is_postgresql(using):
+        yield Error(
+            f"COORDINATION['ALERTS'] has no effect: the database {using!r} is not PostgreSQL, so "
+            "no incidents are recorded.",
+            hint="Set COORDINATION['TRANSACTIONS']['USING'] to a PostgreSQL database, or remove "
+            "'ALERTS'.",
+            id="concord.E190",
+        )
+    if webhook and webhook.ca:
+        try:
+            ssl.create_default_context(cafile=webhook.ca)
+        except (OSError, ValueError) as error:
+            yield Error(
+                f"COORDINATION['ALERTS']['WEBHOOK']['CA']: cannot load {webhook.ca!r}: {error}",
+                hint="Name a readable PEM file of certificates.",
+                id="concord.E191",
+            )
+
+
+@register(TAG, deploy=True)
+@with_settings
+def check_alert_mail_backend(settings: Settings) -> Iterator[CheckMessage]:
+    """Warn if alert e-mails go to one of Django's development backends (W190)."""
+    if settings.alerts.email and (backend := _mail_backend()) in _DEVELOPMENT_BACKENDS:
+        yield Warning(
+            f"Alerts by e-mail reach no recipient, because the e-mail backend is {backend}.",
+            hint="Configure a backend that delivers, or remove COORDINATION['ALERTS']['EMAIL'].",
+            id="concord.W190",
+        )
+
+
+def _mail_backend() -> str | None:
+    if django_settings.is_overridden("MAILERS"):  # replaces EMAIL_BACKEND since Django 6.1
+        backend: str | None = (
+            getattr(django_settings, "MAILERS", {}).get("default", {}).get("BACKEND")
+        )
+        return backend
+    return django_settings.EMAIL_BACKEND

@@ -1,0 +1,169 @@
+"""Checks of the project's Celery configuration."""
+
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from celery import current_app
+from django.core.checks import CheckMessage, Error, Warning, register  # noqa: A004
+
+from coordination.celery_support import application
+from coordination.checks.registration import TAG, with_settings
+from coordination.doctor import broker
+from coordination.kernel.settings.values import (
+    Settings,
+)
+from coordination.kernel.urls import MALFORMED, redact
+
+OP_ID_TTL_MS_MIN = 86_400_000
+
+
+@register(TAG)
+@with_settings
+def check_celery(settings: Settings) -> Iterator[CheckMessage]:
+    """Check that Celery redelivers Concord's tasks, accepts only JSON and reuses connections."""
+    has_workers = application.has_broker() or current_app.conf.task_always_eager
+    if settings.participants and not has_workers:
+        yield Warning(
+            "COORDINATION['PARTICIPANTS'] sends work to Celery workers, but Celery has no broker.",
+            hint="Set CELERY_BROKER_URL and run `manage.py concord run`. If the project has its "
+            "own Celery app, that app must read Django's settings.",
+            id="concord.W010",
+        )
+    app = broker.celery_app()
+    if app is None:
+        return
+    if app.conf.value_set_for("CELERY_DB_REUSE_MAX") and not app.conf.get("CELERY_DB_REUSE_MAX"):
+        yield Warning(
+            "CELERY_DB_REUSE_MAX is off, so Celery reconnects to every database for each task.",
+            hint="Remove the setting: Concord then reuses connections for its own tasks.",
+            id="concord.W002",
+        )
+    yield from _check_broker_url(app, is_needed=bool(settings.participants))
+    yield from _check_tasks(app)
+    if not _only_json(app.conf.accept_content):
+        yield Error(
+            f"Celery accepts {sorted(app.conf.accept_content)}, but should accept only JSON.",
+            hint="Set CELERY_ACCEPT_CONTENT = ['json']. A pickled message from the broker can "
+            "run arbitrary code.",
+            id="concord.E011",
+        )
+    visibility_s = (app.conf.broker_transport_options or {}).get("visibility_timeout", 0)
+    if settings.op_id_ttl_ms < max(OP_ID_TTL_MS_MIN, visibility_s * 1000):
+        yield _op_id_ttl_error(settings, max(OP_ID_TTL_MS_MIN // 1000, visibility_s))
+
+
+def _check_broker_url(app: Any, *, is_needed: bool) -> Iterator[CheckMessage]:
+    """Let Celery parse the broker's URL and load its transport. That opens no connection."""
+    try:
+        app.connection_for_write().get_transport_cls()
+    except (KeyError, ImportError):
+        problem = f"Celery has no transport for {redact(str(app.conf.broker_write_url).strip())!r}."
+    except ValueError:
+        problem = MALFORMED
+    else:
+        return
+    yield (Error if is_needed else Warning)(
+        f"CELERY_BROKER_URL: {problem}",
+        hint="Begin the URL with redis:// (also for Valkey), rediss:// or amqp://, with no space "
+        "or quote before it, or install the library for its transport.",
+        id="concord.E023" if is_needed else "concord.W023",
+    )
+
+
+def _check_tasks(app: Any) -> Iterator[CheckMessage]:
+    from coordination import tasks  # noqa: F401  registers by import
+
+    task_names = sorted(name for name in app.tasks if name.startswith("coordination."))
+    for setting, consequence in (
+        ("acks_late", "the task would be lost if its worker is killed"),
+        ("reject_on_worker_lost", "the task would be acknowledged as done if its worker is killed"),
+    ):
+        affected = [name for name in task_names if not getattr(app.tasks[name], setting)]
+        if affected:
+            yield Error(
+                f"Celery's {setting} is off for {', '.join(affected)}: {consequence}.",
+                hint=f"Set CELERY_TASK_{setting.upper()} = True.",
+                id="concord.E010",
+            )
+    not_json = [name for name in task_names if not _only_json([app.tasks[name].serializer])]
+    if not_json:
+        yield Error(
+            f"The tasks {', '.join(not_json)} are not serialized as JSON.",
+            hint="Set CELERY_TASK_SERIALIZER = 'json'.",
+            id="concord.E011",
+        )
+
+
+def _only_json(content: Iterable[str]) -> bool:
+    return set(content) <= {"json", "application/json"}
+
+
+def _op_id_ttl_error(settings: Settings, minimum_s: float) -> CheckMessage:
+    return Error(
+        f"COORDINATION['OP_ID_TTL'] is {settings.op_id_ttl_ms / 1000:g} s, less than {minimum_s:g} "
+        "s. A message that the broker redelivers after that time would be applied twice.",
+        hint="Set OP_ID_TTL to at least 24 hours, and longer than the broker's visibility_timeout.",
+        id="concord.E012",
+    )
+
+
+def check_celery_queues(settings: Settings) -> Iterator[CheckMessage]:
+    """Check that the project's workers can consume the queues that Concord sends to (W152)."""
+    app = broker.celery_app()
+    if app is None or app.conf.task_create_missing_queues or app.conf.task_always_eager:
+        return
+    from coordination.celery_support.routing import is_known
+
+    nodes = {node for _, node in settings.participants}
+    names = {f"{node}.{queue}" for node in nodes for queue in ("prepare", "finish")}
+    if settings.peers:
+        names |= {f"{node}.decide" for node in (settings.node, *settings.peers)}
+    if missing := sorted(name for name in names if not is_known(name)):
+        yield Warning(
+            f"Celery's task_create_missing_queues is off, and task_queues lacks "
+            f"{', '.join(missing)}. Concord sends to these queues, but this project's workers "
+            "cannot consume them.",
+            hint="Add them to CELERY_TASK_QUEUES. Declare another node's queues exactly as that "
+            "node does. The workers of `concord run` consume them anyway.",
+            id="concord.W152",
+        )
+
+
+@register(TAG)
+@with_settings
+def check_result_backend(settings: Settings) -> Iterator[CheckMessage]:
+    """Warn (W014) if Celery has no result backend although other services call Concord's tasks.
+
+    Those services would get no response. The CONTINUATIONS setting is taken as the sign that such
+    callers exist.
+    """
+    if settings.continuations:
+        yield from _check_results()
+
+
+@register(TAG, deploy=True)
+@with_settings
+def check_result_backend_on_deploy(settings: Settings) -> Iterator[CheckMessage]:
+    """Warn (W014) in `check --deploy` if Celery has no result backend.
+
+    A service that called one of Concord's tasks by name would get no response. If CONTINUATIONS is
+    set, `check_result_backend` gives this warning instead.
+    """
+    if not settings.continuations:
+        yield from _check_results()
+
+
+def _check_results() -> Iterator[CheckMessage]:
+    app: Any = current_app
+    if not application.has_broker() or app.conf.task_always_eager:
+        return
+    # The argument of Celery(backend=...) takes precedence over the setting.
+    if (app.backend_cls or app.conf.result_backend or "disabled") == "disabled":
+        yield Warning(
+            "Celery has no result backend, so a service that calls one of Concord's tasks by name "
+            "gets no response. The task still runs: a lock is granted and stays held until it "
+            "expires.",
+            hint="Set the same CELERY_RESULT_BACKEND here and in the calling service. If no "
+            "service waits for the results of Concord's tasks, silence this check.",
+            id="concord.W014",
+        )

@@ -1,0 +1,98 @@
+"""Checks of COORDINATION as a whole, and of the cache backends in CACHES."""
+
+import re
+from collections.abc import Iterator, Mapping
+from difflib import get_close_matches
+from typing import Any
+
+from django.conf import settings as django_settings
+from django.core.checks import CheckMessage, Error, Tags, Warning, register  # noqa: A004
+from django.core.exceptions import ImproperlyConfigured
+
+from coordination import conf, failpoints
+from coordination.checks.registration import TAG, with_settings
+from coordination.kernel.settings import ambiguities
+from coordination.kernel.settings.parser import KEYS
+from coordination.kernel.settings.validators import match
+from coordination.kernel.settings.values import (
+    Settings,
+)
+
+
+@register(TAG)
+def check_settings(app_configs: object, **_: Any) -> list[CheckMessage]:
+    """Check that COORDINATION is valid (E001) and names this service (W001)."""
+    try:
+        settings = conf.current()
+    except ImproperlyConfigured as error:
+        return [Error(str(error), id="concord.E001")]
+    if "NODE" in settings.given:
+        return []
+    return [
+        Warning(
+            "COORDINATION['NODE'] is not set.",
+            hint="Give this service a unique name. Two services with the same name would "
+            "consume each other's messages.",
+            id="concord.W001",
+        )
+    ]
+
+
+@register(TAG)
+@with_settings
+def check_misnamed_settings(settings: Settings) -> Iterator[CheckMessage]:
+    """Report Concord's keys under another name than COORDINATION, where they have no effect."""
+    for name in filter(str.isupper, dir(django_settings)):
+        prefix, _, key = name.partition("_")
+        if prefix in ("CONCORD", "COORDINATION") and key in KEYS and key not in settings.given:
+            yield Warning(
+                f"The setting {name} has no effect: Concord reads only the dict COORDINATION.",
+                hint=f"Write COORDINATION = {{{key!r}: …}}.",
+                id="concord.W020",
+            )
+        elif ignored := _ignored_keys(name, settings):
+            # Beside COORDINATION, the other dict may be the project's own.
+            yield (Warning if settings.given else Error)(
+                f"The setting {name} has no effect: Concord reads only COORDINATION, so it "
+                f"ignores {', '.join(ignored)}.",
+                hint=f"Rename {name} to COORDINATION, or move these keys there.",
+                id="concord.W020" if settings.given else "concord.E020",
+            )
+
+
+def _ignored_keys(name: str, settings: Settings) -> list[str]:
+    """Return Concord's keys that are in a setting with a similar name, but not in COORDINATION."""
+    stem = re.sub(r"^DJANGO_|_(?:SETTINGS|CONFIG|OPTIONS)$", "", name)
+    if not get_close_matches(stem, ("CONCORD", "COORDINATION"), cutoff=0.85):
+        return []
+    value = getattr(django_settings, name)
+    keys = {match(key, KEYS) for key in value} if isinstance(value, Mapping) else set()
+    return sorted(key for key in keys - settings.given if key is not None)
+
+
+@register(TAG)
+@with_settings
+def check_ambiguous_values(settings: Settings) -> Iterator[CheckMessage]:
+    """Warn about valid values that probably do not mean what was intended (W021)."""
+    for message in ambiguities.in_settings(settings):
+        yield Warning(message, hint=ambiguities.HINT, id="concord.W021")
+
+
+@register(TAG, Tags.security, deploy=True)
+@with_settings
+def check_no_failpoints(settings: Settings) -> Iterator[CheckMessage]:
+    """Check that failpoints, which can kill this process, are off in production (E013)."""
+    if settings.failpoints or failpoints.enabled():
+        yield Error(
+            f"Failpoints are enabled by COORDINATION['FAILPOINTS'] or {failpoints.ENVIRONMENT}.",
+            hint="Failpoints are for fault tests only. Remove both in production.",
+            id="concord.E013",
+        )
+
+
+@register(TAG)
+def check_caches(app_configs: object, **_: Any) -> list[CheckMessage]:
+    """Check the configuration of Concord's backends in `CACHES` (E050 to E052, W053)."""
+    from coordination.caches.checks import check_caches as check
+
+    return list(check(django_settings.CACHES))

@@ -1,0 +1,46 @@
+"""The checks that connect to servers. They run only when a database is named."""
+
+from collections.abc import Sequence
+from typing import Any
+
+from django.core.checks import CheckMessage, Tags, register
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
+
+from coordination import conf
+from coordination.checks.registration import TAG
+from coordination.connections.redis.address import is_redis
+from coordination.doctor import acceptors as acceptors_probe
+from coordination.doctor import database as database_probe
+from coordination.doctor import redis as redis_probe
+
+
+@register(TAG, Tags.database)
+def check_servers(
+    app_configs: object, databases: Sequence[str] | None = None, **_: Any
+) -> list[CheckMessage]:
+    """Connect to the named databases, the Redis stores and the acceptors, and check their setup."""
+    try:
+        settings = conf.current()
+    except ImproperlyConfigured:
+        return []
+    if not databases:
+        return []
+    messages: list[CheckMessage] = []
+    for alias in databases:
+        messages += _check_database(alias, database_probe.roles_of(alias))
+    for store in settings.stores.values():
+        if is_redis(store.location):
+            messages += redis_probe.probe(store.alias).messages
+    if settings.consensus.acceptors:
+        messages += acceptors_probe.probe().messages
+    return messages
+
+
+def _check_database(alias: str, needs: frozenset[str]) -> Sequence[CheckMessage]:
+    messages = database_probe.probe(alias, needs).messages
+    lacks_tables = any(message.id == database_probe.MISSING_SCHEMA_ID for message in messages)
+    if not lacks_tables or not database_probe.unapplied_migrations(connections[alias]):
+        return messages
+    # `migrate` runs the checks before it creates the tables.
+    return [message for message in messages if message.id != database_probe.MISSING_SCHEMA_ID]

@@ -1,0 +1,141 @@
+"""Inspects and repairs the state of `atomic()` blocks, and runs code outside of them."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+
+from django.db import DatabaseError, connections, models
+from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.transaction import TransactionManagementError
+
+from coordination.connections.django_db import patches, testcase
+from coordination.connections.django_db.database import in_transaction
+from coordination.connections.django_db.deadlines import atomic_with_deadline, translate_timeouts
+from coordination.connections.django_db.lifecycle import without_pool
+
+
+def open_aliases() -> list[str]:
+    """Return the aliases on which this thread has `atomic()` open, apart from a `TestCase`'s."""
+    return [
+        each.alias
+        for each in connections.all(initialized_only=True)
+        if each.in_atomic_block and not testcase.is_innermost(each.alias)
+    ]
+
+
+@contextmanager
+def keep_usable(using: str, *conflicts: type[Exception]) -> Iterator[None]:
+    """Keep the enclosing `atomic()` block usable when one of the `conflicts` is raised.
+
+    Django treats any error inside `save()` as a database error and marks the block for rollback. A
+    conflict comes from an UPDATE that succeeded but matched no row, so the caller may catch it and
+    continue.
+    """
+    connection = connections[using]
+    was_usable = connection.in_atomic_block and not connection.needs_rollback
+    try:
+        yield
+    except conflicts:
+        if was_usable:
+            connection.needs_rollback = False
+        raise
+
+
+@contextmanager
+def guarded_save(
+    model: type[models.Model], using: str, *conflicts: type[Exception]
+) -> Iterator[None]:
+    """Wrap the save of a `model` row, so that nothing is written if one of `conflicts` is raised.
+
+    Raises OutcomeUnknown or StoreUnavailable if the server does not respond.
+    """
+    # With multi-table inheritance, one table may have been written before the conflict.
+    concrete = model._meta.concrete_model
+    if concrete is not None and concrete._meta.parents:
+        with atomic_with_deadline(using):
+            yield
+    else:
+        with translate_timeouts(using), keep_usable(using, *conflicts):
+            yield
+
+
+@contextmanager
+def close_if_left_open(using: str) -> Iterator[None]:
+    """Close the database connection if the block begins a transaction and leaves it open.
+
+    That happens when a signal handler raises while Django is entering or leaving `atomic()`. Unless
+    the connection is replaced, no new transaction could begin on it.
+    """
+    in_outer_transaction = in_transaction(using)
+    try:
+        yield
+    finally:
+        if not in_outer_transaction and _is_open(connections[using]):
+            connections[using].close()
+            patches.unset_connection(using)  # this also discards Django's record of the open blocks
+
+
+@contextmanager
+def outside_transaction(using: str) -> Iterator[None]:
+    """Run the block in autocommit mode, on a temporary connection if a transaction is open."""
+    if not in_transaction(using):
+        yield
+        return
+    original, temporary = connections[using], without_pool(using)
+    temporary.settings_dict["AUTOCOMMIT"] = True
+    try:
+        patches.set_connection(using, temporary)
+        yield
+    finally:
+        patches.set_connection(using, original)
+        temporary.close()
+
+
+def _is_open(connection: BaseDatabaseWrapper) -> bool:
+    """Return whether Django or the driver has a transaction open.
+
+    An interrupted `atomic()` can leave the two in disagreement, so both are checked.
+    """
+    raw = connection.connection
+    return in_transaction(connection.alias) or not getattr(raw, "autocommit", True)
+
+
+def roll_back_to_depth(connection: BaseDatabaseWrapper, depth: int) -> bool:
+    """Roll back and exit the `atomic()` blocks nested deeper than `depth`.
+
+    Return whether there were any. This cleans up after code that called `__enter__` by hand and
+    never exited. Otherwise no transaction could begin on the connection again.
+    """
+    has_open_blocks = len(connection.atomic_blocks) > depth
+    while len(connection.atomic_blocks) > depth:
+        error = TransactionManagementError("This atomic() block was entered and never exited.")
+        with suppress(DatabaseError):
+            connection.atomic_blocks[-1].__exit__(type(error), error, None)
+    return has_open_blocks
+
+
+def drop_uncommitted(connection: BaseDatabaseWrapper) -> bool:
+    """Close the connection if code switched its autocommit off and did not switch it back on.
+
+    Closing rolls back the open transaction. Return whether that transaction had written anything. A
+    database whose AUTOCOMMIT setting is False is left alone.
+    """
+    if connection.connection is None or connection.autocommit:
+        return False
+    if not connection.settings_dict["AUTOCOMMIT"]:  # this project always commits manually
+        return False
+    try:
+        return _has_written(connection)
+    finally:
+        connection.close()
+
+
+def _has_written(connection: BaseDatabaseWrapper) -> bool:
+    """Return whether the connection's open transaction has written anything."""
+    if connection.vendor != "postgresql":
+        return bool(getattr(connection.connection, "in_transaction", False))
+    try:
+        with connection.cursor() as cursor:
+            cursor.execute("SELECT pg_current_xact_id_if_assigned() IS NOT NULL")
+            return bool(cursor.fetchone()[0])
+    except DatabaseError:  # the transaction failed, and the caller ignored the error
+        return True

@@ -1,0 +1,199 @@
+"""Runs Concord's own SQL on Django's PostgreSQL connection, several statements per round trip.
+
+The statements use the alias's connection and so share its transaction, but they bypass Django's
+cursors: a pipeline costs one round trip in total, and each cursor call costs 100 µs. Every call has
+a deadline. psycopg has none, so a stopped server (SIGSTOP, a frozen disk) would block the caller
+forever.
+
+If the alias's OPTIONS have a `prepare_threshold`, statements are prepared by name, which saves the
+server from planning them again. Leave it out behind a transaction pooler that does not support
+prepared statements.
+"""
+
+import json
+from typing import Any
+
+import psycopg
+from django.db import InterfaceError, OperationalError, connections
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from coordination import runtime
+from coordination.connections.django_db import tenants
+from coordination.connections.django_db.errors import (
+    NOT_IN_PREREQUISITE_STATE,
+    UNDEFINED_OBJECT,
+    UNREACHABLE,
+    ConnectionLost,
+    StatementError,
+    translate_error,
+)
+from coordination.connections.django_db.lifecycle import holds_pooled
+from coordination.connections.django_db.pipeline import (
+    Pipeline,
+    Statement,
+    StatementBatch,
+    StatementResult,
+    log_unawaited_error,
+    wait,
+)
+from coordination.exceptions import NotSupportedByStore, StoreUnavailable
+from coordination.runtime import clock
+
+__all__ = [
+    "NOT_IN_PREREQUISITE_STATE",
+    "UNDEFINED_OBJECT",
+    "UNREACHABLE",
+    "ConnectionLost",
+    "Statement",
+    "StatementBatch",
+    "StatementError",
+    "StatementResult",
+    "fire_and_forget",
+    "in_transaction",
+    "is_done",
+    "is_postgresql",
+    "load_json",
+    "require_postgresql",
+    "run",
+    "start",
+    "translate_error",
+    "wait",
+    "wait_for",
+]
+
+CALL_DEADLINE_MS = 10_000
+
+
+def run(
+    using: str, *statements: Statement, deadline_ms: int = CALL_DEADLINE_MS
+) -> list[StatementResult]:
+    """Run `statements` on the alias's connection in one round trip, stopping at the first error.
+
+    Outside a transaction, PostgreSQL runs them as one implicit transaction.
+
+    Raises:
+        StatementError: the server rejected a statement.
+        ConnectionLost: the connection broke or `deadline_ms` passed. The outcome is unknown.
+        StoreUnavailable: there is no connection, or it leads to a standby. Nothing was applied.
+    """
+    return wait_for(start(using, *statements, deadline_ms=deadline_ms)).replies()
+
+
+def start(
+    using: str,
+    *statements: Statement,
+    deadline_ms: int = CALL_DEADLINE_MS,
+    own_transaction: bool = False,
+) -> StatementBatch:
+    """Send `statements` without waiting for the results, after any batch that is still pending.
+
+    Server errors are raised later, by the batch's `replies`. Any other user of the connection, such
+    as a Django cursor, first waits for the batch.
+
+    With `own_transaction`, the statements commit by themselves even though `atomic()` is open,
+    provided that nothing has been sent inside that block yet.
+    """
+    deadline = clock.monotonic() + deadline_ms / 1000
+    connection = connections[using]
+    try:
+        pipeline = _pipeline(connection)
+    except StoreUnavailable as error:
+        return StatementBatch(deadline=deadline, is_done=True, error=error)
+    if using in tenants.aliases() and not (own_transaction and connection.in_atomic_block):
+        tenants.reach_public_schema(connection)
+    return pipeline.send(connection, statements, deadline=deadline, own_transaction=own_transaction)
+
+
+def fire_and_forget(
+    using: str, *statements: Statement, deadline_ms: int = CALL_DEADLINE_MS
+) -> None:
+    """Send `statements` whose loss is harmless, and do not wait. An error is logged, not raised."""
+    batch = start(using, *statements, deadline_ms=deadline_ms)
+    if batch.error is not None:
+        log_unawaited_error(batch.error)
+    batch.is_unawaited = True
+
+
+def wait_for(batch: StatementBatch) -> StatementBatch:
+    """Wait until the batch is done, and return it."""
+    wait(batch)
+    return batch
+
+
+def is_done(batch: StatementBatch) -> bool:
+    """Return whether the batch is done, without waiting."""
+    if not batch.is_done and batch.pipeline is not None:
+        batch.pipeline.pump()
+    return batch.is_done
+
+
+def is_postgresql(using: str) -> bool:
+    """Return whether the alias is a PostgreSQL database, without connecting."""
+    return connections[using].vendor == "postgresql"
+
+
+def require_postgresql(using: str) -> None:
+    """Raise NotSupportedByStore unless the alias is a PostgreSQL database."""
+    if not is_postgresql(using):
+        raise _no_postgresql(connections[using])
+
+
+def _no_postgresql(connection: BaseDatabaseWrapper) -> NotSupportedByStore:
+    return NotSupportedByStore(
+        f"The database {connection.alias!r} is {connection.vendor}, but distributed transactions "
+        "and the dashboard need COORDINATION['TRANSACTIONS']['USING'] to be PostgreSQL 15 or "
+        "later.",
+        store=connection.alias,
+    )
+
+
+def _pipeline(connection: BaseDatabaseWrapper) -> Pipeline:
+    """Return the pipeline of a connection, connecting first if necessary."""
+    if connection.vendor != "postgresql":
+        raise _no_postgresql(connection)
+    runtime.check_fork()
+    raw = _open(connection)
+    # Prepared statements belong to the session, which Django's pool passes from thread to thread,
+    # so the pipeline is stored on the session. Without a pool, that reference cycle would keep it
+    # open.
+    owner = raw if holds_pooled(connection) else connection
+    pipeline: Pipeline | None = owner.__dict__.get("concord_pipeline")
+    if pipeline is None or pipeline.raw is not raw:
+        pipeline = owner.__dict__["concord_pipeline"] = Pipeline(raw)
+    return pipeline
+
+
+def _open(connection: BaseDatabaseWrapper) -> psycopg.Connection[None]:
+    if connection.in_atomic_block and connection.closed_in_transaction:
+        raise StoreUnavailable(
+            f"the connection to database {connection.alias!r} was closed inside atomic()",
+            store=connection.alias,
+        )
+    if connection.connection is None:
+        try:
+            # Call the class's method: a pending pipeline has replaced the instance's attribute.
+            type(connection).ensure_connection(connection)
+        except (OperationalError, InterfaceError) as error:
+            raise StoreUnavailable(
+                f"cannot connect to database {connection.alias!r}: {error}", store=connection.alias
+            ) from error
+    raw: psycopg.Connection[None] = connection.connection
+    if raw.closed:
+        connection.close()
+        return _open(connection)
+    return raw
+
+
+def load_json(value: Any) -> Any:
+    """Decode a jsonb column. Django configures its connections to return those as text."""
+    return json.loads(value) if isinstance(value, str) else value
+
+
+def in_transaction(using: str) -> bool:
+    """Return whether this thread has `atomic()` open, or autocommit off, on the alias."""
+    runtime.check_fork()
+    connection = connections[using]
+    if connection.in_atomic_block or not connection.settings_dict["AUTOCOMMIT"]:
+        return True
+    # Not get_autocommit(), which would connect.
+    return connection.connection is not None and not connection.autocommit

@@ -1,0 +1,93 @@
+"""The errors of Concord's own SQL, and their translation from psycopg's and Django's errors."""
+
+import psycopg
+from django.db import DatabaseError, InterfaceError
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from coordination.exceptions import OutcomeUnknown, StoreUnavailable
+
+UNDEFINED_OBJECT = "42704"
+NOT_IN_PREREQUISITE_STATE = "55000"
+READ_ONLY = "25006"
+SERIALIZATION_FAILURE = "40001"
+
+CONNECTION_FAILURES = ("08", "57P01", "57P02", "57P03", "57P05", "25P03", "25P04")
+"""SQLSTATE prefixes after which the outcome of the running statement is unknown."""
+
+SQLITE_BUSY, SQLITE_LOCKED = 5, 6
+"""SQLite's result codes for a locked database and a locked table.
+
+They are not imported from `sqlite3`, because Python may have been built without that module.
+"""
+
+
+class ConnectionLost(OutcomeUnknown):
+    """The connection broke after the statement was sent, so it may or may not have been applied."""
+
+
+UNREACHABLE = (StoreUnavailable, ConnectionLost)
+"""The errors for a server that did not respond, whether or not it received the statement."""
+
+
+class StatementError(Exception):
+    """The server rejected a statement, which had no effect. `sqlstate` gives the reason."""
+
+    def __init__(self, message: str, *, sqlstate: str) -> None:
+        super().__init__(message)
+        self.sqlstate = sqlstate
+
+
+def sqlite_code(error: BaseException) -> int:
+    """Return the SQLite result code behind a Django error, or 0 if SQLite did not cause it."""
+    # An extended code, such as SQLITE_BUSY_SNAPSHOT, has the primary code in its lowest byte.
+    return int(getattr(error.__cause__, "sqlite_errorcode", 0)) & 0xFF
+
+
+def close_if_standby(connection: BaseDatabaseWrapper) -> bool:
+    """Close the connection if its server is read-only, such as the old primary after a failover.
+
+    Return whether it was closed. This needs no query, because PostgreSQL reports `in_hot_standby`
+    and `default_transaction_read_only` whenever they change. A read-only transaction that the
+    caller opened changes neither.
+    """
+    raw = connection.connection
+    reported = (b"in_hot_standby", b"default_transaction_read_only")
+    if all(raw.pgconn.parameter_status(each) != b"on" for each in reported):
+        return False
+    discard(connection)
+    return True
+
+
+def discard(connection: BaseDatabaseWrapper) -> None:
+    """Close a PostgreSQL connection for good: `close()` alone would return it to Django's pool."""
+    if connection.connection is not None:
+        connection.connection.close()
+    connection.close()
+
+
+def translate_error(
+    error: Exception, *, connection: BaseDatabaseWrapper
+) -> StatementError | ConnectionLost | StoreUnavailable:
+    """Translate an error of psycopg or Django into one of Concord's.
+
+    Also closes the connection if it is broken or its server is read-only, because the same address
+    may lead to the new primary by now.
+    """
+    cause = error.__cause__ if isinstance(error, DatabaseError | InterfaceError) else error
+    sqlstate = getattr(cause, "sqlstate", None) or ""
+    raw = connection.connection
+    broken = raw is None or raw.closed or raw.broken
+    # An error without a SQLSTATE comes from psycopg itself, or was raised by a participant's code.
+    no_reply = not sqlstate and isinstance(cause, psycopg.OperationalError)
+    if no_reply or sqlstate.startswith(CONNECTION_FAILURES) or broken:
+        discard(connection)
+        return ConnectionLost(
+            f"connection to {connection.alias!r} lost: {error}", store=connection.alias
+        )
+    # the position in Concord's SQL is no help to users
+    message, _, _ = str(error).partition("\nCONTEXT:")
+    if sqlstate == READ_ONLY and close_if_standby(connection):
+        return StoreUnavailable(
+            f"database {connection.alias!r} is read-only: {message.strip()}", store=connection.alias
+        )
+    return StatementError(message.strip(), sqlstate=sqlstate)

@@ -1,0 +1,24 @@
+"""Checks whether a database has one of Concord's tables."""
+
+from django.db import connections
+
+from coordination.connections.django_db.deadlines import statement_deadline
+
+_existing_tables: set[tuple[str, str, str]] = set()
+
+
+def has_table(using: str, table: str) -> bool:
+    """Return whether the database has the table. Only a positive result is cached."""
+    cache_key = (using, str(connections[using].settings_dict["NAME"]), table)
+    if cache_key not in _existing_tables:
+        connection = connections[using]
+        with statement_deadline(using), connection.cursor() as cursor:
+            if connection.vendor == "postgresql":
+                # The introspection of django-tenants lists only the current tenant's schema.
+                cursor.execute("SELECT to_regclass(%s) IS NOT NULL", [table])
+                exists = cursor.fetchone()[0]
+            else:
+                exists = table in connection.introspection.table_names(cursor)
+        if exists:
+            _existing_tables.add(cache_key)
+    return cache_key in _existing_tables

@@ -1,0 +1,48 @@
+"""The isolation level of the transactions on one of Django's PostgreSQL connections.
+
+A project sets it with `isolation_level` in OPTIONS, which applies to `atomic()` blocks, or with
+`default_transaction_isolation`, which applies to single statements as well. The server does not
+report the latter, so the first statements that Concord sends on a connection also read it.
+"""
+
+from typing import Any
+from weakref import WeakKeyDictionary
+
+import psycopg
+from django.db import connections
+
+SET_READ_COMMITTED = "SET transaction_isolation = 'read committed'"
+"""The SQL that selects READ COMMITTED for one transaction.
+
+Unlike SET TRANSACTION, it causes no warning when there was no BEGIN.
+"""
+SHOW_DEFAULT = "SHOW default_transaction_isolation"
+
+# PostgreSQL treats READ UNCOMMITTED as READ COMMITTED.
+_READ_COMMITTED = ("read committed", "read uncommitted")
+
+_defaults: "WeakKeyDictionary[psycopg.Connection[Any], bool]" = WeakKeyDictionary()
+
+
+def default_is_read_committed(raw: psycopg.Connection[Any]) -> bool | None:
+    """Return whether the session's default is READ COMMITTED; None if it has not been read."""
+    return _defaults.get(raw)
+
+
+def remember_default(raw: psycopg.Connection[Any], level: str) -> None:
+    """Cache whether the session's default isolation level, `level`, is READ COMMITTED."""
+    _defaults[raw] = level in _READ_COMMITTED
+
+
+def forget_default(raw: psycopg.Connection[Any]) -> None:
+    """Discard the session's cached default isolation level, because it may have changed."""
+    _defaults.pop(raw, None)
+
+
+def atomic_is_read_committed(using: str) -> bool | None:
+    """Return whether `atomic()` on the alias is READ COMMITTED; None if unknown. Does no I/O."""
+    connection = connections[using]
+    level = connection.settings_dict["OPTIONS"].get("isolation_level")
+    if level is not None:
+        return bool(level <= psycopg.IsolationLevel.READ_COMMITTED)
+    return None if connection.connection is None else _defaults.get(connection.connection)

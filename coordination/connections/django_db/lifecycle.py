@@ -1,0 +1,144 @@
+"""Releases Django's connections between units of work, and opens connections outside its pools."""
+
+from contextlib import suppress
+from functools import cache
+from typing import Any
+from weakref import WeakSet
+
+import django.db
+from django.db import connections
+from django.db.backends.base.base import NO_DB_ALIAS, BaseDatabaseWrapper
+from django.db.backends.signals import connection_created
+
+from coordination.connections.django_db import patches
+from coordination.connections.django_db.errors import close_if_standby
+from coordination.runtime import testmode
+
+POOLING_PACKAGES = ("dj_db_conn_pool.", "django_db_geventpool.")
+"""The module prefixes of third-party database backends that have their own connection pools.
+
+The packages are django-db-connection-pool and django-db-geventpool.
+"""
+POOL_OPTIONS = ("pool", "MAX_CONNS", "REUSE_CONNS")
+POOL_ATTRIBUTES = ("pool", "get_new_connection", "_set_autocommit", "_close", "close")
+
+_persistent: WeakSet[BaseDatabaseWrapper] = WeakSet()
+"""During tests: the connections that CONN_MAX_AGE keeps open in Concord's threads."""
+
+
+def close_old_connections() -> None:
+    """Call Django's `close_old_connections`, and also close connections to a read-only standby.
+
+    Only connections that have had an error are checked. After a failover, the old primary may be a
+    standby. It still responds, so Django would consider such a connection healthy and keep it.
+    """
+    for connection in connections.all(initialized_only=True):
+        _close_if_standby(connection)
+    django.db.close_old_connections()
+
+
+def release_connections() -> None:
+    """Close this thread's broken or expired connections, or return them to their pool. Never
+    raises.
+
+    Concord's threads call this before and after each call, as Django does around a request. SQLite
+    files stay open: they use no server resources, and reopening costs more than a call.
+    """
+    for connection in connections.all(initialized_only=True):
+        if connection.connection is not None and connection.vendor != "sqlite":
+            # The call has its result, and an error here means that the connection is gone anyway.
+            with suppress(django.db.Error):
+                _close_if_standby(connection)
+                connection.close_if_unusable_or_obsolete()
+            if connection.connection is not None and testmode.active():
+                _persistent.add(connection)
+
+
+def return_pooled_connections() -> None:
+    """Return this thread's pooled connections to Django's pools, before the thread starts a wait.
+
+    Connections that are not pooled, or are inside `atomic()`, stay open.
+    """
+    for connection in connections.all(initialized_only=True):
+        if holds_pooled(connection) and not connection.in_atomic_block:
+            with suppress(django.db.Error):
+                connection.close_if_unusable_or_obsolete()  # with a pool, CONN_MAX_AGE is 0
+
+
+def holds_pooled(connection: BaseDatabaseWrapper) -> bool:
+    """Return whether this connection object has taken a connection from Django's pool."""
+    return getattr(connection.connection, "_pool", None) is not None
+
+
+def is_pooled(connection: BaseDatabaseWrapper) -> bool:
+    """Return whether the connection uses a pool: Django's own, or that of a third-party backend.
+
+    If so, `close()` returns the connection to the pool instead of closing it.
+    """
+    backend: Any = type(connection)
+    return bool(connection.settings_dict["OPTIONS"].get("pool")) or _unpooled(backend) is not None
+
+
+def has_pools() -> bool:
+    """Return whether any database uses Django's connection pool."""
+    return any(each["OPTIONS"].get("pool") for each in connections.settings.values())
+
+
+def without_pool(using: str) -> BaseDatabaseWrapper:
+    """Return a new connection object that bypasses Django's pool, or that of its backend.
+
+    Use it when a thread needs a second connection while it holds one. If all holders of pooled
+    connections requested another from the pool, they would deadlock.
+    """
+    connection = connections.create_connection(using)
+    connection.settings_dict = settings_without_pool(connection)
+    backend: Any = type(connection)
+    if connection.vendor == "postgresql" and (unpooled := _unpooled(backend)) is not None:
+        patches.set_backend_class(connection, unpooled)
+    return connection
+
+
+def settings_without_pool(connection: BaseDatabaseWrapper) -> dict[str, Any]:
+    """Return a copy of the connection's settings without the options of a pool."""
+    configured = connection.settings_dict["OPTIONS"]
+    options = {name: value for name, value in configured.items() if name not in POOL_OPTIONS}
+    return {**connection.settings_dict, "OPTIONS": options}
+
+
+@cache
+def _unpooled(backend: type[BaseDatabaseWrapper]) -> type[BaseDatabaseWrapper] | None:
+    """Return a subclass of `backend` that bypasses its third-party pool, or None if it has none."""
+    if not _has_own_pool(backend):
+        return None
+    wrappers = (each for each in backend.__mro__ if issubclass(each, BaseDatabaseWrapper))
+    plain = next(each for each in wrappers if not _has_own_pool(each))
+    attributes = {name: getattr(plain, name) for name in POOL_ATTRIBUTES}
+    return type(backend.__name__, (backend,), attributes)
+
+
+def _has_own_pool(backend: type[BaseDatabaseWrapper]) -> bool:
+    return any(each.__module__.startswith(POOLING_PACKAGES) for each in backend.__mro__)
+
+
+def _close_if_standby(connection: BaseDatabaseWrapper) -> None:
+    raw = connection.connection
+    if raw is None or connection.vendor != "postgresql" or not connection.errors_occurred:
+        return
+    if not (connection.in_atomic_block or raw.closed):
+        close_if_standby(connection)
+
+
+def _close_before_test_database_is_dropped(*, connection: BaseDatabaseWrapper, **_: Any) -> None:
+    # Django makes this connection to clone or drop a test database, which must then be unused.
+    if connection.alias != NO_DB_ALIAS:
+        return
+    while _persistent:
+        idle = _persistent.pop()
+        idle.inc_thread_sharing()
+        try:
+            idle.close()
+        finally:
+            idle.dec_thread_sharing()
+
+
+connection_created.connect(_close_before_test_database_is_dropped)

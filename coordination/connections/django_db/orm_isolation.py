@@ -1,0 +1,70 @@
+"""Runs Concord's own ORM queries at READ COMMITTED, whatever the project's default level is.
+
+These queries lock rows and compare-and-set. At a stricter level PostgreSQL aborts them as soon as
+two processes touch the same row, and under SERIALIZABLE their reads also abort the project's
+transactions.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import TypeVar
+
+from django.db import OperationalError, connections, transaction
+
+from coordination.connections.django_db.database import in_transaction
+from coordination.connections.django_db.errors import StatementError
+from coordination.exceptions import StoreUnavailable
+
+T = TypeVar("T")
+
+SERIALIZATION_FAILURE = "40001"
+
+
+class SerializationFailure(StoreUnavailable, OperationalError):
+    """The caller's transaction conflicts with another one and must be retried from its start.
+
+    It is also Django's OperationalError, caused by the driver's error with its `sqlstate`, so
+    existing retry loops recognize it.
+    """
+
+
+SerializationFailure.code = StoreUnavailable.code
+
+
+def raise_if_conflict(error: StatementError, *, store: str, using: str) -> None:
+    """Raise SerializationFailure if `error`, from the caller's `atomic()`, has SQLSTATE 40001."""
+    if error.sqlstate == SERIALIZATION_FAILURE:
+        raise SerializationFailure(
+            f"Store {store!r} in database {using!r}: {error}. The transaction cannot be "
+            "committed: run it again from its start.",
+            store=store,
+            reason=str(error),
+        ) from error.__cause__
+
+
+@contextmanager
+def read_committed(using: str) -> Iterator[None]:
+    """Like `atomic()`, at READ COMMITTED unless the caller's transaction is already open."""
+    connection = connections[using]
+    begins = connection.vendor == "postgresql" and not in_transaction(using)
+    with transaction.atomic(using=using):
+        if begins:
+            with connection.cursor() as cursor:
+                cursor.execute("SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
+        yield
+
+
+def retry_read_committed(write: Callable[[], T], *, using: str) -> T:
+    """Run `write`, and retry it at READ COMMITTED after a serialization failure.
+
+    `write` must be a single statement or idempotent. Unlike `read_committed`, this costs no extra
+    round trips where READ COMMITTED is already the default.
+    """
+    try:
+        return write()
+    except OperationalError as error:
+        conflict = getattr(error.__cause__, "sqlstate", None) == SERIALIZATION_FAILURE
+        if not conflict or in_transaction(using):
+            raise
+    with read_committed(using):
+        return write()

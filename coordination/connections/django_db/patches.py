@@ -1,0 +1,228 @@
+"""Every monkeypatch that Concord applies to Django.
+
+Each function says which hook Django lacks and how long the patch lasts. Callers hold the logic;
+this module only installs and removes it. `tests/architecture/test_private_apis.py` checks that the
+private names used here still exist.
+"""
+
+import sys
+import threading
+from collections.abc import Callable, Container, Mapping
+from functools import partial, wraps
+from typing import Any
+
+from asgiref.local import Local
+from django.apps import apps
+from django.db import connections, router
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+# Commits and rollbacks
+
+
+def intercept_commit(connection: BaseDatabaseWrapper, commit: Callable[[], None]) -> None:
+    """Make the connection call `commit` instead of sending COMMIT, until `restore_commit`.
+
+    One database's part (branch) of a distributed transaction runs in `atomic()`, but must end with
+    PREPARE TRANSACTION or with a COMMIT that Concord sends itself. Django cannot leave the block
+    without committing.
+    """
+    connection._commit = commit  # type: ignore[attr-defined]
+
+
+def restore_commit(connection: BaseDatabaseWrapper) -> None:
+    """Undo `intercept_commit`. Does nothing if the commit is not intercepted."""
+    connection.__dict__.pop("_commit", None)
+
+
+def commit_is_intercepted(using: str) -> bool:
+    """Return whether `intercept_commit` is in effect, so that `atomic()` will not send COMMIT.
+
+    That is the case while the block runs this database's part (branch) of a distributed
+    transaction.
+    """
+    return "_commit" in connections[using].__dict__
+
+
+def before_next_commit(
+    connection: BaseDatabaseWrapper, hook: Callable[[BaseDatabaseWrapper], None]
+) -> None:
+    """Call `hook` once, just before the connection's next commit. Django has only `on_commit()`.
+
+    A connection holds one hook: until that has run, further calls do nothing.
+    """
+    if "commit" not in vars(connection):
+        connection.commit = partial(_run_hook_and_commit, connection, hook)  # type: ignore[method-assign]
+
+
+def _run_hook_and_commit(
+    connection: BaseDatabaseWrapper, hook: Callable[[BaseDatabaseWrapper], None]
+) -> None:
+    del connection.commit
+    hook(connection)
+    connection.commit()
+
+
+def intercept_on_commit(connection: BaseDatabaseWrapper, on_commit: Callable[..., None]) -> None:
+    """Replace the connection's `on_commit()`, until `restore_on_commit`.
+
+    On a connection without an open transaction, Django runs the callback at once. That is too early
+    when a participant in a distributed transaction registers a callback on a database other than
+    its own, because the distributed transaction may still abort.
+    """
+    connection.on_commit = on_commit  # type: ignore[method-assign]
+
+
+def restore_on_commit(connection: BaseDatabaseWrapper) -> None:
+    """Undo `intercept_on_commit`."""
+    # Not `__dict__.pop`: reading an instance's `__dict__` slows down all its attributes.
+    del connection.on_commit
+
+
+_hooked_classes: set[type] = set()
+_hook_lock = threading.Lock()
+
+
+def hook_backend_methods(
+    backend: type, hooks: Mapping[str, Callable[..., Any]], *, attribute: str
+) -> None:
+    """Wrap methods of a database backend's class, once and permanently.
+
+    Fenced and versioned models must learn of rollbacks, for which Django has no hook. While a
+    connection's `attribute` is not None, each named method calls
+    `hook(method, connection, value, *args, **kwargs)` instead. Other connections are unaffected.
+    """
+    if backend in _hooked_classes:
+        return
+    with _hook_lock:
+        if backend not in _hooked_classes:
+            for name, hook in hooks.items():
+                setattr(backend, name, _with_hook(getattr(backend, name), hook, attribute))
+            _hooked_classes.add(backend)
+
+
+def _with_hook(
+    method: Callable[..., Any], hook: Callable[..., Any], attribute: str
+) -> Callable[..., Any]:
+    @wraps(method)
+    def wrapper(connection: Any, *args: Any, **kwargs: Any) -> Any:
+        value = getattr(connection, attribute, None)
+        if value is None:
+            return method(connection, *args, **kwargs)
+        return hook(method, connection, value, *args, **kwargs)
+
+    return wrapper
+
+
+# Connections in pipeline mode
+
+
+def intercept_use(connection: BaseDatabaseWrapper, ensure_connection: Callable[[], None]) -> None:
+    """Replace `ensure_connection()`, which Django calls before any use, until `restore_use`.
+
+    Django's cursors fail in pipeline mode, so they must first wait for Concord's pending replies.
+    """
+    connection.ensure_connection = ensure_connection  # type: ignore[method-assign]
+
+
+def intercept_close(connection: BaseDatabaseWrapper, close: Callable[[], None]) -> None:
+    """Replace the connection's `close()`, until `restore_close`.
+
+    This lets Concord wait for pending replies first: a pool discards a connection that is still
+    busy.
+    """
+    connection.close = close  # type: ignore[method-assign]
+
+
+def restore_use(connection: BaseDatabaseWrapper) -> None:
+    """Undo `intercept_use`, if it is in effect."""
+    connection.__dict__.pop("ensure_connection", None)
+
+
+def restore_close(connection: BaseDatabaseWrapper) -> None:
+    """Undo `intercept_close`, if it is in effect."""
+    connection.__dict__.pop("close", None)
+
+
+# Additional connections
+
+
+def set_connection(alias: str, connection: BaseDatabaseWrapper) -> None:
+    """Make `connections[alias]` return `connection` in this thread.
+
+    Django has one connection for each alias and thread, so ORM code can leave an open transaction
+    only if that connection is swapped. The caller swaps it back.
+    """
+    connections[alias] = connection
+
+
+def unset_connection(alias: str) -> None:
+    """Drop this thread's connection object, so that Django creates a new one on the next use."""
+    del connections[alias]
+
+
+def set_backend_class(connection: BaseDatabaseWrapper, backend: type[BaseDatabaseWrapper]) -> None:
+    """Change the class of a connection object that Concord created, to bypass a backend's pool."""
+    connection.__class__ = backend
+
+
+def set_driver(connection: BaseDatabaseWrapper, driver: object) -> None:
+    """Replace the driver module (`psycopg`) of a Django connection object that Concord created.
+
+    The replacement, `driver`, opens the connection with a deadline.
+    """
+    connection.Database = driver  # type: ignore[attr-defined]
+
+
+# Migrations
+
+
+def restrict_allow_migrate(is_allowed: Callable[..., bool]) -> None:
+    """Make `router.allow_migrate` permanently return False where `is_allowed` does.
+
+    An entry in DATABASE_ROUTERS would not do: the project need not list Concord's router, its own
+    routers may allow everything, and `override_settings` replaces the list.
+    """
+
+    def allow_migrate(db: str, app_label: str, **hints: Any) -> bool:
+        if not is_allowed(db, app_label, **hints):
+            return False
+        return type(router).allow_migrate(router, db, app_label, **hints)
+
+    if "allow_migrate" not in vars(router):
+        router.allow_migrate = allow_migrate  # type: ignore[method-assign]
+
+
+# Forks and gevent
+
+
+def detach_inherited_pool(connection: Any, inherited: Container[object]) -> Any | None:
+    """Remove the alias's pool from Django if it is in `inherited`, and return it.
+
+    Call it in a forked child. Django's `close_pool()` would end the parent's sessions.
+    """
+    pools_by_alias = getattr(connection, "_connection_pools", {})
+    if pools_by_alias.get(connection.alias) not in inherited:
+        return None
+    return pools_by_alias.pop(connection.alias)
+
+
+def make_connections_greenlet_local() -> None:
+    """Give each greenlet its own Django database connections.
+
+    This has the effect that gevent's `patch_all()` has when it runs before any import.
+    """
+    existing = connections.all(initialized_only=True)
+    connections._connections = Local(thread_critical=True)  # type: ignore[attr-defined]
+    for connection in existing:
+        connection._thread_ident = threading.get_ident()  # type: ignore[attr-defined]
+        connections[connection.alias] = connection
+
+
+def resolve_uninstalled_admin_site() -> None:
+    """Keep gevent's `patch_all()`, which evaluates every lazy object, from failing on `admin.site`.
+
+    django-tasks imports the admin even in a project that has not installed it.
+    """
+    admin = sys.modules.get("django.contrib.admin")
+    if admin is not None and apps.ready and not apps.is_installed("django.contrib.admin"):
+        admin.site._wrapped = admin.AdminSite()

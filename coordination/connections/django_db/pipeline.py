@@ -1,0 +1,398 @@
+"""Sends batches of statements on one PostgreSQL connection, in libpq's pipeline mode.
+
+See "Pipeline Mode" in the PostgreSQL manual. A batch is some statements followed by a Sync, so it
+takes one round trip and, outside a transaction, is one transaction. A batch may be sent before the
+previous one is done, so a caller that does not need the result yet does not wait. Results arrive in
+order.
+
+A batch that is its own transaction runs at READ COMMITTED, which Concord's SQL relies on, whatever
+the session's default is.
+"""
+
+import itertools
+import logging
+import math
+import select
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from functools import cache, partial
+from typing import Any
+
+import psycopg
+from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.transaction import TransactionManagementError
+from psycopg.adapt import AdaptersMap, PyFormat, Transformer
+from psycopg.pq import ExecStatus, TransactionStatus
+from psycopg.pq.abc import PGresult
+from psycopg.types.datetime import TimestamptzLoader
+
+from coordination.connections.django_db import isolation, patches
+from coordination.connections.django_db.errors import (
+    SERIALIZATION_FAILURE,
+    ConnectionLost,
+    discard,
+    translate_error,
+)
+from coordination.connections.django_db.lifecycle import is_pooled
+from coordination.exceptions import CoordinationError
+from coordination.runtime import clock
+
+logger = logging.getLogger(__name__)
+
+PREPARED_MAX = 100
+"""The most statements that are prepared on one connection."""
+
+STALE_PREPARED_STATES = ("26000", "0A000")
+"""SQLSTATEs after which a statement must be prepared again: DISCARD or a schema change."""
+
+IN_BLOCK = (TransactionStatus.INTRANS, TransactionStatus.INERROR)
+STANDALONE = ("COMMIT PREPARED", "ROLLBACK PREPARED")
+"""Commands that PostgreSQL rejects after another statement in the same transaction."""
+
+PreparedKey = tuple[bytes, tuple[int, ...]]
+"""The identity of a prepared statement: its text and its parameter types."""
+
+
+@dataclass(frozen=True, slots=True)
+class Statement:
+    """An SQL statement and its parameters."""
+
+    sql: str
+    params: Sequence[Any] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class StatementResult:
+    """The rows and the command tag of one statement."""
+
+    rows: list[tuple[Any, ...]]
+    status: str
+
+
+@dataclass(slots=True, kw_only=True, eq=False)
+class StatementBatch:
+    """Statements that were sent together, and their results once these have arrived."""
+
+    deadline: float
+    """When the batch times out, in monotonic seconds."""
+    pipeline: "Pipeline | None" = None
+    is_done: bool = False
+    is_unawaited: bool = False
+    """True if the caller will not read the results. An error is then logged."""
+    error: Exception | None = None
+    results: list[StatementResult] = field(default_factory=list)
+    expected: deque[bool | None] = field(default_factory=deque)
+    """One entry for each expected result: True for a statement of the caller's, False for an
+    internal one, and None for the query of the session's default isolation level.
+    """
+    preparing: list[PreparedKey] = field(default_factory=list)
+
+    def fail(self, error: Exception) -> None:
+        """Mark the batch as done, with an error. An earlier error takes precedence."""
+        self.error = self.error or error
+        self.finish()
+
+    def finish(self) -> None:
+        """Mark the batch as done."""
+        self.is_done = True
+        if self.is_unawaited and self.error is not None:
+            log_unawaited_error(self.error)
+
+    def replies(self) -> list[StatementResult]:
+        """Return the results in order, or raise the batch's error: see `database.run`."""
+        if self.error is not None:
+            raise self.error
+        return self.results
+
+
+class _AdaptContext:
+    """Converts values as Django does, except that datetimes are aware even without USE_TZ."""
+
+    def __init__(self, raw: psycopg.Connection[Any]) -> None:
+        self.connection = raw
+        self.adapters = AdaptersMap(raw.adapters)
+        self.adapters.register_loader("timestamptz", TimestamptzLoader)
+
+
+class Pipeline:
+    """The pending batches and the prepared statements of one connection."""
+
+    def __init__(self, raw: psycopg.Connection[Any]) -> None:
+        self.raw = raw
+        self.has_unsent_data = False
+        self._pgconn = raw.pgconn
+        self._transformer = Transformer(_AdaptContext(raw))
+        self.deadline = math.inf
+        """The earliest deadline of the pending batches, in monotonic seconds."""
+        self.socket = self._pgconn.socket
+        self._pending: deque[StatementBatch] = deque()
+        self._in_block = False
+        self._prepared: dict[PreparedKey, bytes] = {}
+        self._numbers = itertools.count()
+        # Set only while a batch is pending. A permanent reference cycle with Django's wrapper would
+        # keep a finished thread's connection open until the next garbage collection.
+        self._connection: BaseDatabaseWrapper | None = None
+
+    def send(
+        self,
+        connection: BaseDatabaseWrapper,
+        statements: Sequence[Statement],
+        *,
+        deadline: float,
+        own_transaction: bool,
+    ) -> StatementBatch:
+        """Send the statements as one batch, and return the batch without waiting for the results.
+
+        If autocommit is off and no transaction has begun yet, BEGIN is sent first, as psycopg would
+        do. With `own_transaction`, BEGIN is left out, so the batch commits by itself. In that case,
+        TransactionManagementError is raised if the server already has a transaction open, because
+        that transaction could roll the statements back.
+        """
+        queries = [self._query(statement) for statement in statements]
+        if self._pending and self._in_block:
+            # The transaction's status is known only after its earlier statements are done.
+            wait(self._pending[-1])
+        if own_transaction and not self._pending and self._pgconn.transaction_status in IN_BLOCK:
+            raise TransactionManagementError(
+                f"a statement that must commit by itself cannot run inside the open transaction "
+                f"of database {connection.alias!r}"
+            )
+        batch = StatementBatch(deadline=deadline, pipeline=self)
+        self._connection = connection
+        try:
+            self._pending.append(batch)
+            self.deadline = min(self.deadline, deadline)
+            begins = self._enter(connection) and not own_transaction and not self.raw.autocommit
+            self._in_block = self._in_block or begins
+            if begins:
+                batch.expected.append(False)
+                self._pgconn.send_query_params(_begin(self.raw), None)
+            elif not self._in_block and not isolation.default_is_read_committed(self.raw):
+                self._force_read_committed(batch, statements)
+            for query, values in queries:
+                self._send(batch, query, values)
+            self._pgconn.pipeline_sync()
+            self.has_unsent_data = self._pgconn.flush() != 0
+        except psycopg.Error as error:
+            self.abort(error)
+        except BaseException as error:  # raised by a signal handler, so the state is unknown
+            self.abort(error)
+            raise
+        return batch
+
+    def pump(self) -> None:
+        """Send and receive as much as is possible without blocking."""
+        try:
+            pgconn = self._pgconn
+            self.has_unsent_data = pgconn.flush() != 0
+            pgconn.consume_input()
+            while self._pending and not pgconn.is_busy():
+                if (result := pgconn.get_result()) is not None:
+                    self._handle_result(result)
+        except psycopg.Error as error:
+            self.abort(error)
+        except BaseException as error:  # raised by a signal handler, so the state is unknown
+            self.abort(error)
+            raise
+
+    def finish(self) -> None:
+        """Wait for all pending batches, so that other code can use the connection."""
+        connection = self._connection
+        assert connection is not None
+        if connection.connection is not self.raw or self.raw.closed:
+            # Celery closes the connection after each task. The server still runs what was sent.
+            for batch in self._pending:
+                batch.is_unawaited = False
+            self.abort(psycopg.OperationalError("the connection was closed"))
+        elif self._pending:
+            wait(self._pending[-1])
+        connection.ensure_connection()
+
+    def abort(self, error: BaseException) -> None:
+        """Close the connection and fail all pending batches."""
+        connection = self._connection
+        assert connection is not None
+        lost = ConnectionLost(
+            f"connection to {connection.alias!r} lost: {error}", store=connection.alias
+        )
+        lost.__cause__ = error
+        if connection.connection is self.raw:
+            discard(connection)
+        self._fail_pending(lost)
+
+    def _finish_and_close(self, connection: BaseDatabaseWrapper) -> None:
+        """Wait for the results before closing: a pool discards a connection that is still busy."""
+        patches.restore_close(connection)
+        if self._pending and not self.raw.closed:
+            wait(self._pending[-1])
+        connection.close()
+
+    def _force_read_committed(self, batch: StatementBatch, statements: Sequence[Statement]) -> None:
+        if not statements or statements[0].sql.startswith(STANDALONE):
+            return
+        batch.expected.append(False)
+        self._pgconn.send_query_params(isolation.SET_READ_COMMITTED.encode(), None)
+        if isolation.default_is_read_committed(self.raw) is None:
+            batch.expected.append(None)
+            self._pgconn.send_query_params(isolation.SHOW_DEFAULT.encode(), None)
+
+    def _enter(self, connection: BaseDatabaseWrapper) -> bool:
+        """Enter pipeline mode. Return whether the next batch will start outside a transaction."""
+        if len(self._pending) > 1:
+            return True
+        self._in_block = self._pgconn.transaction_status != TransactionStatus.IDLE
+        # Every other user of the connection, including Django's cursors, calls this first.
+        patches.intercept_use(connection, self.finish)
+        if is_pooled(connection):
+            patches.intercept_close(connection, partial(self._finish_and_close, connection))
+        self._pgconn.enter_pipeline_mode()
+        return not self._in_block
+
+    def _query(self, statement: Statement) -> tuple[PreparedKey, Sequence[Any] | None]:
+        count = len(statement.params)
+        if not count:
+            return (statement.sql.encode(), ()), None
+        text, placeholders = _numbered(statement.sql)
+        if placeholders != count:
+            raise TypeError(
+                f"the SQL statement has {placeholders} placeholders for {count} parameters"
+            )
+        values = self._transformer.dump_sequence(statement.params, (PyFormat.TEXT,) * count)
+        return (text, self._transformer.types or ()), values
+
+    def _send(
+        self, batch: StatementBatch, query: PreparedKey, values: Sequence[Any] | None
+    ) -> None:
+        if values is None or self.raw.prepare_threshold is None:
+            self._pgconn.send_query_params(query[0], values, query[1])
+        elif query in self._prepared:
+            self._pgconn.send_query_prepared(self._prepared[query], values)
+        elif len(self._prepared) < PREPARED_MAX:
+            name = self._prepared[query] = b"concord_%d" % next(self._numbers)
+            batch.preparing.append(query)
+            batch.expected.append(False)
+            self._pgconn.send_prepare(name, *query)
+            self._pgconn.send_query_prepared(name, values)
+        else:
+            self._pgconn.send_query_params(query[0], values, query[1])
+        batch.expected.append(True)
+
+    def _handle_result(self, result: PGresult) -> None:
+        batch, status = self._pending[0], result.status
+        if status == ExecStatus.PIPELINE_SYNC:
+            self._pending.popleft()
+            batch.finish()
+            if self._pending:
+                self.deadline = min(each.deadline for each in self._pending)
+            else:
+                self._pgconn.exit_pipeline_mode()
+                self._fail_pending(None)
+        elif status == ExecStatus.FATAL_ERROR:
+            self._handle_error(batch, result)
+        elif batch.error is None:
+            expected = batch.expected.popleft()
+            if expected is None:
+                isolation.remember_default(self.raw, self._read_result(result, status).rows[0][0])
+            elif expected and not batch.is_unawaited:
+                batch.results.append(self._read_result(result, status))
+
+    def _handle_error(self, batch: StatementBatch, result: PGresult) -> None:
+        connection = self._connection
+        assert connection is not None
+        error = psycopg.errors.error_from_result(result, encoding="utf-8")
+        for query in batch.preparing:
+            self._prepared.pop(query, None)  # after the error, the server skipped preparing it
+        if error.sqlstate in STALE_PREPARED_STATES:
+            self._prepared.clear()
+        elif error.sqlstate == SERIALIZATION_FAILURE:
+            isolation.forget_default(self.raw)
+        translated = translate_error(error, connection=connection)
+        translated.__cause__ = error
+        if isinstance(translated, CoordinationError):
+            self._fail_pending(translated)
+        elif batch.error is None:
+            batch.error = translated
+
+    def _fail_pending(self, lost: CoordinationError | None) -> None:
+        while self._pending:
+            assert lost is not None
+            self._pending.popleft().fail(lost)
+        self.deadline = math.inf
+        if self._connection is not None:
+            patches.restore_use(self._connection)
+            patches.restore_close(self._connection)
+            self._connection = None
+
+    def _read_result(self, result: PGresult, status: int) -> StatementResult:
+        rows: list[tuple[Any, ...]] = []
+        if status == ExecStatus.TUPLES_OK and (count := result.ntuples):
+            self._transformer.set_pgresult(result)
+            rows = self._transformer.load_rows(0, count, tuple)
+        return StatementResult(rows, (result.command_status or b"").decode())
+
+
+def wait(*batches: StatementBatch) -> None:
+    """Wait until each batch is done or past its deadline. The batches may use several connections.
+
+    psycopg's own wait handles only one connection, has no deadline and costs 100 µs more a
+    statement.
+    """
+    poll = select.poll()
+    waiting: dict[int, StatementBatch] = {}
+    for batch in batches:
+        if not batch.is_done and (pipeline := batch.pipeline) is not None:
+            # Of several batches on one connection, wait for the last: it finishes after the others.
+            waiting[pipeline.socket] = batch
+            poll.register(pipeline.socket, _events(pipeline))
+    while waiting:
+        deadline = min(each.pipeline.deadline for each in waiting.values() if each.pipeline)
+        left_ms = (deadline - clock.monotonic()) * 1000
+        for socket, _ in poll.poll(max(0.0, left_ms)):
+            batch = waiting[socket]
+            assert batch.pipeline is not None
+            batch.pipeline.pump()
+            if batch.is_done:
+                poll.unregister(socket)
+                del waiting[socket]
+            else:
+                poll.modify(socket, _events(batch.pipeline))
+        if left_ms <= 0:
+            _expire(waiting, poll)
+
+
+def _events(pipeline: Pipeline) -> int:
+    return select.POLLIN | (select.POLLOUT if pipeline.has_unsent_data else 0)
+
+
+def _expire(waiting: dict[int, StatementBatch], poll: "select.poll") -> None:
+    now = clock.monotonic()
+    for socket, batch in list(waiting.items()):
+        if batch.pipeline is not None and batch.pipeline.deadline <= now:
+            poll.unregister(socket)
+            del waiting[socket]
+            batch.pipeline.abort(
+                psycopg.OperationalError("the database sent no answer within the deadline")
+            )
+
+
+def log_unawaited_error(error: Exception) -> None:
+    """Log the error of a statement whose caller did not wait for it."""
+    logger.warning("A statement that was sent without waiting did not take effect: %s", error)
+
+
+@cache
+def _numbered(sql: str) -> tuple[bytes, int]:
+    """Return the SQL with numbered placeholders ($1, $2), and the number of placeholders."""
+    # The cache is unbounded: there are few texts with parameters. Those without, which may contain
+    # an id, do not come here.
+    parts = sql.split("%s")
+    numbered = "".join(f"${number}{part}" for number, part in enumerate(parts) if number)
+    return (parts[0] + numbered).replace("%%", "%").encode(), len(parts) - 1
+
+
+def _begin(raw: psycopg.Connection[Any]) -> bytes:
+    level = raw.isolation_level
+    if level is None:
+        return b"BEGIN"
+    return b"BEGIN ISOLATION LEVEL " + level.name.replace("_", " ").encode()

@@ -1,0 +1,31 @@
+"""Detects read replicas. Concord must not act on their copies of its tables."""
+
+from django.db import connections
+
+from coordination.connections.django_db.errors import close_if_standby
+from coordination.runtime import clock
+
+RECHECK_S = 5.0
+"""How long an alias counts as a replica before it is checked again. It may have been promoted."""
+
+_replica_until: dict[str, float] = {}
+
+
+def is_replica(using: str) -> bool:
+    """Return whether the alias has TEST["MIRROR"] or leads to a read-only PostgreSQL server.
+
+    Inside `atomic()`, the server is not checked and counts as writable. A connection to a read-only
+    server is closed. Raises Django's OperationalError if connecting fails.
+    """
+    connection = connections[using]
+    if connection.settings_dict["TEST"].get("MIRROR"):
+        return True
+    if connection.vendor != "postgresql" or connection.in_atomic_block:
+        return False
+    if clock.monotonic() < _replica_until.get(using, 0.0):
+        return True
+    connection.ensure_connection()
+    if connection.connection.closed or not close_if_standby(connection):
+        return False
+    _replica_until[using] = clock.monotonic() + RECHECK_S
+    return True

@@ -1,0 +1,49 @@
+"""The transaction that Django's `TestCase` wraps around a test and rolls back afterwards.
+
+The code under test did not open that transaction, so Concord behaves as it does outside `atomic()`.
+Statements that read or change the test's uncommitted rows still have to use its connection.
+"""
+
+import re
+from collections.abc import Sequence
+
+from django.db import connections, transaction
+
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import ConnectionLost, Statement, StatementError
+from coordination.exceptions import StoreUnavailable
+
+_PLACEHOLDER = re.compile(r"\$(\d+)")
+
+
+def is_open(using: str) -> bool:
+    """Return whether this thread's connection is inside the transaction of a `TestCase`."""
+    blocks = connections[using].atomic_blocks
+    return bool(blocks) and getattr(blocks[0], "_from_testcase", False)
+
+
+def is_innermost(using: str) -> bool:
+    """Return whether a `TestCase` has a transaction open and the code under test has none."""
+    blocks = connections[using].atomic_blocks
+    return bool(blocks) and getattr(blocks[-1], "_from_testcase", False)
+
+
+def run(
+    using: str, sql: str, params: Sequence[str | int | None], *, store: str, deadline_ms: int
+) -> list[tuple[str | None, ...]]:
+    """Run a statement like `PostgreSQLPool.run`, but in a savepoint of the test's transaction.
+
+    Raises StoreUnavailable if the statement fails. The test's transaction stays usable.
+    """
+    ordered = [params[int(number) - 1] for number in _PLACEHOLDER.findall(sql)]
+    statement = Statement(_PLACEHOLDER.sub("%s", sql.replace("%", "%%")), ordered)
+    try:
+        with transaction.atomic(using=using):
+            (reply,) = database.run(using, statement, deadline_ms=deadline_ms)
+    except (StatementError, ConnectionLost) as error:
+        raise StoreUnavailable(
+            f"Store {store!r} in database {using!r}: the statement was not applied: {error}.",
+            store=store,
+            reason=str(error),
+        ) from error
+    return [tuple(None if value is None else str(value) for value in row) for row in reply.rows]

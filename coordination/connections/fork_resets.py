@@ -1,0 +1,103 @@
+"""Resets Django's, psycopg's and Celery's connections after a fork or gevent's monkey-patching.
+
+Concord's calls open Django's database connections and Celery's broker connections. Neither library
+notices a plain fork, or a `patch_all()` that comes after it was imported.
+"""
+
+import os
+import selectors
+import weakref
+from typing import Any
+
+from celery import _state
+from django.core.signals import request_started
+from django.db.backends.signals import connection_created
+from kombu import pools
+from psycopg import waiting
+
+from coordination import runtime
+from coordination.connections.django_db import patches
+
+_opened_by: weakref.WeakKeyDictionary[Any, int] = weakref.WeakKeyDictionary()
+"""The id of the process that opened each of Django's PostgreSQL connections and pools.
+
+A forked child uses this to recognize those that it inherited.
+"""
+_inherited: list[object] = []
+"""The parent's connections and pools. Their finalizers must not run in a child."""
+
+
+def _note_connection(*, connection: Any, **_: Any) -> None:
+    if connection.vendor == "postgresql":
+        _opened_by[connection] = os.getpid()
+        if (pool := getattr(connection, "pool", None)) is not None:
+            _opened_by.setdefault(pool, os.getpid())
+
+
+def _drop_inherited_connections() -> None:
+    """Drop the PostgreSQL connections and pools that a forked child inherited from its parent.
+
+    The child then opens its own on first use. A connection that is inside `atomic()`, or has
+    autocommit off, is left as it is.
+    """
+    inherited = {each for each, pid in list(_opened_by.items()) if pid != os.getpid()}
+    for wrapper in inherited:
+        if not hasattr(wrapper, "vendor"):
+            continue
+        if (pool := patches.detach_inherited_pool(wrapper, inherited)) is not None:
+            pool._closed = True  # `close()` would end the parent's sessions
+            _inherited.append(pool)
+        if wrapper.connection is not None and wrapper.autocommit and not wrapper.in_atomic_block:
+            _close_socket(wrapper.connection)
+            wrapper.connection = None
+            if hasattr(wrapper, "search_path_set_schemas"):  # as django-tenants does in `close()`
+                wrapper.search_path_set_schemas = None
+
+
+def _close_socket(connection: Any) -> None:
+    """Close a forked child's copy of a PostgreSQL socket, without ending the parent's session.
+
+    If the child kept the socket open, the session would outlive the parent.
+    """
+    _inherited.append(connection)
+    if not connection.closed:
+        # Keep the descriptor number in use, or an old cursor could write to the next file that gets
+        # it.
+        null = os.open(os.devnull, os.O_RDWR)
+        os.dup2(null, connection.fileno(), inheritable=False)
+        os.close(null)
+
+
+def _drop_broker_connections() -> None:
+    """Drop Celery's broker connections. Celery itself does so only under `multiprocessing`."""
+    pools.connections.clear()
+    pools.producers.clear()
+    for app in list(_state._get_active_apps()):  # type: ignore[attr-defined]
+        app._pool = None
+        if "amqp" in vars(app):
+            app.amqp._producer_pool = None
+
+
+def _make_psycopg_cooperative() -> None:
+    """Switch psycopg to a wait function that lets other greenlets run, after gevent's patching.
+
+    psycopg chose its C wait function on import, and that one blocks all greenlets.
+    """
+    waiting.DefaultSelector = selectors.DefaultSelector  # type: ignore[attr-defined]
+    if "PSYCOPG_WAIT_FUNC" not in os.environ:
+        waiting.wait = waiting.wait_poll
+
+
+def _check_fork(**_: Any) -> None:
+    runtime.check_fork()
+
+
+runtime.register(after_fork=_drop_inherited_connections)
+runtime.register(reset=_drop_broker_connections)
+runtime.register(before_patch=patches.resolve_uninstalled_admin_site)
+runtime.register(after_patch=patches.make_connections_greenlet_local)
+runtime.register(after_patch=_make_psycopg_cooperative)
+connection_created.connect(_note_connection, dispatch_uid=__name__)
+# A uWSGI worker closes the master's sockets on its first request, even one that does not use
+# Concord.
+request_started.connect(_check_fork, dispatch_uid=__name__)

@@ -1,0 +1,241 @@
+"""One of Concord's own PostgreSQL connections: autocommit, one statement at a time, with deadlines.
+
+Once open, it uses libpq directly. Neither Django nor psycopg has a deadline for a stopped server,
+and a lock must not be part of the caller's transaction. Every statement runs at READ COMMITTED.
+"""
+
+import itertools
+import os
+import select
+from collections.abc import Iterator, Sequence
+
+import psycopg
+from psycopg import pq
+from psycopg.pq import ConnStatus, DiagnosticField, ExecStatus, TransactionStatus
+
+from coordination.connections.django_db.errors import CONNECTION_FAILURES, StatementError
+from coordination.connections.django_db.pipeline import STALE_PREPARED_STATES
+from coordination.connections.postgresql.session import ConnectFailed, Host, one_line, open_session
+from coordination.runtime import clock
+
+PREPARED_MAX = 100
+READ_COMMITTED = b"SET transaction_isolation = 'read committed'"
+"""The SQL that selects READ COMMITTED for the current transaction.
+
+SET TRANSACTION would log a warning when there was no BEGIN.
+"""
+_FAILED = (ExecStatus.FATAL_ERROR, ExecStatus.BAD_RESPONSE, ExecStatus.NONFATAL_ERROR)
+
+Row = tuple[str | None, ...]
+
+
+class PostgreSQLConnectionLost(Exception):
+    """The connection was refused or broke, or the server did not respond by the deadline."""
+
+
+class PostgreSQLConnection:
+    """A connection that runs one statement at a time. Parameters and results are text."""
+
+    def __init__(
+        self, alias: str, until: float, *, preferred: Sequence[Host] = (), prepares: bool = True
+    ) -> None:
+        """Connect by `until`, in monotonic seconds, or raise PostgreSQLConnectionLost.
+
+        Args:
+            preferred: the order in which to try the servers, if HOST names several.
+            prepares: False to prepare no statement by name, whatever the settings allow.
+        """
+        try:
+            session = open_session(alias, until, preferred=preferred)
+        except ConnectFailed as error:
+            raise PostgreSQLConnectionLost(str(error)) from error
+        self.used_at = clock.monotonic()
+        self.hosts = session.hosts
+        """The servers that HOST names, with the connected server first."""
+        self._pgconn = session.pgconn
+        self._pid = os.getpid()
+        self._prepares = prepares and session.prepares
+        self._prepared: dict[bytes, bytes] = {}
+        self._numbers = itertools.count()
+        self._last: pq.abc.PGresult | None = None
+        self.is_unsent = False
+        """Whether part of the current statement is still waiting to be written."""
+        self._poll = select.poll()
+        self._poll.register(self._pgconn.socket, select.POLLIN)
+        self._pipelined = session.behind_pooler
+        if self._pipelined:
+            self._pgconn.enter_pipeline_mode()
+
+    def usable(self) -> bool:
+        """Return whether the connection is idle and has nothing to read, not even an EOF."""
+        idle = self._pgconn.transaction_status == TransactionStatus.IDLE
+        return idle and not self._poll.poll(0)
+
+    def run(self, sql: bytes, params: Sequence[bytes | None], until: float) -> list[Row]:
+        """Run one statement as its own transaction, and return its rows.
+
+        Raises StatementError (not applied) or PostgreSQLConnectionLost (outcome unknown).
+        """
+        try:
+            return self._run(sql, params, until)
+        except StatementError as error:
+            if error.sqlstate not in STALE_PREPARED_STATES or sql not in self._prepared:
+                raise
+        # After DISCARD or a schema change, the statement did not run and must be prepared again.
+        self._prepared.clear()
+        return self._run(sql, params, until)
+
+    def begin(self, sql: bytes, params: Sequence[bytes | None]) -> bool:
+        """Send one statement without waiting, and return True. Call `advance` to read its rows.
+
+        Return False, and send nothing, if the statement must first be prepared on this connection.
+        Raises PostgreSQLConnectionLost.
+        """
+        name = self._prepared.get(sql)
+        if self._prepares and name is None:
+            return False
+        try:
+            self._send(sql, name, params)
+            self.is_unsent = bool(self._pgconn.flush())
+        except psycopg.Error as error:
+            self.close()
+            raise PostgreSQLConnectionLost(one_line(error)) from error
+        return True
+
+    def advance(self) -> list[Row] | None:
+        """Return the rows of the statement that `begin` sent, or None if they have not all arrived.
+
+        Never blocks. Raises StatementError (not applied) or PostgreSQLConnectionLost (outcome
+        unknown).
+        """
+        pgconn = self._pgconn
+        try:
+            pgconn.consume_input()
+            self.is_unsent = bool(pgconn.flush())
+            result = None if self.is_unsent else self._result()
+        except psycopg.Error as error:
+            self.close()
+            raise PostgreSQLConnectionLost(one_line(error)) from error
+        return None if result is None else _rows(result)
+
+    def fileno(self) -> int:
+        """Return the socket's file descriptor."""
+        return self._pgconn.socket
+
+    def notifications(self, until: float) -> Iterator[str]:
+        """Yield the payloads of received notifications, waiting for the first one until `until`.
+
+        Raises PostgreSQLConnectionLost if the connection breaks.
+        """
+        pgconn = self._pgconn
+        try:
+            # A notification may have arrived together with the reply to a statement.
+            notification = pgconn.notifies()
+            if notification is None and self._poll.poll(_left_ms(until)):
+                pgconn.consume_input()
+                notification = pgconn.notifies()
+            while notification is not None:
+                yield notification.extra.decode()
+                notification = pgconn.notifies()
+        except psycopg.Error as error:
+            raise PostgreSQLConnectionLost(one_line(error)) from error
+
+    def close(self) -> None:
+        """Close the connection. Does nothing if it is already closed."""
+        if self._pid == os.getpid():  # a forked child must not end its parent's session
+            self._pgconn.finish()
+
+    def abandon(self) -> None:
+        """Close the inherited socket in a forked child, without sending anything to the server."""
+        if self._pgconn.status == ConnStatus.OK:
+            os.close(self._pgconn.socket)  # psycopg compares pids, and sends no Terminate here
+
+    def _run(self, sql: bytes, params: Sequence[bytes | None], until: float) -> list[Row]:
+        try:
+            self._send(sql, self._prepare(sql, until) if self._prepares else None, params)
+            return _rows(self._wait_for_result(until))
+        except psycopg.Error as error:
+            self.close()
+            raise PostgreSQLConnectionLost(one_line(error)) from error
+
+    def _send(self, sql: bytes, name: bytes | None, params: Sequence[bytes | None]) -> None:
+        pgconn = self._pgconn
+        if self._pipelined:
+            # Until the sync, both statements are one transaction on one of the pooler's
+            # connections.
+            pgconn.send_query_params(READ_COMMITTED, None)
+        if name is None:
+            pgconn.send_query_params(sql, params)
+        else:
+            pgconn.send_query_prepared(name, params)
+        if self._pipelined:
+            pgconn.pipeline_sync()
+
+    def _prepare(self, sql: bytes, until: float) -> bytes | None:
+        name = self._prepared.get(sql)
+        if name is None and len(self._prepared) < PREPARED_MAX:
+            name = b"concord_lock_%d" % next(self._numbers)
+            self._pgconn.send_prepare(name, sql)
+            if self._pipelined:
+                self._pgconn.pipeline_sync()
+            self._wait_for_result(until)
+            self._prepared[sql] = name
+        return name
+
+    def _result(self) -> pq.abc.PGresult | None:
+        """Return the result of the last statement if it is complete, else None. Never blocks."""
+        pgconn = self._pgconn
+        while not pgconn.is_busy():
+            result = pgconn.get_result()
+            if result is None and self._pipelined and pgconn.status == ConnStatus.OK:
+                continue  # between two statements
+            if result is None or result.status == ExecStatus.PIPELINE_SYNC:
+                last, self._last = self._last, None
+                if last is None:
+                    raise PostgreSQLConnectionLost("the statement returned no result")
+                return _checked(last)
+            if result.status != ExecStatus.PIPELINE_ABORTED:
+                self._last = result
+        return None
+
+    def _wait_for_result(self, until: float) -> pq.abc.PGresult:
+        """Wait for the result of the last statement, and return it."""
+        pgconn = self._pgconn
+        while True:
+            unsent = pgconn.flush()
+            if not unsent and (result := self._result()) is not None:
+                return result
+            poll = self._poll
+            if unsent:
+                poll = select.poll()
+                poll.register(pgconn.socket, select.POLLIN | select.POLLOUT)
+            if not poll.poll(_left_ms(until)):
+                self.close()
+                raise PostgreSQLConnectionLost("no answer in time")
+            pgconn.consume_input()
+
+
+def _checked(result: pq.abc.PGresult) -> pq.abc.PGresult:
+    if result.status in _FAILED:
+        raw_message = result.error_field(DiagnosticField.MESSAGE_PRIMARY) or result.error_message
+        message = raw_message.decode(errors="replace")
+        sqlstate = (result.error_field(DiagnosticField.SQLSTATE) or b"").decode()
+        if not sqlstate or sqlstate.startswith(CONNECTION_FAILURES):
+            raise psycopg.OperationalError(message)
+        raise StatementError(message, sqlstate=sqlstate)
+    return result
+
+
+def _rows(result: pq.abc.PGresult) -> list[Row]:
+    columns = range(result.nfields)
+    return [
+        tuple(
+            None if (value := result.get_value(row, column)) is None else value.decode()
+            for column in columns
+        )
+        for row in range(result.ntuples)
+    ]
+
+
+def _left_ms(until: float) -> float:
+    return max(0.0, until - clock.monotonic()) * 1000

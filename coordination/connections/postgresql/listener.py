@@ -1,0 +1,216 @@
+"""Receives PostgreSQL notifications in one thread for each process and store, while waiters exist.
+
+A notification is lost if the connection breaks, or behind a transaction pooler, so waiters also
+poll. The thread reports when it may have missed one: when it starts listening and when it is
+disconnected. It regularly sends itself a probe through another connection, to find out whether
+notifications arrive at all.
+"""
+
+import logging
+import math
+import secrets
+import threading
+import weakref
+from collections.abc import Callable
+from typing import Any
+
+from django.db.backends.base.base import NO_DB_ALIAS
+from django.db.backends.signals import connection_created
+
+from coordination import runtime
+from coordination.connections.django_db.errors import StatementError
+from coordination.connections.postgresql.connection import (
+    PostgreSQLConnection,
+    PostgreSQLConnectionLost,
+)
+from coordination.connections.postgresql.pool import PostgreSQLPool
+from coordination.exceptions import CoordinationError
+from coordination.runtime import clock
+
+logger = logging.getLogger(__name__)
+
+CONNECT_S = 5.0
+PROBE_INTERVAL_S, PROBE_DEADLINE_S = 5.0, 2.0
+"""Seconds between the listener's test notifications (probes), and the timeout of each probe.
+
+Probes are needed because a connection can break without notice.
+"""
+PROBE_PAYLOAD = ""
+"""The payload of the test notification that the listener sends itself to check delivery."""
+RETRY_S, RETRY_S_MAX, UNSUPPORTED_RETRY_S = 0.1, 2.0, 30.0
+"""The first and the longest delay before reconnecting, and the delay after ListenUnsupported."""
+POLL_S = 0.25
+"""How often the thread checks whether it should stop."""
+IDLE_S = 5.0
+"""How long the listener thread keeps running after the last waiter has left."""
+
+
+NOTIFY = "SELECT pg_notify($1, $2)"
+
+
+class ListenUnsupported(Exception):
+    """The server responds, but notifications do not arrive, probably because of a pooler."""
+
+
+class PostgreSQLListener:
+    """Listens on a channel whose name is unique to this process."""
+
+    def __init__(
+        self,
+        pool: PostgreSQLPool,
+        *,
+        on_notify: Callable[[str], None],
+        on_missed: Callable[[], None],
+        waiter_count: Callable[[], int],
+    ) -> None:
+        """Store the callbacks. No connection is opened before `start`.
+
+        Args:
+            pool: the pool that opens the connection and sends the probes.
+            on_notify: called with each payload.
+            on_missed: called when notifications may have been missed.
+            waiter_count: returns the number of waiters in this process.
+        """
+        self._pool = pool
+        self._on_notify, self._on_missed, self._waiter_count = on_notify, on_missed, waiter_count
+        self._reset()
+        _listeners.add(self)
+        runtime.register(reset=self._reset_after_fork)
+
+    def _reset(self) -> None:
+        self._mutex = threading.Lock()
+        self._thread: threading.Thread | None = None
+        self._connection: PostgreSQLConnection | None = None
+        self.is_receiving = False
+        """Whether notifications have arrived recently."""
+        self._warned_unsupported = False
+        """Whether the warning about ListenUnsupported has been logged."""
+        self._stopping = threading.Event()
+        self._channel = f"concord_{secrets.token_hex(8)}"
+
+    @property
+    def channel(self) -> str:
+        """The channel on which to notify this process."""
+        runtime.check_fork()
+        return self._channel
+
+    def start(self) -> None:
+        """Start the thread that receives PostgreSQL notifications, unless it is already running.
+
+        Once it is listening, the thread calls `on_missed`, because earlier notifications may have
+        been missed.
+        """
+        runtime.check_fork()
+        with self._mutex:
+            if self._thread is None:
+                self._stopping.clear()
+                self._thread = runtime.start_thread(self._run, "concord-listener")
+
+    def stop(self) -> None:
+        """Stop listening and close the connection. `start` can be called again."""
+        runtime.check_fork()
+        self._stopping.set()
+        thread = self._thread
+        if thread is not None and thread is not threading.current_thread():
+            thread.join(PROBE_INTERVAL_S + PROBE_DEADLINE_S)
+
+    def _reset_after_fork(self) -> None:
+        """Drop the parent's connection in a forked child, which has no listener thread."""
+        if self._connection is not None:
+            self._connection.abandon()
+        self._reset()
+
+    def _run(self) -> None:
+        pause_s = RETRY_S
+        while True:
+            try:
+                self._connect_and_listen()
+            except ListenUnsupported as error:
+                # Behind a pooler this is permanent, so warn only once.
+                self._wait_after_error(
+                    error,
+                    UNSUPPORTED_RETRY_S,
+                    logging.DEBUG if self._warned_unsupported else logging.WARNING,
+                )
+                self._warned_unsupported = True
+            except (PostgreSQLConnectionLost, StatementError, CoordinationError) as error:
+                pause_s = RETRY_S if self.is_receiving else min(RETRY_S_MAX, pause_s * 2)
+                self._wait_after_error(error, pause_s)
+            except Exception as error:
+                logger.exception(
+                    "Unexpected error in the PostgreSQL listener thread; reconnecting."
+                )
+                self._wait_after_error(error, RETRY_S_MAX)
+            with self._mutex:
+                if self._stopping.is_set() or not self._waiter_count():
+                    self._thread = None
+                    self.is_receiving = False
+                    return
+
+    def _wait_after_error(
+        self, error: Exception, pause_s: float, level: int = logging.WARNING
+    ) -> None:
+        logger.log(
+            level, "Not receiving PostgreSQL notifications; retrying in %g s: %s", pause_s, error
+        )
+        self.is_receiving = False
+        self._on_missed()
+        self._stopping.wait(pause_s)
+
+    def _connect_and_listen(self) -> None:
+        connection = self._connection = self._pool.open(clock.monotonic() + CONNECT_S)
+        try:
+            command = f"LISTEN {self._channel}".encode()
+            connection.run(command, (), clock.monotonic() + PROBE_DEADLINE_S)
+            self._on_missed()
+            self._listen(connection)
+        finally:
+            self._connection = None
+            connection.close()
+
+    def _listen(self, connection: PostgreSQLConnection) -> None:
+        """Receive notifications until there have been no waiters for `IDLE_S`.
+
+        Raises PostgreSQLConnectionLost, ListenUnsupported or CoordinationError.
+        """
+        needed_at, probed_at, probe_arrived = clock.monotonic(), -math.inf, True
+        while not self._stopping.is_set():
+            now = clock.monotonic()
+            if self._waiter_count():
+                needed_at = now
+            elif now - needed_at > IDLE_S or runtime.pausing():
+                return
+            if probe_arrived and now - probed_at > PROBE_INTERVAL_S:
+                probed_at, probe_arrived = now, False
+                params = (self._channel, PROBE_PAYLOAD)
+                self._pool.run(NOTIFY, params, deadline_ms=int(PROBE_DEADLINE_S * 1000))
+            elif not probe_arrived and now - probed_at > PROBE_DEADLINE_S:
+                raise ListenUnsupported(
+                    "a test notification did not arrive, as happens behind a pool such as PgBouncer"
+                )
+            for payload in connection.notifications(now + POLL_S):
+                if payload == PROBE_PAYLOAD:
+                    self.is_receiving = probe_arrived = True
+                    self._warned_unsupported = False
+                else:
+                    self._on_notify(payload)
+
+
+_listeners: "weakref.WeakSet[PostgreSQLListener]" = weakref.WeakSet()
+
+
+def stop_all() -> None:
+    """Disconnect every listener of this process. Each reconnects when it is next needed."""
+    for listener in list(_listeners):
+        listener.stop()
+
+
+def _stop_before_test_database_is_dropped(*, connection: Any, **_: Any) -> None:
+    if connection.alias == NO_DB_ALIAS:
+        stop_all()
+
+
+connection_created.connect(
+    _stop_before_test_database_is_dropped,
+    dispatch_uid="coordination.connections.postgresql.listener",
+)

@@ -1,0 +1,30 @@
+"""Deletes the queues and exchanges of a test's namespace."""
+
+from collections.abc import Iterable
+
+from amqp import spec
+
+from coordination.connections.rabbitmq.store import (
+    ConnectionRole,
+    RabbitMQConnection,
+    RabbitMQStore,
+    Steps,
+)
+
+
+def delete(store: RabbitMQStore, *, queues: Iterable[str], exchanges: Iterable[str]) -> None:
+    """Delete the queues, with their messages, and the exchanges.
+
+    Raises StoreUnavailable or OutcomeUnknown.
+    """
+
+    def steps(connection: RabbitMQConnection) -> Steps[None]:
+        channel = yield from connection.channel()
+        for queue in queues:
+            yield channel.request(spec.Queue.Delete, "Bsbbb", 0, queue, False, False, False)
+        for exchange in exchanges:
+            yield channel.request(spec.Exchange.Delete, "Bsbb", 0, exchange, False, False)
+        yield channel.send_close()
+
+    # Each quorum queue is a Raft cluster that has to be stopped.
+    store.run(steps, role=ConnectionRole.PUBLISH, deadline_ms=max(store.deadline_ms, 30_000))

@@ -1,0 +1,94 @@
+"""Calls that wait for RabbitMQ's replies without blocking the I/O thread.
+
+A call is a generator that yields each `AmqpReply` that it waits for.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Generator
+from concurrent.futures import Future
+from typing import Any, Generic, TypeVar
+
+T = TypeVar("T")
+ReplyCallback = Callable[[Any, Exception | None], None]
+
+
+class AmqpReply:
+    """A future for one reply. It has one callback, and is used only in the I/O thread."""
+
+    __slots__ = ("_callback", "_error", "_is_done", "_value")
+
+    def __init__(self) -> None:
+        self._callback: ReplyCallback | None = None
+        self._is_done = False
+        self._value: Any = None
+        self._error: Exception | None = None
+
+    def resolve(self, value: Any = None, error: Exception | None = None) -> None:
+        """Set the reply, or the error that replaces it. Only the first call counts."""
+        if self._is_done:
+            return
+        self._is_done, self._value, self._error = True, value, error
+        if self._callback is not None:
+            self._callback(value, error)
+
+    def then(self, callback: ReplyCallback) -> None:
+        """Call `callback` with the reply, at once if it has already arrived."""
+        if self._is_done:
+            callback(self._value, self._error)
+        else:
+            self._callback = callback
+
+
+Steps = Generator[AmqpReply, Any, T]
+
+
+class RabbitMQCall(Generic[T]):
+    """A sequence of AMQP requests that a caller has submitted to the I/O thread.
+
+    It starts at most once, and never after the caller has stopped waiting.
+    """
+
+    def __init__(self, steps: Callable[[Any], Steps[T]]) -> None:
+        self.future: Future[T] = Future()
+        self._make_steps = steps
+        self._steps: Steps[T] | None = None
+        self._mutex = threading.Lock()
+        self._abandoned = False
+        self.started = False
+        """Whether any request of the call may have been sent."""
+
+    def begin(self, connection: object) -> None:
+        """Start the call on `connection`, unless the caller has already stopped waiting.
+
+        The call's generator of AMQP requests runs until it has to wait for its first reply.
+        """
+        with self._mutex:
+            if self._abandoned:
+                return
+            self.started = True
+        self._steps = self._make_steps(connection)
+        self._resume(None, None)
+
+    def abandon(self) -> bool:
+        """Record that the caller has stopped waiting. Return whether the call had started."""
+        with self._mutex:
+            self._abandoned = True
+            return self.started
+
+    def fail(self, error: Exception) -> None:
+        """Raise `error` in the caller, unless the call is already done."""
+        if not self.future.done():
+            self.future.set_exception(error)
+
+    def _resume(self, value: Any, error: Exception | None) -> None:
+        assert self._steps is not None
+        try:
+            reply = self._steps.send(value) if error is None else self._steps.throw(error)
+        except StopIteration as stop:
+            self.future.set_result(stop.value)
+        except Exception as failure:  # noqa: BLE001 - raised in the caller
+            self.fail(failure)
+        else:
+            reply.then(self._resume)

@@ -1,0 +1,1 @@
+"""Concord's Redis client, for single servers, Sentinel and Cluster. Start at `store`."""

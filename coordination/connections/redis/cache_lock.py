@@ -1,0 +1,49 @@
+"""redis-py's `Lock`, which django-redis returns from `cache.lock()`, on Concord's connections."""
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from redis.connection import Encoder  # type: ignore[attr-defined]
+from redis.lock import Lock
+
+from coordination.connections.redis.store import Argument, RedisStore
+
+
+class _LockClient:
+    """The part of redis-py's client that `Lock` uses."""
+
+    def __init__(self, store: RedisStore) -> None:
+        self._store = store
+
+    def set(self, name: bytes, token: bytes, *, nx: bool, px: int | None) -> bool:
+        expiry = () if px is None else ("PX", px)
+        return self._store.call("SET", name, token, *expiry, *["NX"] * nx) is not None
+
+    def get(self, name: bytes) -> Any:
+        return self._store.call("GET", name)
+
+    def get_encoder(self) -> Encoder:
+        return Encoder("utf-8", "strict", decode_responses=False)  # type: ignore[no-untyped-call]
+
+    def script(self, source: str) -> Callable[..., Any]:
+        def run(keys: Sequence[Argument], args: Sequence[Argument], client: object) -> Any:
+            return self._store.script(source)(keys, args)
+
+        return run
+
+
+class CacheLock(Lock):
+    """A lock with the key and token format of django-redis, so that the two exclude each other."""
+
+    def __init__(self, store: RedisStore, name: str, **arguments: Any) -> None:
+        """Accept the arguments of redis-py's `Lock`. Does no I/O."""
+        super().__init__(_LockClient(store), name, **arguments)
+
+    def register_scripts(self) -> None:
+        """Set up the release, extend and reacquire Lua scripts on this lock instance only.
+
+        redis-py's own method would share them with every redis-py lock in the process.
+        """
+        self.lua_release = self.redis.script(self.LUA_RELEASE_SCRIPT)
+        self.lua_extend = self.redis.script(self.LUA_EXTEND_SCRIPT)
+        self.lua_reacquire = self.redis.script(self.LUA_REACQUIRE_SCRIPT)

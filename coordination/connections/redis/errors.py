@@ -1,0 +1,81 @@
+"""Translates Redis's error replies into Concord's errors."""
+
+import re
+
+from coordination.exceptions import (
+    CoordinationError,
+    NotSupportedByStore,
+    OutcomeUnknown,
+    StoreUnavailable,
+)
+
+READONLY = "READONLY"
+"""The error code with which a replica rejects a write."""
+
+# Redis returns these before it runs the command: it is busy, starting, full or read-only, or it
+# denies access.
+_NOT_SERVING = frozenset(
+    {
+        *("LOADING", "BUSY", "MASTERDOWN", READONLY, "OOM"),
+        *("CLUSTERDOWN", "MOVED", "ASK", "TRYAGAIN"),
+        *("MISCONF", "NOREPLICAS", "NOAUTH", "NOPERM"),
+    }
+)
+
+# Redis 6.2 wraps the error of a script's command: "ERR Error running script …: -OOM …". A script
+# that re-raises the error gives "@user_script: 38: -OOM …".
+_INSIDE_SCRIPT = re.compile(r"^(?:ERR Error running script .*: )?@user_script: \d+: -([A-Z]+) ")
+
+
+class RedisReplyError(CoordinationError):
+    """Redis replied with an error."""
+
+    def __init__(self, message: str, *, store: str | None = None) -> None:
+        super().__init__(message, store=store, reason=message)
+        inside = _INSIDE_SCRIPT.search(message)
+        self.error_code = inside[1] if inside else message.partition(" ")[0]
+        """Redis's error code, such as ``WRONGTYPE``."""
+
+
+def translate_reply(error: RedisReplyError, alias: str) -> CoordinationError:
+    """Return Concord's error for an error reply. In every case the command was not applied."""
+    text = str(error)
+    if error.error_code == "WRONGPASS":
+        return StoreUnavailable(
+            f"Redis store {alias!r} refused: {text} Check the user and the password. In a URL, "
+            "a % that belongs to the password must be written as %25.",
+            store=alias,
+            reason=text,
+        )
+    if error.error_code in _NOT_SERVING or "max number of clients" in text:
+        return StoreUnavailable(
+            f"Redis store {alias!r} refused the command: {text}", store=alias, reason=text
+        )
+    if error.error_code == "CROSSSLOT":
+        return NotSupportedByStore(
+            f"Redis store {alias!r} is a cluster, and this operation needs keys that may be on "
+            f"several of its servers: {text}",
+            store=alias,
+            reason=text,
+        )
+    if "SELECT is not allowed in cluster mode" in text:
+        return NotSupportedByStore(
+            f"Redis store {alias!r} is a cluster, which has only database 0. End its LOCATION "
+            "with /0.",
+            store=alias,
+            reason=text,
+        )
+    if text.startswith("ERR unknown command"):
+        return NotSupportedByStore(
+            f"Redis store {alias!r} is too old (6.2 is needed) or has disabled this command: "
+            f"{text}",
+            store=alias,
+            reason=text,
+        )
+    return RedisReplyError(text, store=alias)
+
+
+def is_rejection(error: CoordinationError) -> bool:
+    """Return whether `error` means that the server is reachable but rejected this command."""
+    is_unreachable = isinstance(error, StoreUnavailable | OutcomeUnknown)
+    return not is_unreachable or (error.reason or "").startswith("NOPERM")

@@ -1,0 +1,181 @@
+"""The pool of connections to one Redis server. It is never shared between processes."""
+
+import weakref
+from collections.abc import Mapping
+from typing import Any
+
+import hiredis
+from redis.connection import (
+    AbstractConnection,
+    Connection,
+    SSLConnection,
+    UnixDomainSocketConnection,
+)
+from redis.exceptions import RedisError
+
+from coordination.connections.idle_pool import AbandonedCall, IdlePool, drop_abandoned
+from coordination.connections.redis.address import address_of, moved_to
+from coordination.connections.redis.connection import (
+    RedisConnection,
+    RedisConnectionLost,
+    describe_failure,
+    seconds_left,
+)
+from coordination.connections.redis.errors import RedisReplyError
+from coordination.connections.redis.options import ConnectionOptions, parse_options
+
+IDLE_MAX = 32
+_CLASSES: Mapping[str, Any] = {
+    "redis": Connection,
+    "rediss": SSLConnection,
+    "unix": UnixDomainSocketConnection,
+}
+
+
+class RedisPool(IdlePool[RedisConnection, AbandonedCall]):
+    """This process's idle connections to one Redis server."""
+
+    abandoned_max = 8
+
+    def __init__(
+        self,
+        location: str,
+        *,
+        connect_ms: int,
+        protocol: int = 2,
+        objects: Mapping[str, Any] | None = None,
+    ) -> None:
+        """Parse the URL, without connecting. `protocol` is the RESP version, 2 or 3.
+
+        `objects` are the redis-py options that a URL cannot hold.
+
+        Raises:
+            ValueError: the URL or one of its options is invalid.
+        """
+        self._options = parse_options(location, objects)
+        self.address = address_of(location)
+        self.location = location
+        """The URL, including the password."""
+        self._connect_ms, self._protocol, self._objects = connect_ms, protocol, objects
+        self._idle_max = min(IDLE_MAX, self._options.max_connections or IDLE_MAX)
+        try:
+            self._make_raw_connection(timeout_s=1)
+        except TypeError as error:
+            raise ValueError(f"The URL has an option unknown to redis-py: {error}") from None
+        super().__init__()
+        # Abandoned calls do not refer to the pool. The garbage collector might finalize their
+        # sockets first.
+        weakref.finalize(self, drop_abandoned, self._abandoned).atexit = False
+
+    @property
+    def database(self) -> int:
+        """The number of the Redis database."""
+        return self._options.database
+
+    @property
+    def host(self) -> str:
+        """The server's host name or IP address."""
+        host: str = self._options.socket.get("host", "localhost")
+        return host
+
+    def for_server(self, host: str, port: int) -> "RedisPool":
+        """Return a pool for another server, with the same credentials and options."""
+        location = moved_to(self.location, host, port)
+        return RedisPool(
+            location, connect_ms=self._connect_ms, protocol=self._protocol, objects=self._objects
+        )
+
+    def acquire(self, until: float) -> RedisConnection:
+        """Return an idle connection, or open a new one.
+
+        Raises:
+            RedisConnectionLost: the server could not be reached before ``until``.
+            RedisReplyError: the server rejected the login or the database number.
+        """
+        return self.take_idle() or self._open(until)
+
+    def release(self, connection: RedisConnection) -> None:
+        """Return a connection to the pool. All its replies must have been read."""
+        if len(self._idle) < self._idle_max:
+            self._idle.append(connection)
+        else:
+            connection.close()
+
+    def reset_after_fork(self) -> None:
+        """Drop the parent's sockets in a forked child, without sending anything to the server."""
+        # redis-py compares pids, so in a child it closes the descriptor without a shutdown.
+        self.drop()
+
+    def _open(self, until: float) -> RedisConnection:
+        handshake = _handshake_commands(self._options, protocol=self._protocol)
+        try:
+            address = self._resolve_address(until)
+            timeout_s = min(seconds_left(until), self._connect_ms / 1000)
+            raw = self._make_raw_connection(timeout_s=timeout_s, **address)
+            raw.connect()  # type: ignore[no-untyped-call]
+        except (RedisError, OSError) as error:
+            raise RedisConnectionLost(describe_failure(error, "connecting")) from error
+        connection = RedisConnection(raw)
+        try:
+            connection.send(b"".join(map(hiredis.pack_command, handshake)), until)
+            for command in handshake:
+                reply = connection.read(until)
+                # The name is only a label: an account that may not set it can still work.
+                if isinstance(reply, RedisReplyError) and command[0] != "CLIENT":
+                    raise reply
+        except BaseException:
+            connection.close()
+            raise
+        return connection
+
+    def _resolve_address(self, until: float) -> Mapping[str, object]:
+        """Return redis-py options that replace the URL's host and port for a new connection.
+
+        This base class replaces nothing. The Sentinel subclass looks up the current primary, and
+        raises RedisConnectionLost if that fails.
+        """
+        return {}
+
+    def _make_raw_connection(self, *, timeout_s: float, **address: object) -> AbstractConnection:
+        connection_class: type[AbstractConnection] = _CLASSES[self._options.scheme]
+        return connection_class(
+            **{
+                **self._options.socket,
+                **address,
+                "socket_timeout": timeout_s,
+                "socket_connect_timeout": timeout_s,
+                "retry": None,
+                "retry_on_timeout": False,
+                # Skip redis-py's handshake, which allows each of its steps the whole timeout.
+                "redis_connect_func": _skip_handshake,
+                # Otherwise redis-py reads its own version from disk for each connection.
+                "driver_info": None,
+            }
+        )
+
+
+def _handshake_commands(options: ConnectionOptions, *, protocol: int) -> list[Any]:
+    """Return the commands that set up a new connection. Raises RedisConnectionLost."""
+    try:
+        credentials = options.credentials()
+    except Exception as error:
+        raise RedisConnectionLost(
+            f"the credential provider raised {type(error).__name__}"
+        ) from error
+    commands: list[Any] = []
+    if credentials:
+        commands.append(("AUTH", *credentials))
+    if options.database:
+        commands.append(("SELECT", options.database))
+    if protocol != 2:
+        commands.append(("HELLO", protocol))
+    if options.client_name:
+        commands.append(("CLIENT", "SETNAME", options.client_name))
+    if options.scheme == "rediss" and not commands:
+        # Reading a reply consumes the TLS session tickets, which would look like unread data.
+        commands.append(("PING",))
+    return commands
+
+
+def _skip_handshake(_: object) -> None:
+    return None

@@ -1,0 +1,106 @@
+"""Maps keys and commands to the 16384 hash slots of a Redis Cluster, and slots to servers.
+
+See https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple
+
+from redis.crc import key_slot
+
+SLOTS = 16_384
+_SCRIPTS = frozenset({"EVAL", "EVALSHA"})
+_KEYLESS = frozenset(
+    {
+        *("ACL", "AUTH", "CLIENT", "CLUSTER", "COMMAND", "CONFIG", "DBSIZE", "ECHO", "INFO"),
+        *("LASTSAVE", "PING", "PUBSUB", "REPLICAOF", "ROLE", "SCAN", "SCRIPT", "SELECT", "TIME"),
+        "WAIT",
+    }
+)
+
+
+class NodeAddress(NamedTuple):
+    """The host and port of a cluster node."""
+
+    host: str
+    port: int
+
+
+@dataclass(frozen=True, slots=True)
+class SlotMap:
+    """The assignment of slots to servers, as one server reported it."""
+
+    owners: tuple[NodeAddress | None, ...]
+    """The primary of each slot."""
+    primaries: tuple[NodeAddress, ...]
+    replicas: tuple[NodeAddress, ...]
+
+    @classmethod
+    def read(cls, reply: Sequence[Any], *, default_host: str) -> "SlotMap":
+        """Parse `CLUSTER SLOTS`, using `default_host` for a server that has no host name."""
+        owners: list[NodeAddress | None] = [None] * SLOTS
+        primaries: dict[NodeAddress, None] = {}
+        replicas: dict[NodeAddress, None] = {}
+        for first, last, *servers in reply:
+            primary, *others = (
+                NodeAddress(host.decode() if host else default_host, port)
+                for host, port, *_ in servers
+            )
+            owners[first : last + 1] = [primary] * (last + 1 - first)
+            primaries[primary] = None
+            replicas.update(dict.fromkeys(others))
+        return cls(tuple(owners), tuple(primaries), tuple(replicas))
+
+
+def redirection(message: str, *, default_host: str) -> NodeAddress:
+    """Return the node address in a Redis Cluster redirect, such as `MOVED 3999 127.0.0.1:6381`.
+
+    ASK redirects have the same form. If the redirect omits the host, `default_host` is used.
+    """
+    host, _, port = message.split(" ")[2].rpartition(":")
+    return NodeAddress(host or default_host, int(port))
+
+
+def slot_of(command: Sequence[Any]) -> int | None:
+    """Return the slot of a command, or None if any server can run it."""
+    key = key_of(command)
+    return None if key is None else slot_of_key(key)
+
+
+def key_of(command: Sequence[Any]) -> Any | None:
+    """Return the first key of a command, or None.
+
+    A channel counts as a key, so that publisher and subscribers meet on one server.
+    """
+    name = command[0]
+    if name in _KEYLESS:
+        return None
+    if name in _SCRIPTS:
+        index = 3 if int(command[2]) else None
+    elif name == "XREAD":
+        index = command.index("STREAMS") + 1
+    else:
+        index = 1
+    return None if index is None or len(command) <= index else command[index]
+
+
+def slot_of_key(key: Any) -> int:
+    """Return the slot of a key, or of its hash tag if it has one."""
+    slot: int = key_slot(key if isinstance(key, bytes) else str(key).encode())
+    return slot
+
+
+def leaders_of(slots: Sequence[int | None]) -> list[int]:
+    """Return, for each command of a batch, the index of the command whose key selects its server.
+
+    A command with a key selects its own. A command without one follows the previous command or, at
+    the start of the batch, the first command that has a key. So `WAIT` reaches the server that was
+    written to, and a leading `TIME` reads the clock of the first key's server.
+    """
+    leader = next((index for index, slot in enumerate(slots) if slot is not None), 0)
+    leaders = []
+    for index, slot in enumerate(slots):
+        leader = leader if slot is None else index
+        leaders.append(leader)
+    return leaders

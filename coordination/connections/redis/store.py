@@ -1,0 +1,361 @@
+"""The client of one Redis store. Each command has a deadline and is never applied twice.
+
+redis-py opens the connection (address, TLS); commands then go straight through its socket and
+hiredis. This takes about 60% of the CPU time of redis-py's client, no hidden retry can apply one
+``INCR`` several times, and the deadline holds even if a reply trickles in.
+
+Cluster mode is detected right after the first call.
+"""
+
+import hashlib
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from coordination.connections import per_test_namespace
+from coordination.connections.redis.cluster import ClusterRouter, is_redirect
+from coordination.connections.redis.connection import (
+    RedisConnection,
+    RedisConnectionLost,
+    RedisSubscription,
+)
+from coordination.connections.redis.errors import (
+    READONLY,
+    RedisReplyError,
+    is_rejection,
+    translate_reply,
+)
+from coordination.connections.redis.pending_replies import PendingCommands, PendingScript
+from coordination.connections.redis.sentinel import make_pool
+from coordination.connections.redis.single_server_client import Argument, Command, RedisServer
+from coordination.connections.redis.slots import slot_of, slot_of_key
+from coordination.exceptions import CoordinationError, InvalidArgument, StoreUnavailable
+from coordination.runtime import clock
+
+__all__ = ["Argument", "Command", "RedisStore", "Script"]
+
+CONNECT_MS = 1_000
+DEADLINE_MS = 2_000
+SCAN_COUNT = 1_000
+"""The number of keys that one SCAN command examines."""
+
+
+class RedisStore:
+    """One configured Redis server or cluster. Thread-safe, and safe after a fork."""
+
+    def __init__(
+        self, alias: str, location: str, *, options: Mapping[str, object] | None = None
+    ) -> None:
+        """Parse the store's settings. No connection is opened before the first command.
+
+        Args:
+            alias: the store's name in COORDINATION, for error messages.
+            location: a ``redis://``, ``rediss://`` or ``unix://`` URL, or
+                ``redis+sentinel://HOST,HOST/SERVICE/DATABASE``.
+            options: ``connect_ms`` and ``deadline_ms``, the default timeouts; ``protocol``, 3 for
+                RESP3; and ``objects``, the redis-py options that a URL cannot hold.
+        """
+        limits: Mapping[str, Any] = options or {}
+        self.alias = alias
+        self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
+        try:
+            pool = make_pool(
+                location,
+                connect_ms=limits.get("connect_ms", CONNECT_MS),
+                protocol=limits.get("protocol", 2),
+                objects=limits.get("objects"),
+            )
+        except ValueError as error:
+            raise InvalidArgument(f"Redis store {alias!r}: {error}", store=alias) from None
+        self._server = RedisServer(alias, pool)
+        """The server that LOCATION names."""
+        self._cluster: ClusterRouter | None = None
+        self._may_be_cluster = not pool.database
+        """Whether the client has yet to detect if the server is part of a Redis Cluster.
+
+        False from the start if the URL selects a database other than 0, which a cluster does not
+        have.
+        """
+
+    @property
+    def address(self) -> str:
+        """The URL without credentials."""
+        return self._server.pool.address
+
+    @property
+    def database(self) -> int:
+        """The number of the Redis database."""
+        return self._server.pool.database
+
+    def call(self, *command: Argument, deadline_ms: int | None = None) -> Any:
+        """Send one command and return its reply: bytes, int, None or a list of these.
+
+        Raises:
+            StoreUnavailable: the command was not sent, or Redis cannot serve it now. Not applied.
+            OutcomeUnknown: the command was sent, but no complete reply arrived in time.
+            NotSupportedByStore: this Redis does not know the command.
+            RedisReplyError: any other error reply, such as WRONGTYPE. Not applied.
+        """
+        return self._single_reply(self._exchange((command,), self._until(deadline_ms)))
+
+    def pipeline(self, commands: Sequence[Command], *, deadline_ms: int | None = None) -> list[Any]:
+        """Send the commands in one round trip and return their replies.
+
+        This is not a transaction: if one command fails, the others still run. The first error is
+        raised after all replies are read. In a cluster, a command without a key goes to the same
+        server as the command before it.
+        """
+        replies = self._exchange(commands, self._until(deadline_ms))
+        for reply in replies:
+            self._single_reply([reply])
+        return replies
+
+    def call_at_key(self, key: Argument, *command: Argument, deadline_ms: int | None = None) -> Any:
+        """Like `call`, but send a command without a key to the server that holds `key`."""
+        return self.pipeline((command, ("EXISTS", key)), deadline_ms=deadline_ms)[0]
+
+    def call_all(self, *command: Argument, deadline_ms: int | None = None) -> dict[str, Any]:
+        """Like `call`, but send the command to every primary. Return the replies by address."""
+        until = self._until(deadline_ms)
+        return {
+            server.pool.address: self._single_reply(server.exchange((command,), until))
+            for server in self._servers(until)
+        }
+
+    def location_of(self, key: Argument) -> str:
+        """Return the URL of the server that holds a key. Raises like `call`."""
+        until = self._until(None)
+        self._exchange((("EXISTS", key),), until)
+        cluster = self._cluster
+        server = self._server if cluster is None else cluster.server_of(slot_of_key(key))
+        return server.pool.location
+
+    def keys(
+        self, pattern: Argument, *, of_type: str | None = None, empty_pages: bool = False
+    ) -> Iterator[list[bytes]]:
+        """Yield pages of the keys that match. This scans the whole store, and may repeat a key.
+
+        The deadline applies to each page separately. With `empty_pages`, pages without a match are
+        yielded too, so that the caller can stop a long scan. Raises like `call`.
+        """
+        type_filter = () if of_type is None else ("TYPE", of_type)
+        for server in self._servers(self._until(None)):
+            cursor = b"0"
+            while True:
+                command: Command = (
+                    "SCAN",
+                    cursor,
+                    "MATCH",
+                    pattern,
+                    "COUNT",
+                    SCAN_COUNT,
+                    *type_filter,
+                )
+                if per_test_namespace.current is not None:
+                    (command,) = per_test_namespace.current.redis_commands(self, (command,))
+                cursor, page = self._single_reply(server.exchange((command,), self._until(None)))
+                if page or empty_pages:
+                    yield page
+                if cursor == b"0":
+                    break
+
+    def begin(self, commands: Sequence[Command]) -> PendingCommands | None:
+        """Send the commands without waiting, or return None if no connection is idle.
+
+        All commands go to the server of the first command's key.
+        """
+        if per_test_namespace.current is not None:
+            commands = per_test_namespace.current.redis_commands(self, commands)
+        cluster = self._cluster
+        server = self._server if cluster is None else cluster.server_of(slot_of(commands[0]))
+        return server.begin(commands)
+
+    def blocking(self, *command: Argument, block_ms: int, deadline_ms: int | None = None) -> Any:
+        """Send a command, such as BLPOP, that may block on the server for ``block_ms``.
+
+        The deadline starts at the end of that time, so a dead server is still detected.
+        """
+        timeout_ms = self.deadline_ms if deadline_ms is None else deadline_ms
+        return self.call(*command, deadline_ms=block_ms + timeout_ms)
+
+    def script(self, source: str) -> "Script":
+        """Return a callable for a Lua script. The source is sent only if the server lacks it."""
+        return Script(self, source)
+
+    def subscribe(self, *channels: str, deadline_ms: int | None = None) -> RedisSubscription:
+        """Subscribe to channels on a dedicated connection. Raises like `call`.
+
+        A cluster forwards a published message to all servers, but PUBLISH counts only the
+        subscribers on its own server. So this subscribes on the server that would hold a key with
+        the channel's name.
+        """
+        until = self._until(deadline_ms)
+        if self._may_be_cluster or self._cluster is not None:
+            self._exchange((("EXISTS", channels[0]),), until)  # updates the slot map
+        commands = (("SUBSCRIBE", *channels),)
+        server, connection = self._send(commands, until)
+        try:
+            for _ in channels:
+                self._single_reply([connection.read(until)])
+        except RedisConnectionLost as lost:
+            connection.close()
+            # Subscribing changes nothing, so the error can say that it was not applied.
+            raise server.connection_error(lost, commands, sent=False) from lost
+        except BaseException:
+            connection.close()
+            raise
+        return RedisSubscription(connection)
+
+    def close(self) -> None:
+        """Close the idle connections. The store stays usable."""
+        self._server.pool.drop()
+        if self._cluster is not None:
+            self._cluster.drop()
+
+    def __repr__(self) -> str:
+        return f"<RedisStore {self.alias} at {self.address}>"
+
+    def _until(self, deadline_ms: int | None) -> float:
+        return clock.monotonic() + (self.deadline_ms if deadline_ms is None else deadline_ms) / 1000
+
+    def _single_reply(self, replies: Sequence[Any]) -> Any:
+        (reply,) = replies
+        if isinstance(reply, CoordinationError):
+            raise self._translate_error(reply)
+        return reply
+
+    def _translate_error(self, reply: CoordinationError) -> CoordinationError:
+        """Translate an error reply into one of Concord's errors."""
+        if not isinstance(reply, RedisReplyError):
+            return reply
+        if reply.error_code == READONLY:
+            self._server.pool.drop()  # the address may lead to the new primary next time
+        return translate_reply(reply, self.alias)
+
+    def _exchange(self, commands: Sequence[Command], until: float) -> list[Any]:
+        if per_test_namespace.current is not None:
+            commands = per_test_namespace.current.redis_commands(self, commands)
+        if self._cluster is not None:
+            return self._cluster.exchange(commands, until)
+        replies = self._server.exchange(commands, until)
+        if self._may_be_cluster or (
+            RedisReplyError in map(type, replies) and any(map(is_redirect, replies))
+        ):
+            return self._detect_cluster(commands, replies, until)
+        return replies
+
+    def _detect_cluster(
+        self, commands: Sequence[Command], replies: list[Any], until: float
+    ) -> list[Any]:
+        """Detect whether the server is part of a cluster, and resend the commands that it
+        redirected.
+
+        The slot map is loaded on the first call, while the configured server is up. If that server
+        failed first, the client would know no other server to query for its replacement.
+        """
+        try:
+            cluster = ClusterRouter(self._server, until)
+        except CoordinationError as error:
+            self._may_be_cluster = self._may_be_cluster and not is_rejection(error)
+            if replies and all(map(is_redirect, replies)):
+                raise
+            return replies
+        self._cluster, self._may_be_cluster = cluster, False
+        return cluster.complete(commands, replies, until)
+
+    def _send(
+        self, commands: Sequence[Command], until: float
+    ) -> tuple[RedisServer, RedisConnection]:
+        """Send commands without reading the replies, and return the server and connection used.
+
+        In a cluster, all commands go to the server that holds the first command's key.
+        """
+        if per_test_namespace.current is not None:
+            commands = per_test_namespace.current.redis_commands(self, commands)
+        if self._cluster is not None:
+            return self._cluster.send(slot_of(commands[0]), commands, until)
+        return self._server, self._server.send(commands, until)
+
+    def _servers(self, until: float) -> Sequence[RedisServer]:
+        """Return every primary."""
+        if self._may_be_cluster:
+            self._exchange((("PING",),), until)
+        return (self._server,) if self._cluster is None else self._cluster.primaries(until)
+
+
+class Script:
+    """A Lua script that is bound to one store."""
+
+    def __init__(self, store: RedisStore, source: str) -> None:
+        self._store = store
+        self._source = source
+        # Redis identifies scripts by SHA-1. It has no security role here.
+        self.sha = hashlib.sha1(source.encode(), usedforsecurity=False).hexdigest()
+
+    def __call__(
+        self,
+        keys: Sequence[Argument],
+        arguments: Sequence[Argument] = (),
+        *,
+        deadline_ms: int | None = None,
+    ) -> Any:
+        """Run the script. Raises like ``RedisStore.call``. One deadline covers EVALSHA and EVAL."""
+        store = self._store
+        until = store._until(deadline_ms)
+        tail = (len(keys), *keys, *arguments)
+        replies = store._exchange((("EVALSHA", self.sha, *tail),), until)
+        if _is_noscript(replies[0]):
+            replies = store._exchange((("EVAL", self._source, *tail),), until)
+        return store._single_reply(replies)
+
+    def begin(
+        self, keys: Sequence[Argument], arguments: Sequence[Argument] = (), *, deadline_ms: int
+    ) -> "PendingScript":
+        """Send the script without waiting for its reply.
+
+        Raises StoreUnavailable if it was not sent. A server that lacks the script (see `load`)
+        replies NOSCRIPT and does not run it.
+        """
+        store = self._store
+        command = ("EVALSHA", self.sha, len(keys), *keys, *arguments)
+        server, connection = store._send((command,), store._until(deadline_ms))
+        return PendingScript(server.pool, connection)
+
+    def load(self, *, deadline_ms: int | None = None) -> None:
+        """Load the script into every server in advance. Raises like `__call__`."""
+        self._store.call_all("SCRIPT", "LOAD", self._source, deadline_ms=deadline_ms)
+
+    def many(
+        self,
+        calls: Sequence[tuple[Sequence[Argument], Sequence[Argument]]],
+        *,
+        deadline_ms: int | None = None,
+    ) -> list[Any]:
+        """Run the script once for each pair of keys and arguments, all in one round trip.
+
+        This is not a transaction: the reply of a failed call is returned as a CoordinationError.
+        StoreUnavailable or OutcomeUnknown is raised only if it applies to all calls.
+        """
+        store = self._store
+        until = store._until(deadline_ms)
+        tails = [(len(keys), *keys, *arguments) for keys, arguments in calls]
+        replies = store._exchange([("EVALSHA", self.sha, *tail) for tail in tails], until)
+        not_loaded = [index for index, reply in enumerate(replies) if _is_noscript(reply)]
+        if not_loaded:
+            retries = [("EVAL", self._source, *tails[index]) for index in not_loaded]
+            try:
+                retry_replies = store._exchange(retries, until)
+            except StoreUnavailable as error:
+                if len(not_loaded) == len(calls):
+                    raise
+                retry_replies = [error] * len(not_loaded)  # the other calls did run
+            for index, reply in zip(not_loaded, retry_replies, strict=True):
+                replies[index] = reply
+        return [
+            store._translate_error(reply) if isinstance(reply, RedisReplyError) else reply
+            for reply in replies
+        ]
+
+
+def _is_noscript(reply: Any) -> bool:
+    """Return whether the server lacks the script. Nothing ran then, so it is safe to send again."""
+    return isinstance(reply, RedisReplyError) and reply.error_code == "NOSCRIPT"

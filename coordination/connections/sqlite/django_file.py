@@ -1,0 +1,199 @@
+"""Runs Concord's SQL in the project's SQLite file, on this thread's Django connection.
+
+Inside the caller's `atomic()`, a call joins that transaction. Otherwise it is its own transaction
+and waits for other writers until its deadline or Django's timeout, whichever is shorter. The
+threads of a process queue on a mutex, because SQLite's own backoff is unfair to the longest waiter.
+"""
+
+import sqlite3
+import threading
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext, suppress
+from typing import Any
+
+import django.db
+from django.db import connections
+
+from coordination import runtime
+from coordination.connections.django_db import database
+from coordination.connections.sqlite.sidecar import (
+    is_in_memory,
+    require_supported_version,
+    retry_while_busy,
+)
+from coordination.exceptions import OutcomeUnknown, StoreUnavailable
+from coordination.runtime import clock
+
+DJANGO_TIMEOUT_MS = 5_000
+"""How long Python's sqlite3 waits for other writers, unless OPTIONS has a `timeout`."""
+
+
+_write_locks: defaultdict[str, threading.Lock] = defaultdict(lambda: threading.Lock())  # noqa: PLW0108 - gevent may patch it later
+"""One mutex for each database alias, so that this process's threads write one at a time."""
+# In a forked child, a lock that another thread held would never be released.
+runtime.register(reset=_write_locks.clear)
+
+
+class DjangoFile:
+    """A database alias that is a SQLite file."""
+
+    def __init__(self, using: str, *, store: str) -> None:
+        """Store the alias, without connecting. `store` is the store's alias, for error messages."""
+        self._using = using
+        self._store = store
+
+    @property
+    def joined(self) -> bool:
+        """Whether the caller has a transaction open on this database, which calls would then
+        join.
+        """
+        return database.in_transaction(self._using)
+
+    @contextmanager
+    def transaction(self, deadline_ms: int) -> Iterator[sqlite3.Connection]:
+        """Join the caller's transaction, or run the block in a write transaction and commit it.
+
+        Raises StoreUnavailable if it was not applied, and OutcomeUnknown if that is unknown.
+        """
+        connection, joined = self._connect(), self.joined
+        raw: sqlite3.Connection = connection.connection
+        if joined:
+            with self._busy_timeout(raw, deadline_ms), self._in_callers_transaction(connection):
+                yield raw
+            return
+        with (
+            self._write_lock(deadline_ms) as left_ms,
+            self._busy_timeout(raw, left_ms) as wait_ms,
+            self._own_transaction(raw, wait_ms),
+        ):
+            yield raw
+
+    @contextmanager
+    def reading(self, deadline_ms: int) -> Iterator[sqlite3.Connection]:
+        """Yield Django's underlying sqlite3 connection for reads, without starting a transaction.
+
+        Raises StoreUnavailable.
+        """
+        connection = self._connect()
+        raw: sqlite3.Connection = connection.connection
+        # In memory, a read fails at once while another thread writes: busy_timeout does not apply.
+        needs_lock = is_in_memory(str(connection.settings_dict["NAME"])) and not raw.in_transaction
+        with (
+            self._write_lock(deadline_ms) if needs_lock else nullcontext(),
+            self._busy_timeout(raw, deadline_ms),
+        ):
+            try:
+                yield raw
+            except sqlite3.Error as error:
+                raise self._unavailable(error) from error
+
+    @contextmanager
+    def _in_callers_transaction(self, connection: Any) -> Iterator[None]:
+        # In a block that is marked for rollback, the write would be lost silently.
+        connection.validate_no_broken_transaction()
+        try:
+            yield
+        except sqlite3.Error as error:
+            # The statements before the error may have been written.
+            connection.needs_rollback = connection.in_atomic_block
+            raise self._unavailable(error) from error
+
+    def _connect(self) -> Any:
+        runtime.check_fork()
+        require_supported_version(self._store)
+        connection = connections[self._using]
+        try:
+            connection.ensure_connection()
+        except django.db.DatabaseError as error:
+            raise self._unavailable(error) from error
+        return connection
+
+    @contextmanager
+    def _write_lock(self, deadline_ms: int) -> Iterator[int]:
+        """Acquire the alias's write lock, and yield the milliseconds left until the deadline."""
+        lock, until = _write_locks[self._using], clock.monotonic() + deadline_ms / 1000
+        if not lock.acquire(timeout=deadline_ms / 1000):
+            raise self._unavailable(
+                TimeoutError("timed out waiting for other threads to finish writing")
+            )
+        try:
+            yield max(0, round((until - clock.monotonic()) * 1000))
+        finally:
+            lock.release()
+
+    @contextmanager
+    def _busy_timeout(self, raw: sqlite3.Connection, deadline_ms: int) -> Iterator[int]:
+        options = connections.settings[self._using]["OPTIONS"]
+        default_ms = int(float(options.get("timeout", DJANGO_TIMEOUT_MS / 1000)) * 1000)
+        wait_ms = min(default_ms, deadline_ms)
+        raw.execute(f"PRAGMA busy_timeout = {wait_ms}")
+        try:
+            yield wait_ms
+        finally:
+            with suppress(sqlite3.Error):
+                raw.execute(f"PRAGMA busy_timeout = {default_ms}")
+
+    @contextmanager
+    def _own_transaction(self, raw: sqlite3.Connection, wait_ms: int) -> Iterator[None]:
+        try:
+            # Not DEFERRED: a transaction that reads first can fail on its first write without
+            # waiting.
+            _execute_waiting(raw, "BEGIN IMMEDIATE", wait_ms)
+            yield
+        except BaseException as error:
+            self._roll_back(raw, error)
+            if isinstance(error, sqlite3.Error):
+                raise self._unavailable(error) from error
+            raise
+        try:
+            _execute_waiting(raw, "COMMIT", wait_ms)
+        except sqlite3.Error as error:
+            if not raw.in_transaction:
+                # SQLite ended the transaction itself. Its last page may or may not be on disk.
+                raise self._outcome_unknown(error) from error
+            self._roll_back(raw, error)
+            raise self._unavailable(error) from error
+
+    def _roll_back(self, raw: sqlite3.Connection, error: BaseException) -> None:
+        try:
+            if raw.in_transaction:
+                raw.execute("ROLLBACK")
+        except sqlite3.Error:
+            # Closing the connection discards the uncommitted writes.
+            connections[self._using].close()
+            raise self._outcome_unknown(error) from error
+
+    def _outcome_unknown(self, error: BaseException) -> OutcomeUnknown:
+        return OutcomeUnknown(
+            f"Store {self._store!r}: the outcome is unknown: {error}.",
+            store=self._store,
+            reason=str(error),
+        )
+
+    def _unavailable(self, error: Exception) -> StoreUnavailable:
+        reason = str(error)
+        if "no such table" in reason:
+            reason += f" (run `migrate --database={self._using} coordination`)"
+        return StoreUnavailable(
+            f"Store {self._store!r} in database {self._using!r}: not applied: {reason}.",
+            store=self._store,
+            reason=reason,
+        )
+
+
+def _execute_waiting(raw: sqlite3.Connection, statement: str, wait_ms: int) -> None:
+    """Run a statement that may have to wait for SQLite's file lock.
+
+    With greenlets, SQLite's own wait would also block the greenlet that holds the lock. The
+    statement is then retried for up to `wait_ms` instead.
+    """
+    if not runtime.uses_greenlets():
+        raw.execute(statement)
+        return
+    # SQLite's own wait would block all greenlets, and so the one that has to commit first.
+    raw.execute("PRAGMA busy_timeout = 0")
+    try:
+        retry_while_busy(lambda: raw.execute(statement), clock.monotonic() + wait_ms / 1000)
+    finally:
+        raw.execute(f"PRAGMA busy_timeout = {wait_ms}")

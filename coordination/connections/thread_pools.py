@@ -1,0 +1,196 @@
+"""Runs calls in Concord's thread pools, with the caller's context and, from asyncio, a deadline.
+
+`bind` and `abind` are the only way to move a call to another thread. The call sees the caller's
+context variables and tenant. Afterwards the thread holds neither, nor a pooled connection.
+"""
+
+import asyncio
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextvars import Context, copy_context
+from functools import partial
+from typing import Protocol, TypeVar
+
+from asgiref.sync import AsyncToSync, _restore_context, sync_to_async
+from django.db import connections
+
+from coordination import runtime
+from coordination.connections.django_db import tenants
+from coordination.connections.django_db.async_connection_thread import (
+    blocks_orm_thread,
+    is_in_request,
+)
+from coordination.connections.django_db.lifecycle import (
+    has_pools,
+    holds_pooled,
+    release_connections,
+)
+from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
+from coordination.runtime import timeouts
+
+GRACE_S = 0.25
+"""Extra seconds for which asyncio waits for a threaded call after the call's deadline.
+
+This lets the call report its own timeout.
+"""
+
+T = TypeVar("T")
+
+
+class StoreWithDeadline(Protocol):
+    """A store whose calls have a deadline."""
+
+    alias: str
+    deadline_ms: int
+
+
+def bind(call: Callable[[], T]) -> Callable[[], T]:
+    """Wrap `call` so that another thread can run it once, with the caller's context and tenant.
+
+    Afterwards the wrapper cleans up as Django does after a request: it returns that thread's
+    database connections to Django's pool, or closes those older than CONN_MAX_AGE. Never run the
+    wrapper in a thread that has `atomic()` open.
+    """
+    return partial(_run_bound, call, copy_context(), tenants.current())
+
+
+async def abind(call: Callable[[], T]) -> Callable[[], T]:
+    """Async version of `bind`, which also finds the tenant that middleware has selected."""
+    return partial(_run_bound, call, copy_context(), await tenants.acurrent())
+
+
+def bind_worker(serve: Callable[[], T]) -> Callable[[], T]:
+    """Like `bind`, for a long-lived thread that runs alongside the caller and other such threads.
+
+    It does not share the caller's `asgiref.local.Local` values: they include the clients of
+    Django's caches, some of which are not thread-safe. The deadlock detector also does not count it
+    as part of the caller's Celery task.
+    """
+    context = Context()
+    for variable, value in copy_context().items():
+        if variable.name not in ("asgiref.local", "coordination_tasks"):
+            context.run(variable.set, value)
+    return partial(_run_bound, serve, context, tenants.current())
+
+
+def _run_bound(call: Callable[[], T], context: Context, selected: tenants.Tenants) -> T:
+    release_connections()  # they may have passed CONN_MAX_AGE while the thread was idle
+    try:
+        if not tenants.aliases():
+            return context.run(_run_with_locals, call, context)
+        with tenants.activated(selected):
+            return context.run(_run_with_locals, call, context)
+    finally:
+        release_connections()
+
+
+def _run_with_locals(call: Callable[[], T], context: Context) -> T:
+    # asgiref hides the active language, time zone and other Locals from a thread until this call.
+    _restore_context(context)
+    return call()
+
+
+class StoreThreadPools:
+    """The thread pools that run the blocking calls of one feature, such as locks or counters.
+
+    Each store has its own pool, so that an unresponsive store cannot block calls to other stores.
+    """
+
+    def __init__(self, primitive: str, *, max_workers: int, needs_tenant: bool = False) -> None:
+        """Store the configuration. Threads are created on first use.
+
+        Args:
+            primitive: used in the threads' names.
+            max_workers: how many calls to one store run at once.
+            needs_tenant: whether the calls run the project's code. Only then does `run` wait for
+                the ORM's thread to find the tenant.
+        """
+        self._needs_tenant = needs_tenant
+        self._primitive = primitive
+        self._max_workers = max_workers
+        self._executors: dict[str, ThreadPoolExecutor] = {}
+        runtime.register(after_fork=self._drop_executors, pause=self._shut_down)
+
+    async def run(self, call: Callable[[], T], *, store: StoreWithDeadline, calls: int = 1) -> T:
+        """Await `call()` in a thread. Its time limit is the store's deadline multiplied by `calls`.
+
+        Raises StoreUnavailable if no thread became free in time, OutcomeUnknown if the call did not
+        finish, and any error of the call itself.
+        """
+        bound = await abind(call) if self._needs_tenant else bind(call)
+        future = self.executor(store.alias).submit(bound)
+        try:
+            async with timeouts.timeout(calls * store.deadline_ms / 1000 + GRACE_S):
+                return await asyncio.wrap_future(future)
+        except TimeoutError as error:
+            if future.cancelled():
+                raise StoreUnavailable(
+                    f"Store {store.alias!r}: all {self._max_workers} threads are busy with other "
+                    "calls, and none became free in time.",
+                    store=store.alias,
+                ) from error
+            if future.done():
+                raise  # the call itself raised TimeoutError
+            raise OutcomeUnknown(
+                f"Store {store.alias!r} did not answer in time.", store=store.alias
+            ) from error
+
+    def submit(self, call: Callable[[], T], *, store: StoreWithDeadline) -> "Future[T]":
+        """Run `call` in a thread, without waiting for it."""
+        return self.executor(store.alias).submit(bind(call))
+
+    def _drop_executors(self) -> None:
+        self._executors.clear()
+
+    def _shut_down(self) -> None:
+        while self._executors:
+            runtime.start_thread(self._executors.popitem()[1].shutdown, "concord-shutdown")
+
+    def executor(self, alias: str) -> ThreadPoolExecutor:
+        """Return this process's thread pool for a store."""
+        runtime.check_fork()
+        if alias not in self._executors:
+            name = f"concord-{self._primitive}-{alias}"
+            # Two event loops in different threads can get here at the same time.
+            self._executors.setdefault(
+                alias, ThreadPoolExecutor(self._max_workers, thread_name_prefix=name)
+            )
+        return self._executors[alias]
+
+
+def has_sync_caller() -> bool:
+    """Return whether sync code is waiting for this coroutine through `async_to_sync`.
+
+    That code may have `atomic()` open, and `sync_to_async` then runs calls in its thread and
+    transaction.
+    """
+    return getattr(AsyncToSync.executors, "current", None) is not None
+
+
+async def orm_thread_holds_pooled_connection() -> bool:
+    """Return whether the request's ORM thread holds an idle connection from Django's pool.
+
+    A call that needs the database should then run in that thread. If each request kept one
+    connection and waited for another, a few concurrent requests would exhaust the pool and
+    deadlock.
+    """
+    if not has_pools() or blocks_orm_thread() or not (has_sync_caller() or is_in_request()):
+        return False
+    try:
+        return await sync_to_async(_holds_idle_pooled_connection)()
+    except RuntimeError:  # the task has outlived its request and that request's thread
+        return False
+
+
+def _holds_idle_pooled_connection() -> bool:
+    own = connections.all(initialized_only=True)
+    return any(map(holds_pooled, own)) and not any(each.in_atomic_block for each in own)
+
+
+def require_no_event_loop(operation: str, instead: str) -> None:
+    """Raise InvalidArgument inside a running event loop, which a blocking call would stall."""
+    # Not `get_running_loop`: without a loop, its exception costs more than this whole function.
+    if asyncio._get_running_loop() is not None:
+        raise InvalidArgument(
+            f"{operation} would block the running event loop. In async code, use {instead} instead."
+        )

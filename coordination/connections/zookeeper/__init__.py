@@ -1,0 +1,1 @@
+"""Concord's ZooKeeper client, built on kazoo. Start at `store`."""

@@ -1,0 +1,55 @@
+"""Moves ZooKeeper requests into a test's namespace: `/concord` becomes `/concord-test-…`."""
+
+import re
+from dataclasses import dataclass, replace
+from typing import Any, NamedTuple
+
+from coordination.connections.zookeeper.requests import (
+    GetChildren,
+    GetData,
+    Multi,
+    Request,
+    WatchCallback,
+    WatchEvent,
+)
+
+_SUFFIX = re.compile(r"(?<=/concord)-test-[0-9a-f]{16}")
+
+
+class _RestoredEvent(NamedTuple):
+    path: str | None
+
+
+@dataclass(frozen=True)
+class _RestoringWatch:
+    """Wraps a watch callback, and removes the test namespace from the paths of its events.
+
+    Two wrappers of the same callback are equal, so kazoo registers them only once.
+    """
+
+    watch: WatchCallback
+
+    def __call__(self, event: WatchEvent) -> None:
+        self.watch(_RestoredEvent(restored(event.path)))
+
+
+def namespaced(request: Request, *, root: str, name: str) -> Request:
+    """Return the request with its paths in the namespace `name`."""
+    top = f"{root}/concord"
+
+    def moved(path: str) -> str:
+        # Paxos acceptors are set up once by an operator, so their nodes are not moved.
+        if f"{path}/".startswith(f"{top}/") and not path.startswith(f"{top}/consensus"):
+            return f"{top}-{name}{path.removeprefix(top)}"
+        return path
+
+    if isinstance(request, Multi):
+        return Multi([replace(step, path=moved(step.path)) for step in request.steps])
+    if isinstance(request, GetData | GetChildren) and request.watch is not None:
+        request = replace(request, watch=_RestoringWatch(request.watch))
+    return replace(request, path=moved(request.path))
+
+
+def restored(result: Any) -> Any:
+    """Remove the test namespace from a result that is a path. Return other results unchanged."""
+    return _SUFFIX.sub("", result, count=1) if isinstance(result, str) else result

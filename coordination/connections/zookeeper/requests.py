@@ -1,0 +1,263 @@
+"""The requests that Concord sends to ZooKeeper, and their wire encoding.
+
+kazoo supports neither container nodes, which the server removes once they are empty, nor the reply
+to creating one inside a transaction. So this module encodes and decodes `Multi` itself.
+"""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, NamedTuple, Protocol
+
+from kazoo.exceptions import EXCEPTIONS, NoAuthError, RolledBackError, SystemZookeeperError
+from kazoo.protocol import serialization as wire
+from kazoo.security import OPEN_ACL_UNSAFE
+
+from coordination.connections.zookeeper.errors import CONNECTION_ERRORS, translate_error
+
+_EPHEMERAL, _SEQUENCE, _CONTAINER = 1, 2, 4
+_CREATE, _DELETE, _SET, _CHECK, _CREATE_2, _CREATE_CONTAINER, _ERROR = 1, 2, 5, 13, 15, 19, -1
+
+
+class WatchEvent(Protocol):
+    """The event that a watch receives."""
+
+    @property
+    def path(self) -> str | None:
+        """The node's path, or None if the connection was lost."""
+
+
+WatchCallback = Callable[[WatchEvent], None]
+"""A ZooKeeper watch callback, called once when the node changes or the connection is lost.
+
+It runs in a kazoo thread. Callbacks that compare equal are registered only once for each node, so
+repeated reads do not leak watches.
+"""
+
+
+class Stat(NamedTuple):
+    """A node's metadata. Times are milliseconds on the leader's clock."""
+
+    czxid: int
+    mzxid: int
+    ctime_ms: int
+    mtime_ms: int
+    version: int
+    cversion: int
+    aversion: int
+    owner: int
+    """The id of the session that owns an ephemeral node."""
+    length: int
+    children: int
+    pzxid: int
+    """The zxid of the last change to the node's children."""
+
+
+@dataclass(frozen=True, slots=True)
+class GetData:
+    """Read a node's data and Stat. The watch fires when the node changes or is deleted."""
+
+    path: str
+    watch: WatchCallback | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class GetChildren:
+    """Read a node's children and Stat. The watch fires when they change or the node is deleted.
+
+    An ephemeral node has no children, so this watches it for deletion only.
+    """
+
+    path: str
+    watch: WatchCallback | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Exists:
+    """Check whether a node exists, even one that the client may not read."""
+
+    path: str
+
+
+@dataclass(frozen=True, slots=True)
+class Sync:
+    """Make the server catch up with its leader before it serves the next read."""
+
+    path: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Create:
+    """A `Multi` operation that creates a node. It returns the path, or a container's Stat."""
+
+    path: str
+    data: bytes = b""
+    ephemeral: bool = False
+    sequence: bool = False
+    """Whether the server appends the parent's next sequence number to the path."""
+    container: bool = False
+    """Whether the server removes the node some time after its last child is deleted."""
+
+
+@dataclass(frozen=True, slots=True)
+class Delete:
+    """A `Multi` operation that deletes a node if it has the given version. -1 matches any."""
+
+    path: str
+    version: int = -1
+
+
+@dataclass(frozen=True, slots=True)
+class SetData:
+    """A `Multi` operation that writes a node if it has the given version. It returns the new
+    Stat.
+    """
+
+    path: str
+    data: bytes
+    version: int = -1
+
+
+@dataclass(frozen=True, slots=True)
+class CheckVersion:
+    """A `Multi` operation that fails the transaction unless the node has the given version."""
+
+    path: str
+    version: int
+
+
+Step = Create | Delete | SetData | CheckVersion
+
+
+@dataclass(frozen=True, slots=True)
+class Multi:
+    """A ZooKeeper transaction: operations that are applied atomically. The reply lists their
+    results.
+    """
+
+    steps: Sequence[Step]
+
+
+Request = GetData | GetChildren | Exists | Sync | Multi
+
+
+class _MultiRequest:
+    """A `Multi` in the form that kazoo's connection serializes and deserializes."""
+
+    type = wire.Transaction.type
+
+    def __init__(self, steps: Sequence[Step]) -> None:
+        self._steps = steps
+
+    def serialize(self) -> bytearray:
+        out = bytearray()
+        for step in self._steps:
+            code, body = _encode_step(step)
+            out += wire.MultiHeader(code, False, -1).serialize() + body.serialize()
+        out += wire.MultiHeader(-1, True, -1).serialize()
+        return out
+
+    @classmethod
+    def deserialize(cls, data: bytes, offset: int) -> list[Any]:
+        results: list[Any] = []
+        while True:
+            header, offset = wire.MultiHeader.deserialize(data, offset)
+            if header.done:
+                return results
+            result, offset = _decode_result(header.type, data, offset)
+            results.append(result)
+
+
+def _encode_step(step: Step) -> tuple[int, Any]:
+    match step:
+        case Create():
+            flags = (
+                (_EPHEMERAL if step.ephemeral else 0)
+                | (_SEQUENCE if step.sequence else 0)
+                | (_CONTAINER if step.container else 0)
+            )
+            code = _CREATE_CONTAINER if step.container else _CREATE
+            return code, wire.Create(step.path, step.data, OPEN_ACL_UNSAFE, flags)
+        case Delete():
+            return _DELETE, wire.Delete(step.path, step.version)
+        case SetData():
+            return _SET, wire.SetData(step.path, step.data, step.version)
+        case CheckVersion():
+            return _CHECK, wire.CheckVersion(step.path, step.version)
+
+
+def _decode_result(code: int, data: bytes, offset: int) -> tuple[Any, int]:
+    result: Any = True
+    if code in (_CREATE, _CREATE_2, _CREATE_CONTAINER):
+        result, offset = wire.read_string(data, offset)
+    if code in (_SET, _CREATE_2, _CREATE_CONTAINER):
+        result = Stat._make(wire.stat_struct.unpack_from(data, offset))
+        offset += wire.stat_struct.size
+    if code == _ERROR:
+        (error,) = wire.int_struct.unpack_from(data, offset)
+        result = EXCEPTIONS.get(error, SystemZookeeperError)()
+        offset += wire.int_struct.size
+    return result, offset
+
+
+def encode_request(request: Request) -> Any:
+    """Return the kazoo object for a request."""
+    match request:
+        case GetData():
+            return wire.GetData(request.path, request.watch)
+        case GetChildren():
+            return wire.GetChildren2(request.path, request.watch)
+        case Exists():
+            return wire.Exists(request.path, None)
+        case Sync():
+            return wire.Sync(request.path)
+        case Multi():
+            return _MultiRequest(request.steps)
+
+
+def decode_reply(request: Request, raw: Any, *, store: str) -> Any:
+    """Decode a reply: a pair of data or names and the Stat, a bool, or the results of a `Multi`.
+
+    An error, including that of one step, is translated and returned. Raises one of
+    CONNECTION_ERRORS if a `Multi` failed because its session ended.
+    """
+    if isinstance(request, Multi):
+        return _multi_reply(request.steps, raw, store=store)
+    if isinstance(request, Exists) and isinstance(raw, NoAuthError):
+        return True  # only a node that exists has an ACL
+    if isinstance(raw, Exception):
+        return translate_error(raw, store=store, path=request.path)
+    if isinstance(request, GetData | GetChildren):
+        return raw[0], Stat._make(raw[1])
+    return raw is not None if isinstance(request, Exists) else raw
+
+
+def _multi_reply(steps: Sequence[Step], raw: Any, *, store: str) -> Any:
+    if isinstance(raw, Exception):
+        return translate_error(raw, store=store, path=steps[0].path)
+    failed = [index for index, result in enumerate(raw) if isinstance(result, Exception)]
+    if not failed:
+        return raw
+    # The steps before the failed one report RolledBack, and those after it RuntimeInconsistency.
+    index = next((at for at in failed if not isinstance(raw[at], RolledBackError)), failed[0])
+    if isinstance(raw[index], CONNECTION_ERRORS):
+        raise raw[index]
+    return translate_error(raw[index], store=store, path=steps[index].path, index=index)
+
+
+def create_missing(paths: Sequence[str], execute: Callable[..., list[Any]]) -> None:
+    """Create each node in `paths` that does not exist yet. `paths` must list parents first.
+
+    Existence is checked first because ZooKeeper checks the parent's ACL before it looks for the
+    node. If the project may write only below its own root, an attempt to create an existing
+    ancestor would be denied.
+    """
+    existing = execute(*map(Exists, paths))
+    missing = [path for path, exists in zip(paths, existing, strict=True) if not exists]
+    if missing:
+        execute(*(Multi((Create(path=path),)) for path in missing))
+
+
+def with_ancestors(path: str) -> list[str]:
+    """Return the paths from the topmost ancestor down to `path` itself."""
+    parts = path.split("/")[1:]
+    return ["/" + "/".join(parts[: depth + 1]) for depth in range(len(parts))]

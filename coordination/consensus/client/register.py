@@ -1,0 +1,41 @@
+"""A write-once register: a named value that the first writer decides for good."""
+
+from coordination.consensus.core.types import Register
+from coordination.consensus.stores.backends import registers_of
+from coordination.kernel.durations import Seconds, to_ms
+
+
+class WriteOnce:
+    """A write-once register. It is thread-safe.
+
+    Each method can raise RegisterForgotten, or, within `deadline` seconds, StoreUnavailable (not
+    applied) or OutcomeUnknown.
+    """
+
+    def __init__(self, register: Register, *, using: str, deadline: Seconds | None = None) -> None:
+        self.name = register.name
+        self.using = using
+        self._register = register
+        self._registers = registers_of(using)
+        self._deadline_ms = (
+            None if deadline is None else to_ms(deadline, what="deadline", zero=True)
+        )
+
+    def decide(self, value: str) -> str:
+        """Propose `value` and return the register's permanent value, which may be an earlier one.
+
+        After OutcomeUnknown, `value` may still be written later. Calling `read`, or `decide` with
+        any value, settles the outcome.
+        """
+        return self._registers.decide(self._register, value, deadline_ms=self._deadline_ms)
+
+    def read(self) -> str | None:
+        """Return the register's value, or None if it is empty.
+
+        With a Paxos quorum, a read may also write: if it finds a value that an interrupted write
+        left on only some acceptors, it first completes that write.
+        """
+        return self._registers.read(self._register, deadline_ms=self._deadline_ms)
+
+    def __repr__(self) -> str:
+        return f"<WriteOnce {self.name} using {self.using}>"

@@ -1,0 +1,1 @@
+"""The Paxos algorithm as pure functions and data: no I/O, clock or randomness."""

@@ -1,0 +1,1 @@
+"""Registers that a quorum of acceptors decides with Paxos."""

@@ -1,0 +1,241 @@
+"""Send a request to all acceptors at once, and yield their responses as they arrive.
+
+If a connection is idle, the calling thread sends the request itself and waits for all acceptors in
+one poll, because a handoff to other threads takes longer than the acceptors do. Anything that may
+need several steps, such as connecting, runs in a worker thread.
+"""
+
+import queue
+import select
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from types import TracebackType
+from typing import Generic, Self, TypeVar
+
+from coordination.connections.thread_pools import StoreThreadPools
+from coordination.consensus.core.types import AcceptorReply
+from coordination.consensus.stores.paxos.wakeup_socket import WakeupSocket
+from coordination.consensus.stores.protocol import Acceptor, PendingAcceptorRequest
+from coordination.exceptions import CoordinationError, StoreUnavailable
+from coordination.runtime import clock
+
+MAX_CONCURRENT_CALLS = 32
+"""The maximum number of threads that call one acceptor from this process.
+
+The limit is per acceptor, so a frozen acceptor blocks only its own threads.
+"""
+
+T = TypeVar("T")
+AcceptorCall = Callable[[Acceptor, int], T]
+StartRequest = Callable[[Acceptor, Callable[[], None]], PendingAcceptorRequest | None]
+_threads = StoreThreadPools("consensus", max_workers=MAX_CONCURRENT_CALLS)
+
+
+@dataclass(frozen=True, slots=True)
+class AcceptorResponse(Generic[T]):
+    """One acceptor's result or error."""
+
+    alias: str
+    result: T | CoordinationError
+
+
+class Broadcast(Generic[T]):
+    """Runs `call(acceptor, deadline_ms)` for each acceptor in a thread, and yields the responses.
+
+    If the caller stops iterating, the remaining calls continue and their responses are dropped.
+    """
+
+    def __init__(
+        self, acceptors: Sequence[Acceptor], call: AcceptorCall[T], *, until: float
+    ) -> None:
+        self.until = until
+        """The monotonic time, in seconds, at which to stop waiting. The caller may lower it."""
+        self._call = call
+        self._responses: queue.SimpleQueue[AcceptorResponse[T]] = queue.SimpleQueue()
+        self._wakeup = WakeupSocket()
+        self._in_threads = 0
+        self._send_all(acceptors)
+
+    def _send_all(self, acceptors: Sequence[Acceptor]) -> None:
+        for acceptor in acceptors:
+            self._run_in_thread(acceptor)
+
+    def _run_in_thread(self, acceptor: Acceptor) -> None:
+        """Run the call in a worker thread."""
+        self._in_threads += 1
+        responses, notify = self._responses, self._wakeup.notify
+        job = partial(_call_and_report, responses, notify, acceptor, self._call, self.until)
+        _threads.submit(job, store=_ThreadPoolKey(acceptor.alias))
+
+    def __iter__(self) -> Iterator[AcceptorResponse[T]]:
+        while self._in_threads:
+            try:
+                response = self._responses.get(timeout=max(0.0, self.until - clock.monotonic()))
+            except queue.Empty:
+                return
+            self._in_threads -= 1
+            yield response
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        self._wakeup.close()
+
+
+class InlineBroadcast(Broadcast[list[AcceptorReply]]):
+    """Sends a request to all acceptors, from the calling thread whenever that does not block.
+
+    The `begin` callback tries the non-blocking send. An acceptor for which that is not possible is
+    called in a worker thread. Use the broadcast as a context manager: on exit, it stops waiting for
+    pending replies and hands their connections back to the pools.
+    """
+
+    def __init__(
+        self,
+        acceptors: Sequence[Acceptor],
+        call: AcceptorCall[list[AcceptorReply]],
+        *,
+        begin: StartRequest,
+        is_behind: Callable[[list[AcceptorReply]], bool],
+        until: float,
+    ) -> None:
+        """Start the broadcast.
+
+        If `is_behind` finds that an acceptor has an outdated quorum membership, `call` is run for
+        that acceptor in a thread.
+        """
+        self._begin = begin
+        self._is_behind = is_behind
+        self._pending: dict[str, tuple[Acceptor, PendingAcceptorRequest]] = {}
+        try:
+            super().__init__(acceptors, call, until=until)
+        except BaseException:
+            # A signal handler can raise between the first request and the last.
+            self._abandon_all()
+            raise
+
+    def _send_all(self, acceptors: Sequence[Acceptor]) -> None:
+        for acceptor in acceptors:
+            pending = self._begin(acceptor, self._wakeup.notify)
+            if pending is None:
+                self._run_in_thread(acceptor)
+            else:
+                self._pending[acceptor.alias] = (acceptor, pending)
+
+    def __iter__(self) -> Iterator[AcceptorResponse[list[AcceptorReply]]]:
+        while self._pending or self._in_threads:
+            is_late = self.until <= clock.monotonic()
+            ready = self._wait()
+            for alias, (acceptor, pending) in list(self._pending.items()):
+                if pending.fileno() in ready and pending.advance():
+                    del self._pending[alias]
+                    yield from self._collect(acceptor, pending)
+            while self._in_threads:
+                try:
+                    response = self._responses.get_nowait()
+                except queue.Empty:
+                    break
+                self._in_threads -= 1
+                yield response
+            if not ready and is_late:
+                return
+
+    def _wait(self) -> set[int]:
+        """Wait until a socket is ready, another thread notifies this one, or the deadline passes.
+
+        Return the ready file descriptors. The set includes -1 if another thread sent a
+        notification.
+        """
+        poll = select.poll()
+        wakeup_fd = -1
+        if self._in_threads or any(each.fileno() < 0 for _, each in self._pending.values()):
+            wakeup_fd = self._wakeup.fileno()
+            poll.register(wakeup_fd, select.POLLIN)
+        for _, pending in self._pending.values():
+            if (fd := pending.fileno()) >= 0:
+                events = select.POLLIN | (select.POLLOUT if pending.has_unsent_data else 0)
+                poll.register(fd, events)
+        left_ms = max(0.0, self.until - clock.monotonic()) * 1000
+        ready = {fd for fd, _ in poll.poll(left_ms)}
+        if wakeup_fd in ready:
+            ready.add(-1)
+            self._wakeup.clear()
+        return ready
+
+    def _collect(
+        self, acceptor: Acceptor, pending: PendingAcceptorRequest
+    ) -> Iterator[AcceptorResponse[list[AcceptorReply]]]:
+        try:
+            replies = pending.replies()
+        except CoordinationError as error:
+            yield AcceptorResponse(acceptor.alias, error)
+            return
+        if replies is None or self._is_behind(replies):
+            self._run_in_thread(acceptor)
+        else:
+            yield AcceptorResponse(acceptor.alias, replies)
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        super().__exit__(kind, error, trace)
+        self._abandon_all()
+
+    def _abandon_all(self) -> None:
+        for _, pending in self._pending.values():
+            pending.abandon()
+        self._pending.clear()
+
+
+def _call_and_report(
+    responses: "queue.SimpleQueue[AcceptorResponse[T]]",
+    notify: Callable[[], None],
+    acceptor: Acceptor,
+    call: Callable[[Acceptor, int], T],
+    until: float,
+) -> None:
+    left_ms = int((until - clock.monotonic()) * 1000)
+    result: T | CoordinationError
+    try:
+        if left_ms <= 0:
+            # The call was queued behind calls to a frozen server, and its caller has stopped
+            # waiting.
+            raise StoreUnavailable(
+                f"Acceptor {acceptor.alias!r}: the deadline passed before the request could be "
+                "sent.",
+                store=acceptor.alias,
+            )
+        result = call(acceptor, left_ms)
+    except CoordinationError as error:
+        result = error
+    except Exception as error:  # noqa: BLE001  the caller would otherwise wait for a response
+        result = CoordinationError(f"Acceptor {acceptor.alias!r}: {error!r}", store=acceptor.alias)
+        result.__cause__ = error
+        result.applied = None
+    responses.put(AcceptorResponse(acceptor.alias, result))
+    notify()
+
+
+@dataclass(slots=True)
+class _ThreadPoolKey:
+    """Identifies an acceptor's thread pool."""
+
+    alias: str
+    deadline_ms: int = 0
+
+
+def format_errors(errors: Mapping[str, str]) -> str:
+    """Format the reason why each acceptor could not vote."""
+    return (
+        "; ".join(f"{alias}: {reason}" for alias, reason in sorted(errors.items())) or "no response"
+    )

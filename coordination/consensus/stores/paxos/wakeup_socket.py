@@ -1,0 +1,51 @@
+"""A socket pair that lets other threads wake a thread that is blocked in poll()."""
+
+import contextlib
+import socket
+import threading
+
+
+class WakeupSocket:
+    """Any thread can call `notify` to make the socket readable. The sockets are created lazily."""
+
+    def __init__(self) -> None:
+        self._mutex = threading.Lock()
+        self._pair: tuple[socket.socket, socket.socket] | None = None
+        self._notified = False
+        self._closed = False
+
+    def notify(self) -> None:
+        """Wake the polling thread, now or at its next poll. Does nothing after `close`."""
+        with self._mutex:
+            if self._notified or self._closed:
+                return
+            self._notified = True
+            if self._pair is not None:
+                self._pair[1].send(b"!")
+
+    def fileno(self) -> int:
+        """Return the file descriptor to poll for reading."""
+        with self._mutex:
+            if self._pair is None:
+                self._pair = socket.socketpair()
+                if self._notified:
+                    self._pair[1].send(b"!")
+            return self._pair[0].fileno()
+
+    def clear(self) -> None:
+        """Reset the notification.
+
+        Call this before checking for new responses, so none is missed.
+        """
+        with self._mutex:
+            if self._notified and self._pair is not None:
+                self._pair[0].recv(1)
+            self._notified = False
+
+    def close(self) -> None:
+        """Close the sockets."""
+        with self._mutex:
+            self._closed = True
+            for each in self._pair or ():
+                with contextlib.suppress(OSError):
+                    each.close()

@@ -1,0 +1,1 @@
+"""PostgreSQL as a register store of its own, and as one Paxos acceptor."""

@@ -1,0 +1,112 @@
+"""Registers in one PostgreSQL database. Each is a row, and the first insert to commit wins.
+
+Calls use their own connection, so that a rollback of the caller's transaction cannot undo a
+decision.
+"""
+
+import json
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from coordination.connections.postgresql.pool import (
+    CONNECT_MS,
+    DEADLINE_MS,
+    PostgreSQLPool,
+    Row,
+    Value,
+)
+from coordination.consensus.core.results import Chosen, RegisterResult, Unchosen, Unknown
+from coordination.consensus.core.types import Forgotten, Register, forgotten_error, validate_value
+from coordination.exceptions import OutcomeUnknown, StoreUnavailable
+from coordination.kernel.settings.values import StoreSettings
+from coordination.runtime.retry import retry_if_unknown
+
+READ = "SELECT * FROM concord_register_read($1, $2)"
+DECIDE = "SELECT * FROM concord_register_decide($1, $2, $3)"
+MANY = "SELECT * FROM concord_register_many($1)"
+FORGET = "SELECT concord_register_forget($1)"
+
+
+class PostgresRegisters:
+    """A PostgreSQL database that implements the `RegisterStore` protocol."""
+
+    def __init__(self, settings: StoreSettings) -> None:
+        limits: Mapping[str, Any] = settings.options
+        self.alias = settings.alias
+        self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
+        self._pool = PostgreSQLPool(
+            settings.using, store=self.alias, connect_ms=limits.get("connect_ms", CONNECT_MS)
+        )
+
+    def decide(self, register: Register, value: str, *, deadline_ms: int | None = None) -> str:
+        """Write `value` if the register is empty, and return the register's permanent value.
+
+        If the database's reply is lost, the statement is retried, which is safe.
+        """
+        proposed_value = validate_value(value, register=register)
+        chosen = self._query(DECIDE, register, proposed_value, deadline_ms=deadline_ms)
+        assert chosen is not None
+        return chosen
+
+    def read(self, register: Register, *, deadline_ms: int | None = None) -> str | None:
+        """Return the register's value, or None."""
+        return self._query(READ, register, deadline_ms=deadline_ms)
+
+    def decide_many(
+        self, proposals: Mapping[Register, str | None], *, deadline_ms: int | None = None
+    ) -> dict[Register, RegisterResult]:
+        """Propose a value for each register, or read the register if its value is None.
+
+        All registers are handled in one database transaction, in key order to avoid deadlocks.
+        """
+        for register, proposed_value in proposals.items():
+            if proposed_value is not None:
+                validate_value(proposed_value, register=register)
+        ordered = sorted(proposals, key=lambda each: (each.period, each.key))
+        payload = json.dumps([[each.period, each.key, proposals[each]] for each in ordered])
+        limit = self.deadline_ms if deadline_ms is None else deadline_ms
+        try:
+            rows = retry_if_unknown(
+                lambda left_ms: self._pool.run(MANY, (payload,), deadline_ms=left_ms),
+                deadline_ms=limit,
+            )
+        except (StoreUnavailable, OutcomeUnknown) as error:
+            return {
+                each: Unknown(str(error), error.applied is None and proposals[each] is not None)
+                for each in ordered
+            }
+        return {each: _parse_result(row) for each, row in zip(ordered, rows, strict=True)}
+
+    def peek_many(
+        self, registers: Sequence[Register], *, deadline_ms: int | None = None
+    ) -> dict[Register, RegisterResult]:
+        """Read each register without writing.
+
+        Unlike a Paxos quorum, this store never has a partly written value, so this is an ordinary
+        read.
+        """
+        return self.decide_many(dict.fromkeys(registers), deadline_ms=deadline_ms)
+
+    def forget_before(self, period: int, *, deadline_ms: int | None = None) -> None:
+        """Delete the registers of retention periods below `period`, and reject calls on them."""
+        limit = self.deadline_ms if deadline_ms is None else deadline_ms
+        self._pool.run(FORGET, (period,), deadline_ms=limit)
+
+    def _query(
+        self, sql: str, register: Register, *more: str, deadline_ms: int | None
+    ) -> str | None:
+        params: tuple[Value, ...] = (register.period, register.key, *more)
+        limit = self.deadline_ms if deadline_ms is None else deadline_ms
+        ((floor, value),) = retry_if_unknown(
+            lambda left_ms: self._pool.run(sql, params, deadline_ms=left_ms), deadline_ms=limit
+        )
+        if floor is not None:
+            raise forgotten_error(int(floor), register, store=self.alias)
+        return value
+
+
+def _parse_result(row: Row) -> RegisterResult:
+    floor, value = row
+    if floor is not None:
+        return Forgotten(int(floor))
+    return Unchosen() if value is None else Chosen(value)

@@ -1,0 +1,66 @@
+"""The PostgreSQL tables for standalone registers and for an acceptor's state.
+
+Only the SQL functions of migration 0014 write to these tables.
+"""
+
+from django.db import models
+
+
+class RegisterRow(models.Model):
+    """A write-once register that is stored in this database alone."""
+
+    pk = models.CompositePrimaryKey("period", "key")
+    period = models.IntegerField()
+    key = models.TextField(db_collation="C")
+    value = models.TextField()
+
+    class Meta:
+        db_table = "concord_register"
+
+    def __str__(self) -> str:
+        return f"{self.period} {self.key} = {self.value}"
+
+
+class AcceptorCell(models.Model):
+    """What this database, as a Paxos acceptor, has promised and accepted for one register."""
+
+    pk = models.CompositePrimaryKey("period", "key")
+    period = models.IntegerField()
+    key = models.TextField(db_collation="C")
+    promised = models.TextField(db_collation="C")
+    """A ballot number. The C collation makes the strings sort in ballot order."""
+    ballot = models.TextField(null=True, db_collation="C")
+    value = models.TextField(null=True)
+
+    class Meta:
+        db_table = "concord_acceptor_cell"
+
+    def __str__(self) -> str:
+        return f"{self.period} {self.key}: {self.ballot} {self.value}, promised {self.promised}"
+
+
+class ConsensusSeat(models.Model):
+    """This database's consensus metadata: its id, quorum membership and oldest retention period.
+
+    There is one row for each role: `acceptor`, or standalone `registers`.
+    """
+
+    role = models.TextField(primary_key=True)
+    incarnation = models.TextField()
+    host = models.TextField()
+    """The PostgreSQL cluster's id and WAL timeline, as recorded when the acceptor was initialized.
+
+    The server reports different ones after a standby is promoted or a backup is restored.
+    """
+    version = models.IntegerField()
+    view = models.TextField()
+    floor = models.IntegerField()
+    """The oldest retention period still kept. Registers of lower periods are deleted, and requests
+    for them are rejected.
+    """
+
+    class Meta:
+        db_table = "concord_consensus_seat"
+
+    def __str__(self) -> str:
+        return f"{self.role} {self.incarnation} v{self.version}"

@@ -1,0 +1,1 @@
+"""ZooKeeper as a register store of its own, and as one Paxos acceptor. Needs kazoo."""

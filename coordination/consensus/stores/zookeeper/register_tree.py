@@ -1,0 +1,72 @@
+"""The layout of register nodes in ZooKeeper, and bulk operations on them."""
+
+import zlib
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from coordination.connections.zookeeper.errors import ZooKeeperRefused
+from coordination.connections.zookeeper.paths import quote_node_name, unquote_node_name
+from coordination.connections.zookeeper.requests import (
+    Delete,
+    GetChildren,
+    Multi,
+    Request,
+    create_missing,
+    with_ancestors,
+)
+from coordination.consensus.core.types import Register
+
+SHARDS = 64
+"""The number of parent nodes over which one retention period's registers are spread, because
+ZooKeeper limits a list of children to about one megabyte.
+"""
+BATCH = 100
+
+SendRequests = Callable[..., list[Any]]
+
+
+class RegisterTree:
+    """The register nodes below one root: ``<top>/<period>/<shard>/<key>``."""
+
+    def __init__(self, top: str) -> None:
+        self.top = top
+
+    def path(self, register: Register) -> str:
+        """Return the path of a register's node."""
+        shard = zlib.crc32(register.key.encode()) % SHARDS
+        return f"{self.top}/{register.period}/{shard}/{quote_node_name(register.key)}"
+
+    def periods(self, send: SendRequests) -> list[int]:
+        """Return the numbers of the retention periods that have nodes."""
+        return sorted(int(name) for name in children(self.top, send) if name.isdigit())
+
+    def keys(self, send: SendRequests) -> Iterator[tuple[int, str]]:
+        """Yield the retention period and key of each register node."""
+        for period in self.periods(send):
+            for shard in children(f"{self.top}/{period}", send):
+                for name in children(f"{self.top}/{period}/{shard}", send):
+                    yield period, unquote_node_name(name)
+
+    def remove(self, period: int, send: SendRequests) -> None:
+        """Delete all nodes of one retention period."""
+        period_path = f"{self.top}/{period}"
+        for shard in children(period_path, send):
+            shard_path = f"{period_path}/{shard}"
+            names = children(shard_path, send)
+            for start in range(0, len(names), BATCH):
+                batch = names[start : start + BATCH]
+                send(*[Multi((Delete(f"{shard_path}/{name}"),)) for name in batch])
+            send(Multi((Delete(shard_path),)))
+        send(Multi((Delete(period_path),)))
+
+
+def make_parents(path: str, send: SendRequests) -> None:
+    """Create the missing ancestors of a node."""
+    create_missing(with_ancestors(path)[:-1], send)
+
+
+def children(path: str, send: SendRequests) -> list[str]:
+    """Return the names of a node's children, or an empty list if the node does not exist."""
+    request: Request = GetChildren(path)
+    (response,) = send(request)
+    return [] if isinstance(response, ZooKeeperRefused) else list(response[0])

@@ -1,0 +1,23 @@
+"""Async support for counters: each call runs in a thread, within its store's deadline."""
+
+from collections.abc import Callable
+from typing import TypeVar
+
+from asgiref.sync import sync_to_async
+
+from coordination.connections.thread_pools import StoreThreadPools, StoreWithDeadline
+
+T = TypeVar("T")
+
+_threads = StoreThreadPools("counters", max_workers=16)
+
+
+async def in_thread(call: Callable[[], T], *, store: StoreWithDeadline) -> T:
+    """Run the blocking `call()` in a thread. Raises the errors of `StoreThreadPools.run`.
+
+    If the store uses Django's connections, the call runs in the same thread as the ORM's async
+    methods.
+    """
+    if getattr(store, "using", None) is not None:
+        return await sync_to_async(call, thread_sensitive=True)()
+    return await _threads.run(call, store=store)

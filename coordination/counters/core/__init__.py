@@ -1,0 +1,1 @@
+"""Counter logic without I/O: value types, bound checks, reserved capacity and the event format."""

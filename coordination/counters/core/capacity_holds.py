@@ -1,0 +1,72 @@
+"""Bound checks for amounts that prepared transactions have reserved on a counter. No I/O.
+
+Such a reservation is called a hold. This is the escrow method (O'Neil 1986): a change is accepted
+only if the counter stays within its bounds, whichever reserved amounts are added later and in
+whatever order. Adding a reserved amount on commit therefore cannot fail, and transactions that add
+to the same counter do not wait for each other's outcome.
+"""
+
+from collections.abc import Iterable
+from typing import NamedTuple
+
+from coordination.counters.core.types import CounterReading, CounterRules
+from coordination.exceptions import BoundExceeded
+
+
+class HoldTotals(NamedTuple):
+    """The total amounts that prepared transactions have reserved on a counter, by sign."""
+
+    negative: int = 0
+    """The sum of the negative amounts that prepared transactions have reserved: 0 or less."""
+    positive: int = 0
+    """The sum of the positive amounts that prepared transactions have reserved: 0 or more."""
+
+    def allows(self, rules: CounterRules, value: int) -> bool:
+        """Return whether a counter at `value` stays within bounds, whichever prepared transactions
+        commit.
+        """
+        return rules.lowest <= value + self.negative and value + self.positive <= rules.highest
+
+    def allows_adding(self, rules: CounterRules, value: int, amount: int) -> bool:
+        """Return whether `amount` can be added to a counter at `value` without risking its bounds.
+
+        The check assumes the worst case: every amount that prepared transactions have reserved with
+        the same sign as `amount` is added too, and none with the opposite sign.
+        """
+        least = most = value + amount
+        if amount < 0:
+            least += self.negative
+        else:
+            most += self.positive
+        return rules.lowest <= least and most <= rules.highest
+
+
+def hold_totals(amounts: Iterable[int]) -> HoldTotals:
+    """Return the sum of the negative reserved amounts and the sum of the positive ones."""
+    values = list(amounts)
+    return HoldTotals(
+        sum(each for each in values if each < 0), sum(each for each in values if each > 0)
+    )
+
+
+def bound_exceeded_error(
+    rules: CounterRules, amount: int, current: CounterReading, *, store: str
+) -> BoundExceeded:
+    """Return the BoundExceeded error for an addition that could take the counter out of its bounds.
+
+    The message says if the cause is the amounts that open transactions have reserved.
+    """
+    within = rules.lowest <= current.value + amount <= rules.highest
+    action = (
+        "together with the amounts that open transactions have reserved, adding"
+        if within
+        else "adding"
+    )
+    return BoundExceeded(
+        f"Counter {rules.name!r} is at {current.value}: {action} {amount} would take it "
+        "outside the "
+        f"range from {rules.lowest} to {rules.highest}. Nothing was written.",
+        name=rules.name,
+        store=store,
+        reason=f"from {rules.lowest} to {rules.highest}",
+    )

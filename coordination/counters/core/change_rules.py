@@ -1,0 +1,39 @@
+"""Computes the result of a counter change for the SQLite and ZooKeeper stores. Does no I/O.
+
+Redis (`add.lua`, `set.lua`) and PostgreSQL (`concord_counter_change`) apply the same rule on the
+server.
+"""
+
+from coordination.counters.core.capacity_holds import HoldTotals
+from coordination.counters.core.types import (
+    ChangeResult,
+    ChangeStatus,
+    CounterChange,
+    CounterOperation,
+    CounterReading,
+    CounterRules,
+)
+
+NO_HOLDS = HoldTotals()
+
+
+def decide(
+    rules: CounterRules, current: CounterReading, change: CounterChange, held: HoldTotals = NO_HOLDS
+) -> ChangeResult:
+    """Return the result of applying `change` to the counter's `current` value, without writing it.
+
+    The caller writes a new version only if the status is DONE. The change is rejected unless the
+    amounts that prepared transactions have reserved (`held`) would still fit within the bounds.
+    """
+    value, version = current
+    if change.expected is not None and value != change.expected:
+        return ChangeResult(ChangeStatus.MISMATCH, value, version, change.signature)
+    if change.operation is CounterOperation.ADD:
+        new = value + change.number
+        allowed = held.allows_adding(rules, value, change.number)
+    else:
+        new = change.number
+        allowed = held.allows(rules, new)
+    if not allowed:
+        return ChangeResult(ChangeStatus.EXCEEDED, value, version, change.signature)
+    return ChangeResult(ChangeStatus.DONE, new, version + 1, change.signature)

@@ -1,0 +1,84 @@
+"""Encoding and decoding the events that counter stores emit. Pure."""
+
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from coordination.counters.core.types import CounterChange, CounterHistoryEntry, CounterRules
+from coordination.kernel.names import quote_name, split_quoted_name
+from coordination.kernel.timestamps import from_us
+
+
+def counter_key(store: str, name: str, shard: int = 0) -> str:
+    """Return the key that identifies one shard of a counter in events and read models.
+
+    The key is "<store> <name> <shard>". Shard 0 has no number, and its key also stands for the
+    whole counter.
+    """
+    key = f"{store} {quote_name(name)}"
+    return f"{key} {shard}" if shard else key
+
+
+def parse_counter_key(key: str) -> tuple[str, str, int]:
+    """Return the store, the name and the shard that `counter_key` was given."""
+    store, _, fields = key.partition(" ")
+    name, shard = split_quoted_name(fields)
+    if shard and not (shard.isascii() and shard.isdigit()):
+        return store, fields, 0  # PostgreSQL does not quote names before migration 0027
+    return store, name, int(shard or 0)
+
+
+def event_note(rules: CounterRules, change: CounterChange | None = None) -> dict[str, Any]:
+    """Return the extra data to store with a counter event.
+
+    This is the counter's options (initial value, bounds, shards), without those at their defaults.
+    For an operator's manual change, it also has the actor and the reason.
+    """
+    note: dict[str, Any] = {}
+    if rules.initial:
+        note["initial"] = rules.initial
+    if rules.minimum is not None:
+        note["minimum"] = rules.minimum
+    if rules.maximum is not None:
+        note["maximum"] = rules.maximum
+    if rules.shards > 1:
+        note["shards"] = rules.shards
+    if change is not None and change.actor:
+        note |= {"actor": change.actor, "reason": change.reason}
+    return note
+
+
+def json_prefix(note: Mapping[str, Any]) -> str:
+    """Serialise an event's extra data as JSON members without braces, followed by a comma.
+
+    emit_event.lua inserts this text at the start of the event's JSON object.
+    """
+    return json.dumps(note, separators=(",", ":"))[1:-1] + "," if note else ""
+
+
+def parse_packed(packed: str) -> tuple[str, CounterHistoryEntry]:
+    """Parse an event that emit_event.lua wrote. Return the counter's name and the change.
+
+    Raises ValueError if the text is not such an event.
+    """
+    kind, _object, name, at_us, node, op_id, version, data = packed.split("\n", 7)
+    fields = json.loads(data) | {"id": op_id}
+    return name, history_entry(fields, kind=kind, version=int(version), at_us=int(at_us), node=node)
+
+
+def history_entry(
+    data: Mapping[str, Any], *, kind: str, version: int, at_us: int, node: str
+) -> CounterHistoryEntry:
+    """Build a history entry from the parts of an event."""
+    return CounterHistoryEntry(
+        version=version,
+        kind=kind,
+        at=from_us(at_us),
+        node=node,
+        op_id=data["id"],
+        before=int(data["before"]),
+        after=int(data["after"]),
+        shard=int(data.get("shard", 0)),
+        actor=data.get("actor", ""),
+        reason=data.get("reason", ""),
+    )

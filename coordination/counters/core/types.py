@@ -1,0 +1,171 @@
+"""The value types of counters: requests, results and history entries. Pure."""
+
+from datetime import datetime
+from enum import StrEnum
+from typing import NamedTuple
+
+from coordination.kernel.json_values import INTEGER_MAX
+
+RETRY_TTL_MS = 20_000
+"""How long a store keeps the result of a call for which the caller passed no op id.
+
+This is far longer than the time in which the call can be retried.
+"""
+SHARDS_MAX = 64
+
+
+class CounterOperation(StrEnum):
+    """The operations that change a counter."""
+
+    ADD = "add"
+    SET = "set"
+    RESET = "reset"
+    COMPARE_AND_SET = "compare_and_set"
+
+
+class CounterRules(NamedTuple):
+    """The name and the options that a counter was declared with."""
+
+    name: str
+    initial: int = 0
+    """The value before the first write, and after `reset`."""
+    minimum: int | None = None
+    maximum: int | None = None
+    shards: int = 1
+    """The number of rows that the counter may be spread over."""
+
+    @property
+    def lowest(self) -> int:
+        """The effective lower bound."""
+        return -INTEGER_MAX if self.minimum is None else self.minimum
+
+    @property
+    def highest(self) -> int:
+        """The effective upper bound."""
+        return INTEGER_MAX if self.maximum is None else self.maximum
+
+
+class CounterChange(NamedTuple):
+    """A request to change a counter. A retry with the same `id` gets the first result."""
+
+    operation: CounterOperation
+    id: str
+    number: int = 0
+    """The amount to add if the operation is ADD. For other operations, the counter's new value."""
+    expected: int | None = None
+    """The value that the counter must have, for COMPARE_AND_SET and for a manual RESET."""
+    op_id: bool = False
+    """Whether `id` is an op id that the caller supplied, rather than a generated id.
+
+    If so, the store keeps the change's result for the time in the OP_ID_TTL setting.
+    """
+    actor: str = ""
+    """The person who made a manual change. Empty otherwise."""
+    reason: str = ""
+    """The reason that the operator gave for a manual change. Empty otherwise."""
+
+    @property
+    def signature(self) -> str:
+        """A short text that describes the change, such as "+5".
+
+        It is stored with the result, to detect a caller that reuses an op id for a different
+        change.
+        """
+        match self.operation:
+            case CounterOperation.ADD:
+                return f"+{self.number}"
+            case CounterOperation.SET:
+                return f"={self.number}"
+            case CounterOperation.RESET:
+                return "reset" if self.expected is None else f"{self.expected}>reset"
+            case CounterOperation.COMPARE_AND_SET:
+                return f"{self.expected}>{self.number}"
+
+
+class ChangeStatus(StrEnum):
+    """Whether a change was applied. Database stores save it in `CounterAnswer.ending`."""
+
+    DONE = "done"
+    MISMATCH = "mismatch"
+    """The counter did not have the expected value."""
+    EXCEEDED = "exceeded"
+    """The new value would cross a bound."""
+
+
+class ChangeResult(NamedTuple):
+    """A store's response to a change. A retry gets the same response."""
+
+    status: ChangeStatus
+    value: int
+    """The counter's value after the call."""
+    version: int
+    signature: str
+    """The `CounterChange.signature` of the first request with this id, to detect a reused op id."""
+
+
+class CounterReading(NamedTuple):
+    """A counter's value and version at one moment."""
+
+    value: int
+    version: int
+    """The number of writes so far."""
+
+
+class CounterHistoryEntry(NamedTuple):
+    """One past change of a counter, as `Counter.history` returns it."""
+
+    version: int
+    kind: str
+    """``counter.added``, ``counter.set``, ``counter.reset`` or ``counter.compare_and_set``."""
+    at: datetime
+    """When the change happened, by the store's clock."""
+    node: str
+    op_id: str
+    before: int
+    after: int
+    shard: int = 0
+    actor: str = ""
+    """The person who made a manual change. Empty otherwise."""
+    reason: str = ""
+
+    @property
+    def amount(self) -> int:
+        """The difference between the new and the old value."""
+        return self.after - self.before
+
+
+EVENT_KINDS = {
+    CounterOperation.ADD: "counter.added",
+    CounterOperation.SET: "counter.set",
+    CounterOperation.RESET: "counter.reset",
+    CounterOperation.COMPARE_AND_SET: "counter.compare_and_set",
+}
+
+
+class WindowSpec(NamedTuple):
+    """The time window of a windowed counter or rate limiter, divided into slots of equal length.
+
+    The window covers the current slot, by the store's clock, and `back` earlier slots.
+    """
+
+    name: str
+    width_us: int
+    """The length of one slot."""
+    back: int
+    """How many slots before the current one belong to the window."""
+
+
+class WindowResult(NamedTuple):
+    """A store's response to counting an amount in a window."""
+
+    passed: bool
+    counted: int
+    wait_us: int
+    """Microseconds until the rate limit would allow the requested amount, if no other hits
+    arrive.
+    """
+    signature: str
+    """The amount and limit of the first call with this op id, as the text "amount/limit".
+
+    It is used to detect a caller that reuses an op id with different arguments.
+    """

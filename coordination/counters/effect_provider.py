@@ -1,0 +1,69 @@
+"""Lets counters take part in transactions: stages `tx.add()` calls, and lists and releases the
+amounts that prepared branches have reserved (holds).
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from coordination.counters.api import Counter, counter
+from coordination.counters.core.types import CounterRules
+from coordination.counters.participants import NAME
+from coordination.counters.stores.backends import counter_holds
+from coordination.exceptions import InvalidArgument
+from coordination.kernel.capacity_holds import HoldState
+from coordination.transactions.participants import branch_plan
+from coordination.transactions.participants.effect_providers import (
+    COUNTER,
+    StagedEffects,
+    register_provider,
+)
+
+
+class CounterEffects:
+    """Implements `tx.add()` for transactions, and manages the amounts reserved on counters."""
+
+    def stage(
+        self, effects: StagedEffects, name_or_counter: Any, amount: int, options: Mapping[str, Any]
+    ) -> None:
+        """Add `amount` to the total that the transaction will add to this counter on commit."""
+        is_counter = isinstance(name_or_counter, Counter)
+        target: Counter = name_or_counter if is_counter else counter(name_or_counter, **options)
+        if is_counter and options:
+            raise InvalidArgument(
+                "options cannot be combined with a Counter object: pass them to counter() instead.",
+                name=target.name,
+            )
+        _, initial, minimum, maximum, shards = target.rules
+        rules = {"initial": initial, "minimum": minimum, "maximum": maximum, "shards": shards}
+        key = (NAME, target.name, target.store)
+        args: dict[str, Any] = {"counter": target.name, "using": target.store, "amount": amount}
+        args |= rules
+        branch_plan.make_enlistment(
+            NAME, args
+        )  # validate this amount before it disappears in the sum
+        staged = effects.get(key)
+        if staged is not None:
+            if any(staged[option] != rules[option] for option in rules):
+                raise InvalidArgument(
+                    f"counter {target.name!r} was already used with different options in this "
+                    "transaction; pass the same options each time.",
+                    name=target.name,
+                )
+            args["amount"] += staged["amount"]
+        effects.put(key, args)
+
+    def list_holds(self, store: str) -> Iterable[tuple[str, str, int]]:
+        """Return (counter name, branch gid, amount) for each amount reserved in a store."""
+        holds = counter_holds(store)
+        return [] if holds is None else holds.kept()
+
+    def release_hold(self, store: str, name: str, branch: str) -> bool:
+        """Release a branch's reserved amount. Return False if it was already added to the
+        counter.
+        """
+        holds = counter_holds(store)
+        assert holds is not None
+        return holds.cancel(CounterRules(name), branch=branch) is HoldState.CANCELLED
+
+
+register_provider(COUNTER, CounterEffects())

@@ -1,0 +1,1 @@
+"""What the observer runs for counters: importer, read models, auditor and pruner."""

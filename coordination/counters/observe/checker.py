@@ -1,0 +1,266 @@
+"""Checks a counter's history: is its value the sum of its changes, each counted once? Pure.
+
+The checker reads the store's events in the store's order and keeps its own state, so it also finds
+mistakes in the records and the stores. Each shard is checked separately: every change must start at
+the previous change's value, have the next version, and have a new op id. After a gap in the events,
+no violation is reported until the next event shows the counter's state.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Any
+
+from coordination.counters.core.types import CounterReading
+from coordination.counters.observe.projection import CHANGES, RESYNCED, version_range
+from coordination.kernel.events import StoreEvent
+from coordination.kernel.timestamps import to_us
+from coordination.kernel.violations import Finding
+
+
+class CounterViolationKind(StrEnum):
+    """The invariants that a counter's history can violate."""
+
+    CHAIN_BROKEN = "chain_broken"
+    """A change started at a different value than the previous change left."""
+    DOUBLED = "op_doubled"
+    """An op id was counted twice."""
+    VERSION_SKIPPED = "version_skipped"
+    """The counter was written without an event."""
+    VERSION_FELL = "version_fell"
+    """The store lost a write, so a version was used again."""
+    BOUND_CROSSED = "bound_crossed"
+    """A change took the counter past a bound that its caller declared."""
+    STRAYED = "changed_aside"
+    """The counter's value in its store differs from the value computed from its events."""
+
+
+@dataclass(slots=True, kw_only=True)
+class CounterAuditCounts:
+    """Totals of what the counter audit has checked, such as changes, op ids and gaps in the events.
+
+    The field names are stored as keys of the verdict's evidence.
+    """
+
+    changes: int = 0
+    op_ids: int = 0
+    """The number of distinct op ids."""
+    by_hand: int = 0
+    gaps: int = 0
+    unreadable: int = 0
+    last_change_us: int = 0
+
+
+@dataclass(slots=True)
+class CounterAuditState:
+    """What the checker knows about one shard of a counter.
+
+    The field names are stored as JSON keys.
+    """
+
+    key: str
+    version: int = 0
+    """The version of the last event that was checked."""
+    era: int = 0
+    known: bool = False
+    """Whether `value` and `writes` can be trusted.
+
+    False before the first event, and after lost or unreadable events until another event shows the
+    counter's state.
+    """
+    value: int = 0
+    writes: int = 0
+    base: int = 0
+    """The counter's value when the checker last restarted, such as after lost events."""
+    sum: int = 0
+    """The sum of all changes since the value was `base`, counting each op id once."""
+    found: int = 0
+    """The number of violations found so far."""
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the state as JSON values, without `key` and `version`."""
+        return {
+            "era": self.era,
+            "known": self.known,
+            "value": self.value,
+            "writes": self.writes,
+            "base": self.base,
+            "sum": self.sum,
+            "found": self.found,
+        }
+
+    @classmethod
+    def from_json(cls, key: str, version: int, data: Mapping[str, Any]) -> CounterAuditState:
+        """Rebuild the state from the result of `as_json`."""
+        return cls(key, version, **data)
+
+    def restart_at(self, value: int, writes: int) -> None:
+        """Take this counter value and write count as the new baseline for checking later events."""
+        self.known, self.value, self.writes = True, value, writes
+        self.base, self.sum = value, 0
+
+
+def check_event(
+    state: CounterAuditState, event: StoreEvent, counts: CounterAuditCounts, *, duplicate: str = ""
+) -> list[Finding]:
+    """Check the next event of one counter shard, and return the violations that it reveals.
+
+    This updates `state` and `counts`. An event that was already checked is ignored. The shard's
+    first event may have any version.
+
+    Args:
+        duplicate: a text that says where the event's op id was counted before, or an
+            empty string if it was not.
+    """
+    if event.version <= state.version:
+        return []
+    era = event.era
+    if state.version and (event.version > state.version + 1 or era != state.era):
+        counts.gaps += 1
+        state.known = False
+    state.version, state.era = event.version, era
+    try:
+        violations = list(_check(state, event, counts, duplicate))
+    except (KeyError, TypeError, ValueError, OverflowError):
+        counts.unreadable += 1
+        state.known = False
+        return []
+    return [_finding(state, event, *each) for each in violations]
+
+
+def compare_with_store(state: CounterAuditState, stored: CounterReading) -> Finding | None:
+    """Return a violation if the store's value or version differs from what the events add up to.
+
+    After a mismatch, `state` is reset to the store's value.
+    """
+    if not state.known or (stored.version == state.writes and stored.value == state.value):
+        return None
+    evidence = {
+        "store": {"value": stored.value, "version": stored.version},
+        "events": {"value": state.value, "version": state.writes},
+        "base": state.base,
+        "sum": state.sum,
+    }
+    if stored.version == state.writes:
+        sentence = (
+            f"the stored value is {stored.value:,}, but the {state.writes:,} recorded changes "
+            f"result in {state.value:,}: it was changed by {stored.value - state.value:+,} "
+            "outside Concord"
+        )
+    elif stored.version < state.writes:
+        sentence = (
+            f"the store has {stored.version:,} changes, but {state.writes:,} were recorded: the "
+            "counter was written outside Concord"
+        )
+    else:
+        sentence = (
+            f"the store has {stored.version:,} changes, but only {state.writes:,} were recorded: "
+            "the counter was written outside Concord"
+        )
+    state.found += 1
+    finding = Finding(
+        key=state.key,
+        ordinal=state.found,
+        kind=CounterViolationKind.STRAYED,
+        sentence=sentence,
+        evidence=evidence,
+    )
+    # Continue from the stored value, so that later changes are not reported too.
+    state.restart_at(stored.value, stored.version)
+    return finding
+
+
+_RawViolation = tuple[CounterViolationKind, str, dict[str, Any]]
+
+
+def _check(
+    state: CounterAuditState, event: StoreEvent, counts: CounterAuditCounts, doubled: str
+) -> Iterator[_RawViolation]:
+    data = event.data
+    if event.kind == RESYNCED:
+        after = data["after"]
+        state.known = False
+        if after is not None:
+            state.restart_at(int(after), int(data["v"]))
+        return
+    if event.kind not in CHANGES:
+        return
+    first, last = version_range(event)
+    before, after = int(data["before"]), int(data["after"])
+    doubled = doubled or ("a moment before" if data.get("doubled") else "")
+    if state.known:
+        yield from _check_continuity(state, first=first, before=before, id_=str(data["id"]))
+    if not state.known or (state.value, state.writes + 1) != (before, first):
+        state.restart_at(before, first - 1)
+    if doubled:
+        summary = f"op id {data['id']} was counted again at version {last}; it was {doubled}"
+        yield CounterViolationKind.DOUBLED, summary, {"id": data["id"], "amount": after - before}
+        # The duplicate is part of the value now, so later changes are checked from there.
+        state.base += after - before
+    else:
+        state.sum += after - before
+    state.value, state.writes = after, last
+    yield from _check_bounds(data, after, last)
+    counts.changes += last - first + 1
+    counts.op_ids += last - first + (0 if doubled else 1)
+    counts.by_hand += bool(event.actor)
+    counts.last_change_us = max(counts.last_change_us, to_us(event.at))
+
+
+def _check_continuity(
+    state: CounterAuditState, *, first: int, before: int, id_: str
+) -> Iterator[_RawViolation]:
+    evidence = {
+        "id": id_,
+        "left": {"value": state.value, "version": state.writes},
+        "began": {"value": before, "version": first},
+    }
+    if first <= state.writes:
+        summary = (
+            f"version {first:,} was written after version {state.writes:,}: the store lost writes"
+        )
+        yield CounterViolationKind.VERSION_FELL, summary, evidence
+    elif first > state.writes + 1:
+        summary = (
+            f"version {first:,} follows version {state.writes:,}, and the versions in between "
+            "have no events"
+        )
+        yield CounterViolationKind.VERSION_SKIPPED, summary, evidence
+    elif before != state.value:
+        summary = (
+            f"version {first:,} started at {before:,}, but version {state.writes:,} ended at "
+            f"{state.value:,}: the value was changed by {before - state.value:+,} outside Concord"
+        )
+        yield CounterViolationKind.CHAIN_BROKEN, summary, evidence
+
+
+def _check_bounds(data: Mapping[str, Any], after: int, version: int) -> Iterator[_RawViolation]:
+    low, high = data.get("minimum"), data.get("maximum")
+    if (low is not None and after < low) or (high is not None and after > high):
+        summary = (
+            f"version {version:,} set the value to {after:,}, which is outside the declared bounds"
+        )
+        yield (
+            CounterViolationKind.BOUND_CROSSED,
+            summary,
+            {"minimum": low, "maximum": high, "after": after},
+        )
+
+
+def _finding(
+    state: CounterAuditState,
+    event: StoreEvent,
+    kind: CounterViolationKind,
+    summary: str,
+    details: Any,
+) -> Finding:
+    state.found += 1
+    return Finding(
+        key=state.key,
+        ordinal=state.found,
+        kind=kind,
+        sentence=summary,
+        evidence={"version": event.version, "at": event.at.isoformat(), **details},
+    )

@@ -1,0 +1,112 @@
+"""Merges consecutive changes of a counter into one event, so a busy counter cannot flood the feed.
+
+Changes are merged into a run if each starts at the previous one's value, has the next version, and
+has a new op id. Any other change stays a separate event for the auditor to check. So do manual
+changes and the last few changes of each imported batch. Does no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+
+from coordination.counters.stores.event_source import CounterChangeEvent, ImportedCounterEvent
+
+UNCOMPACTED_TAIL = 10
+"""How many of a counter's latest changes in a batch are not merged, for the dashboard to list."""
+RUN_LENGTH_MIN = 3
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ChangeRun:
+    """One or more consecutive changes of a counter, which are imported as a single event.
+
+    `last` is the latest of these changes.
+    """
+
+    position: int
+    generation: int
+    last: CounterChangeEvent
+    before: int
+    first: int
+    """The version of the run's first change."""
+    duplicate: bool = False
+    """Whether the change's op id had already been counted."""
+
+    @property
+    def count(self) -> int:
+        """The number of changes in the run."""
+        return self.last.version - self.first + 1
+
+
+def compact(
+    imported: Sequence[ImportedCounterEvent], *, known: Mapping[tuple[str, str], int]
+) -> list[ChangeRun]:
+    """Merge each counter's consecutive changes into `ChangeRun`s, ordered by stream position.
+
+    Args:
+        known: the op ids of earlier batches, to detect duplicates. Maps (counter name, op id) to
+            the time when the store forgets the op id, in microseconds by the store's clock.
+    """
+    names: dict[str, list[ImportedCounterEvent]] = {}
+    for each in imported:
+        names.setdefault(each.event.name, []).append(each)
+    compacted = [run for each in names.values() for run in _compact_counter(each, known)]
+    return sorted(compacted, key=lambda run: run.position)
+
+
+def _compact_counter(
+    imported: Sequence[ImportedCounterEvent], known: Mapping[tuple[str, str], int]
+) -> Iterable[ChangeRun]:
+    seen: set[str] = set()
+    singles: list[ChangeRun] = []
+    for each in imported:
+        event = each.event
+        until_us = known.get((event.name, event.id), 0)
+        doubled = event.id in seen or event.at_us < until_us
+        seen.add(event.id)
+        singles.append(
+            ChangeRun(
+                position=each.position,
+                generation=each.generation,
+                last=event,
+                before=event.before,
+                first=event.version,
+                duplicate=doubled,
+            )
+        )
+    cut = max(0, len(singles) - UNCOMPACTED_TAIL)
+    group: list[ChangeRun] = []
+    for run in singles[:cut]:
+        if group and not _continues(group[-1], run):
+            yield from _merged(group)
+            group = []
+        group.append(run)
+    yield from _merged(group)
+    yield from singles[cut:]
+
+
+def _continues(one: ChangeRun, other: ChangeRun) -> bool:
+    return (
+        not (one.duplicate or other.duplicate or one.last.note.get("actor"))
+        and not other.last.note.get("actor")
+        and one.generation == other.generation
+        and one.last.kind == other.last.kind
+        and one.last.version + 1 == other.first
+        and one.last.after == other.before
+    )
+
+
+def _merged(group: Sequence[ChangeRun]) -> Iterable[ChangeRun]:
+    if len(group) < RUN_LENGTH_MIN:
+        return group
+    begin, end = group[0], group[-1]
+    return [
+        ChangeRun(
+            position=end.position,
+            generation=end.generation,
+            last=end.last,
+            before=begin.before,
+            first=begin.first,
+        )
+    ]

@@ -1,0 +1,178 @@
+"""Imports counter events from Redis, SQLite and ZooKeeper into `concord_event`.
+
+Every event describes its counter's whole state. After a gap in a stream, only the counters without
+new events therefore need a snapshot, which is imported as a `counter.resynced` event.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import islice
+from typing import Any
+
+from coordination import conf
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
+from coordination.counters.core.events import counter_key
+from coordination.counters.core.types import CounterReading
+from coordination.counters.observe.event_compaction import ChangeRun, compact
+from coordination.counters.observe.projection import OBJECT, RESYNCED
+from coordination.counters.stores.event_source import (
+    CounterChangeEvent,
+    CounterEventSource,
+    CounterShardKey,
+)
+from coordination.kernel.timestamps import from_us
+from coordination.observing.event_import.importer import EventImporter
+from coordination.observing.event_import.repository import ImportRow, versioned_insert_sql
+from coordination.observing.event_import.resync import SnapshotResync
+from coordination.observing.event_import.streams import ShardBatch
+from coordination.runtime import clock
+
+REMEMBERED_MAX = 200_000
+"""The maximum number of op ids that the importer keeps in memory for each store.
+
+The importer merges consecutive changes of a counter into one event, which keeps only the last
+change's op id. The auditor never sees the other op ids, so the importer itself has to detect their
+duplicates.
+"""
+
+RECORDED_NAMES = "SELECT name FROM concord_counter_record WHERE store = %s AND shard = 0"
+
+
+class CounterImporter(EventImporter[CounterChangeEvent]):
+    """Imports counter events, compacting consecutive changes of a counter into one event."""
+
+    object_type = OBJECT
+    insert_sql = versioned_insert_sql(OBJECT, "concord_counter_record")
+    before_commit_failpoint = "counter-import.commit.before"
+    after_commit_failpoint = "counter-import.commit.after"
+    batch_size = 2_000
+
+    def __init__(self, using: str, sources: Sequence[CounterEventSource]) -> None:
+        resyncs = {source.alias: CounterResync(using, source) for source in sources}
+        super().__init__(using, sources, resyncs)
+        self._op_ids: dict[str, dict[tuple[str, str], int]] = {alias: {} for alias in resyncs}
+        """The op ids of merged changes, which are remembered to detect duplicates.
+
+        Maps a store alias, and then (counter name, op id), to the time when the store forgets the
+        op id.
+        """
+
+    def event_rows(self, batch: ShardBatch[CounterChangeEvent]) -> list[ImportRow]:
+        """Return the rows to insert, with consecutive changes of a counter merged into one."""
+        op_ids = self._op_ids[batch.alias]
+        if batch.lost_events:
+            # The store may have lost op ids with the events, and may rightly count them again.
+            op_ids.clear()
+        return [_event_row(batch.alias, run) for run in compact(batch.events, known=op_ids)]
+
+    def after_commit(
+        self, batch: ShardBatch[CounterChangeEvent], rows: Sequence[ImportRow]
+    ) -> None:
+        """If changes in the batch were merged, remember their op ids to detect later duplicates."""
+        if len(rows) == len(batch.events):
+            return
+        op_ids, ttl_us = self._op_ids[batch.alias], conf.current().op_id_ttl_ms * 1_000
+        for imported in batch.events:
+            op_ids[imported.event.name, imported.event.id] = imported.event.at_us + ttl_us
+        if len(op_ids) > REMEMBERED_MAX:
+            for key in list(islice(op_ids, len(op_ids) - REMEMBERED_MAX)):
+                del op_ids[key]
+
+
+class CounterResync(SnapshotResync[str, CounterReading]):
+    """Imports the current values of one store's counters after the store has lost events."""
+
+    def __init__(self, using: str, source: CounterEventSource) -> None:
+        super().__init__(source.alias)
+        self._using, self._source = using, source
+
+    def shard_of(self, name: str) -> int:
+        """Return the number of the store's event stream (stream shard) that holds this counter's
+        events.
+        """
+        return self._source.shard_of(name)
+
+    def recorded_names(self) -> list[str]:
+        """Return the names of this store's counters that have a `CounterRecord` row."""
+        result = database.run(self._using, Statement(RECORDED_NAMES, (self.alias,)))[0]
+        return [row[0] for row in result.rows]
+
+    def live_names(self) -> Iterable[str]:
+        """Return the counters that exist in the store."""
+        return self._source.live()
+
+    def take_snapshots(self, names: Sequence[str]) -> dict[str, CounterReading]:
+        """Read the current value and version of each named counter from the store.
+
+        A counter that was never written gets version 0.
+        """
+        keys = [CounterShardKey(name) for name in names]
+        stored = self._source.states(keys)
+        return {key.name: stored.get(key, CounterReading(0, 0)) for key in keys}
+
+    def snapshot_rows(
+        self, batch: ShardBatch[Any], snapshots: Mapping[str, CounterReading]
+    ) -> tuple[Sequence[ImportRow], Collection[str]]:
+        """Return the snapshot events to import after lost events, and the counter names now up to
+        date.
+
+        A counter that has a new event in `batch` needs no snapshot, because every event carries the
+        counter's whole state. Both results are empty while the event stream still has unread
+        events.
+        """
+        if batch.has_more:
+            return (), ()
+        changed = {imported.event.name for imported in batch.events}
+        rows = [
+            _snapshot_row(batch, name, reading)
+            for name, reading in snapshots.items()
+            if name not in changed
+        ]
+        return rows, changed | snapshots.keys()
+
+
+def _event_row(alias: str, run: ChangeRun) -> ImportRow:
+    event = run.last
+    return ImportRow(
+        kind=event.kind,
+        name=counter_key(alias, event.name),
+        at=from_us(event.at_us),
+        node=event.node,
+        actor=str(event.note.get("actor", "")),
+        position=run.position,
+        data={
+            **event.note,
+            "id": event.id,
+            "before": run.before,
+            "after": event.after,
+            "v": event.version,
+            **({"first": run.first, "count": run.count} if run.count > 1 else {}),
+            # The stored key "doubled" marks a duplicate op id, and "era" is the stream generation.
+            **({"doubled": True} if run.duplicate else {}),
+            "position": run.position,
+            **({"era": run.generation} if run.generation else {}),
+        },
+    )
+
+
+def _snapshot_row(batch: ShardBatch[Any], name: str, reading: CounterReading) -> ImportRow:
+    """Return a `counter.resynced` event with the counter's current value.
+
+    The value is None for a counter that was never written, because only callers know its initial
+    value.
+    """
+    return ImportRow(
+        kind=RESYNCED,
+        name=counter_key(batch.alias, name),
+        at=from_us(clock.time_ns() // 1_000),
+        node="",
+        actor="",
+        position=batch.end.position,
+        data={
+            "after": reading.value if reading.version else None,
+            "v": reading.version,
+            **({"era": batch.end.generation} if batch.end.generation else {}),
+        },
+    )

@@ -1,0 +1,97 @@
+"""The read models of counters: one row per counter, and one for each further shard.
+
+Only the observer writes them, from events, so they can be deleted and rebuilt. No decision is based
+on them.
+"""
+
+from __future__ import annotations
+
+from django.db import models
+from django.db.models import Q
+from django.utils.translation import gettext_lazy as _
+
+
+class CounterRecord(models.Model):
+    """The read model of a counter or of one of its shards. Times are by the store's clock."""
+
+    key = models.TextField(primary_key=True)
+    """The store alias, the counter's name and, unless it is 0, the shard number, separated by
+    spaces.
+
+    The events of this counter or shard have the same text in their `name` column.
+    """
+    counter = models.TextField()
+    """The record key without the shard number, which all shards of the counter share."""
+    store = models.TextField()
+    name = models.TextField()
+    shard = models.IntegerField()
+    feed_seq = models.BigIntegerField()
+    version = models.BigIntegerField()
+    """The version of this shard's last event."""
+    edition = models.BigIntegerField()
+    """The sum of all shards' versions, so it grows with every event."""
+    writes = models.BigIntegerField()
+    """The number of writes to this shard according to the store."""
+    # In the row of shard 0, the fields from `value` to `rates` cover all shards. The JSON column
+    # `cell` has each shard's own figures.
+    value = models.BigIntegerField()
+    changes = models.BigIntegerField()
+    """The number of recorded changes."""
+    changed_at = models.DateTimeField()
+    # The fields of `LastCounterChange`, or null if only a snapshot is known.
+    last = models.JSONField(null=True)
+    # Pairs of a five-second bucket's start, in Unix seconds, and its number of changes.
+    rates = models.JSONField()
+    rows = models.IntegerField()
+    """The number of shards that have a record."""
+    # The options that the last caller declared.
+    initial = models.BigIntegerField()
+    minimum = models.BigIntegerField(null=True)
+    maximum = models.BigIntegerField(null=True)
+    shards = models.IntegerField()
+    disputed = models.TextField()
+    """The description of an unacknowledged violation, or empty if there is none."""
+    gap = models.BooleanField()
+    """Whether events were lost since the counter's state was last known."""
+    era = models.IntegerField()
+    """The stream generation of the last event. It increases each time events are lost."""
+    cell = models.JSONField()
+
+    class Meta:
+        db_table = "concord_counter_record"
+        verbose_name = _("counter record")
+        verbose_name_plural = _("counter records")
+        indexes = (
+            models.Index(fields=("counter",), name="concord_counterrec_counter"),
+            models.Index(
+                fields=("-changed_at", "key"),
+                condition=Q(shard=0),
+                name="concord_counterrec_changed",
+            ),
+            models.Index(fields=("name",), name="concord_counterrec_name"),
+            models.Index(
+                fields=("key",), condition=~Q(disputed=""), name="concord_counterrec_dispute"
+            ),
+        )
+
+    def __str__(self) -> str:
+        return self.key
+
+
+class CounterWatch(models.Model):
+    """The auditor's saved progress and state for one shard of a counter.
+
+    It is independent of the `CounterRecord` read models. Rebuilding those leaves this table intact,
+    so that no event is checked twice.
+    """
+
+    key = models.TextField(primary_key=True)
+    version = models.BigIntegerField()
+    """The version of the last event that was checked."""
+    state = models.JSONField()
+
+    class Meta:
+        db_table = "concord_counter_watch"
+
+    def __str__(self) -> str:
+        return f"{self.key} v{self.version}"

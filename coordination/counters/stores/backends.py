@@ -1,0 +1,166 @@
+"""The table of counter stores, and the functions that look up a store alias in it.
+
+To add a store, add its package and one line to `BACKENDS`. Nothing here does I/O.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
+
+from coordination import conf, registry
+from coordination.counters.stores.event_source import CounterEventSource, CounterStateReader
+from coordination.counters.stores.postgresql.store import PostgresCounterStore
+from coordination.counters.stores.postgresql.value_reader import PostgresCounterStateReader
+from coordination.counters.stores.protocol import CounterHolds, CounterStore
+from coordination.counters.stores.redis.capacity_holds import RedisCounterHolds
+from coordination.counters.stores.redis.events import RedisCounterEvents
+from coordination.counters.stores.redis.store import RedisCounterStore
+from coordination.counters.stores.redis.windows import RedisWindows
+from coordination.counters.stores.sqlite.capacity_holds import SqliteCounterHolds
+from coordination.counters.stores.sqlite.events import SqliteCounterEvents
+from coordination.counters.stores.sqlite.store import SqliteCounterStore
+from coordination.exceptions import CoordinationError, NotSupportedByStore
+from coordination.kernel.settings.values import DATABASE, RABBITMQ, REDIS, ZOOKEEPER, StoreSettings
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class CounterBackend:
+    """The objects that implement counters for one store alias."""
+
+    store: CounterStore
+    states: CounterStateReader
+    events: CounterEventSource | None = None
+    """The source from which the observer imports the store's counter events.
+
+    None if the store writes its events directly to the `concord_event` table.
+    """
+    make_holds: Callable[[], CounterHolds] | None = None
+    """Creates the object that reserves amounts on counters for distributed transactions.
+
+    None if the store needs no reservations, because an addition is part of the database's own
+    prepared transaction.
+    """
+
+
+def _redis(settings: StoreSettings, node: str) -> CounterBackend:
+    store = RedisCounterStore(registry.redis_store(settings.alias), node=node)
+    events = RedisCounterEvents(store.redis)
+    return CounterBackend(store, events, events, partial(RedisCounterHolds, store))
+
+
+def _postgresql(settings: StoreSettings, node: str) -> CounterBackend:
+    store = PostgresCounterStore(settings, node=node)
+    return CounterBackend(store, PostgresCounterStateReader(store))
+
+
+def _sqlite(settings: StoreSettings, node: str) -> CounterBackend:
+    store = SqliteCounterStore(settings, node=node)
+    events = SqliteCounterEvents(store)
+    return CounterBackend(store, events, events, partial(SqliteCounterHolds, store))
+
+
+def _zookeeper(settings: StoreSettings, node: str) -> CounterBackend:
+    connection = registry.zookeeper_store(settings.alias)
+    # kazoo is optional. The call above raises NotSupportedByStore if it is not installed.
+    from coordination.counters.stores.zookeeper.capacity_holds import ZooKeeperCounterHolds
+    from coordination.counters.stores.zookeeper.events import ZooKeeperCounterEvents
+    from coordination.counters.stores.zookeeper.store import ZooKeeperCounterStore
+
+    store = ZooKeeperCounterStore(connection, node=node)
+    events = ZooKeeperCounterEvents(store)
+    return CounterBackend(store, events, events, partial(ZooKeeperCounterHolds, store))
+
+
+BACKENDS: Mapping[str, Callable[[StoreSettings, str], CounterBackend]] = {
+    REDIS: _redis,
+    "postgresql": _postgresql,
+    "sqlite": _sqlite,
+    ZOOKEEPER: _zookeeper,
+}
+
+
+def _technology(settings: StoreSettings) -> str:
+    if settings.backend == DATABASE:
+        return registry.vendor_of(settings)
+    # A dotted path names a project's own subclass of the Redis store.
+    return REDIS if "." in settings.backend else settings.backend
+
+
+@conf.cached
+def _backend(alias: str) -> CounterBackend:
+    settings = registry.settings_of(alias)
+    technology = _technology(settings)
+    if technology not in BACKENDS:
+        raise NotSupportedByStore(
+            f"Store {alias!r} uses {technology}, but counters need Redis, ZooKeeper, PostgreSQL or "
+            "SQLite. Pass using= with the alias of such a store.",
+            store=alias,
+        )
+    return BACKENDS[technology](settings, conf.current().node)
+
+
+def counter_store(alias: str) -> CounterStore:
+    """Return the counter store of an alias. Raises NotSupportedByStore."""
+    return _backend(alias).store
+
+
+@conf.cached
+def counter_holds(alias: str) -> CounterHolds | None:
+    """Return the object that reserves amounts for distributed transactions in this store.
+
+    Returns None for PostgreSQL, where the addition is part of the prepared transaction.
+    """
+    make_holds = _backend(alias).make_holds
+    return None if make_holds is None else make_holds()
+
+
+@conf.cached
+def window_store(alias: str) -> RedisWindows:
+    """Return the windowed counters of an alias. Raises NotSupportedByStore."""
+    settings = registry.settings_of(alias)
+    if settings.backend in (DATABASE, ZOOKEEPER, RABBITMQ):
+        raise NotSupportedByStore(
+            f"Store {alias!r} has the backend {settings.backend!r}, but windows and rate limits "
+            "need Redis. Pass using= with the alias of a redis store.",
+            store=alias,
+        )
+    return RedisWindows(registry.redis_store(alias))
+
+
+def event_sources() -> list[CounterEventSource]:
+    """Return an event source for each store whose counter events the observer must import.
+
+    Stores that write their events directly to the `concord_event` table are left out.
+    """
+    return [backend.events for backend in _configured() if backend.events is not None]
+
+
+def state_readers() -> list[CounterStateReader]:
+    """Return a reader of current values for each configured store."""
+    return [backend.states for backend in _configured()]
+
+
+def unmonitored_stores() -> list[str]:
+    """Return the stores that write their events to a database that the observer does not read."""
+    settings = conf.current()
+    aliases = [backend.store.alias for backend in _configured() if backend.events is None]
+    using = settings.transactions.using
+    return [alias for alias in aliases if settings.stores[alias].using != using]
+
+
+def _configured() -> list[CounterBackend]:
+    backends = []
+    for alias, settings in conf.current().stores.items():
+        if settings.backend == RABBITMQ:
+            continue
+        try:
+            backends.append(_backend(alias))
+        except CoordinationError as error:
+            # For example, kazoo is not installed. The other stores must still be observed.
+            logger.warning("the counters of store %s are not observed: %s", alias, error)
+    return backends

@@ -1,0 +1,75 @@
+"""What the observer reads from a counter store: its event streams and its current values."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple, Protocol
+
+from coordination.counters.core.types import CounterReading
+from coordination.observing.event_import import streams
+
+
+class CounterShardKey(NamedTuple):
+    """Identifies a counter, or one shard of a sharded counter in PostgreSQL."""
+
+    name: str
+    shard: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CounterChangeEvent:
+    """One change as its store recorded it."""
+
+    kind: str
+    name: str
+    at_us: int
+    """By the store's clock, in microseconds."""
+    node: str
+    id: str
+    """The id of the call that made the change."""
+    version: int
+    before: int
+    after: int
+    note: Mapping[str, Any] = field(default_factory=dict)
+    """Extra data of the event: the counter's options, and the actor and reason of a manual change.
+
+    See `event_note`.
+    """
+
+
+CounterStreamEntry = streams.StreamEntry[CounterChangeEvent]
+CounterStreamPage = streams.StreamPage[CounterChangeEvent]
+ImportedCounterEvent = streams.ImportedEvent[CounterChangeEvent]
+
+
+class CounterStateReader(Protocol):
+    """Reads the current values of one store. Raises StoreUnavailable or OutcomeUnknown."""
+
+    alias: str
+
+    def states(self, cells: Sequence[CounterShardKey]) -> Mapping[CounterShardKey, CounterReading]:
+        """Return the stored value and version of each counter that has ever been written."""
+
+
+class CounterEventSource(CounterStateReader, Protocol):
+    """The event streams of one store. Methods raise StoreUnavailable or OutcomeUnknown."""
+
+    shards: int
+
+    def shard_of(self, name: str) -> int:
+        """Return the number of the event stream (stream shard) that holds this counter's events.
+
+        The streams are numbered from 0.
+        """
+
+    def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, CounterStreamPage]:
+        """Read a page of counter events from each event stream (stream shard) in `after`.
+
+        `after` maps a stream's number to the position that was read last. Each page has the entry
+        at that position and up to `limit` later entries. That entry is read again on purpose: if it
+        still exists, no later event was trimmed from the stream.
+        """
+
+    def live(self) -> Iterable[str]:
+        """Return the names of all counters that have been written, and possibly some others."""

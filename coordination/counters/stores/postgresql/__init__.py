@@ -1,0 +1,1 @@
+"""Counters in PostgreSQL. The SQL functions are in the migrations."""

@@ -1,0 +1,247 @@
+"""Counters in PostgreSQL. Each call runs one SQL function.
+
+Inside the caller's `atomic()`, the call uses Django's connection and joins that transaction: a
+rollback undoes it, and other writers of the counter wait for the transaction to end. Otherwise it
+is its own transaction on a separate connection, with a deadline that includes connecting.
+"""
+
+import json
+import os
+import threading
+import zlib
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from random import random
+from typing import Any
+
+from django.db import connections
+
+from coordination import conf
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import ConnectionLost, Statement, StatementError
+from coordination.connections.django_db.orm_isolation import raise_if_conflict
+from coordination.connections.postgresql.pool import CONNECT_MS, DEADLINE_MS, PostgreSQLPool
+from coordination.counters.core.events import (
+    counter_key,
+    event_note,
+    history_entry,
+)
+from coordination.counters.core.types import (
+    EVENT_KINDS,
+    RETRY_TTL_MS,
+    ChangeResult,
+    ChangeStatus,
+    CounterChange,
+    CounterHistoryEntry,
+    CounterOperation,
+    CounterReading,
+    CounterRules,
+)
+from coordination.exceptions import CoordinationError, InvalidArgument, StoreUnavailable
+from coordination.kernel.settings.values import StoreSettings
+from coordination.kernel.text_sanitizer import storable
+from coordination.runtime.retry import retry_if_unknown
+
+SHARDED = "sharded"
+"""The status that the SQL function `concord_counter_change` returns when the counter is sharded but
+the caller declared it without `shards`.
+"""
+WAIT_SHARE = 0.8
+"""The fraction of the deadline that a call may spend waiting for the counter's row lock."""
+CLEANUP_SHARE = 0.01
+"""The fraction of counter calls that also delete the stored results of expired op ids.
+
+This is often enough to delete results faster than new ones are added.
+"""
+
+READ = """
+SELECT coalesce(sum(value), {})::bigint, coalesce(max(version), 0) FROM concord_counter
+WHERE name = {}
+"""
+HISTORY = """
+SELECT kind, version, (extract(epoch FROM at) * 1000000)::bigint, node, data::text
+FROM concord_event WHERE object = 'counter' AND name = ANY (string_to_array({}, E'\\n'))
+ORDER BY at DESC, version DESC LIMIT {}
+"""
+CHANGE = """
+SELECT * FROM concord_counter_change(
+    {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}::jsonb)
+"""
+CHANGE_MANY = "SELECT * FROM concord_counter_change_many({}, {}, {}, {}, {}, {}::jsonb)"
+DELETE_EXPIRED_RESULTS = "SELECT concord_counter_forget()"
+
+Value = str | int | None
+Rows = Sequence[tuple[Any, ...]]
+
+
+class PostgresCounterStore:
+    """Implements `CounterStore` for PostgreSQL."""
+
+    def __init__(self, settings: StoreSettings, *, node: str) -> None:
+        limits: Mapping[str, Any] = settings.options
+        self.alias = settings.alias
+        self.using = settings.using
+        self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
+        self.node = f"{self.alias} {node}"
+        self._pool = PostgreSQLPool(
+            self.using, store=self.alias, connect_ms=limits.get("connect_ms", CONNECT_MS)
+        )
+
+    def cell(self, rules: CounterRules) -> "PostgresCounter":
+        """Return the handle of one counter. Does no I/O."""
+        return PostgresCounter(self, rules)
+
+    def run(self, text: str, *params: Value) -> Rows:
+        """Run a statement, in the caller's transaction if one is open.
+
+        `{}` marks each parameter.
+        """
+        if self.joined:
+            return self._run_in_transaction(text.format(*["%s"] * len(params)), params)
+        numbered = text.format(*(f"${number + 1}" for number in range(len(params))))
+        return retry_if_unknown(
+            lambda deadline_ms: self._pool.run(numbered, params, deadline_ms=deadline_ms),
+            deadline_ms=self.deadline_ms,
+        )
+
+    def tidy(self) -> None:
+        """Delete the stored results of expired op ids."""
+        self._pool.run(DELETE_EXPIRED_RESULTS, (), deadline_ms=self.deadline_ms)
+
+    @property
+    def joined(self) -> bool:
+        """Whether the caller has a transaction open on this database."""
+        return database.in_transaction(self.using)
+
+    def _run_in_transaction(self, sql: str, params: Sequence[Value]) -> Rows:
+        connection = connections[self.using]
+        # In a block that is marked for rollback, the write would be lost silently.
+        connection.validate_no_broken_transaction()
+        try:
+            statement = Statement(sql, params)
+            return database.run(self.using, statement, deadline_ms=self.deadline_ms)[0].rows
+        except StatementError as error:
+            if connection.in_atomic_block:
+                connection.needs_rollback = True
+            raise_if_conflict(error, store=self.alias, using=self.using)
+            raise self._unavailable(error, sqlstate=error.sqlstate) from error
+        except ConnectionLost as lost:
+            # The connection was lost before the commit, so nothing will ever be applied.
+            raise self._unavailable(lost) from lost
+
+    def _unavailable(self, error: Exception, *, sqlstate: str = "") -> StoreUnavailable:
+        reason = str(error)
+        if sqlstate in ("42883", "42P01"):
+            reason += f" (run `migrate --database={self.using} coordination`)"
+        return StoreUnavailable(
+            f"Store {self.alias!r} in database {self.using!r}: {reason}.",
+            store=self.alias,
+            reason=reason,
+        )
+
+
+class PostgresCounter:
+    """Implements `StoredCounter` for PostgreSQL."""
+
+    def __init__(self, store: PostgresCounterStore, rules: CounterRules) -> None:
+        self._store = store
+        self._rules = rules
+        limits = f"{{{rules.initial},{rules.lowest},{rules.highest}}}"
+        wait_ms = max(1, int(store.deadline_ms * WAIT_SHARE))
+        self._common = (store.node, rules.name, rules.shards, limits, wait_ms)
+
+    def read(self) -> CounterReading:
+        """Return the value and version. Shards are summed in one snapshot."""
+        ((value, version),) = self._store.run(READ, self._rules.initial, self._rules.name)
+        return CounterReading(int(value), int(version))
+
+    def change(self, change: CounterChange) -> ChangeResult:
+        """Apply the change to the counter, and return the result.
+
+        If `change.id` was used before, apply nothing and return the stored result of that first
+        call.
+        """
+        joined = self._store.joined
+        (row,) = self._store.run(CHANGE, *self._common, *self._arguments(change, joined=joined))
+        self._maybe_clean_up(joined=joined)
+        return self._parse_result(row)
+
+    def change_many(
+        self, changes: Sequence[CounterChange]
+    ) -> list[ChangeResult | CoordinationError]:
+        """Apply the changes independently in one statement, in order within each shard."""
+        joined = self._store.joined
+        requests = [
+            (index, self._arguments(each, joined=joined)) for index, each in enumerate(changes)
+        ]
+        # Lock the shards in a fixed order, so that two batches cannot deadlock.
+        requests.sort(key=lambda each: self._shard(changes[each[0]]))
+        rows = self._store.run(
+            CHANGE_MANY, *self._common, json.dumps([each for _, each in requests])
+        )
+        self._maybe_clean_up(joined=joined)
+        results = {
+            index: self._parse_result(row) for (index, _), row in zip(requests, rows, strict=True)
+        }
+        return [results[index] for index in range(len(changes))]
+
+    def history(self, limit: int) -> list[CounterHistoryEntry]:
+        """Return the latest changes in `concord_event`, newest first."""
+        alias, name = self._store.alias, self._rules.name
+        keys = [counter_key(alias, name, shard) for shard in range(self._rules.shards)]
+        return [
+            history_entry(
+                json.loads(data),
+                kind=kind,
+                version=int(version),
+                at_us=int(at_us),
+                node=node,
+            )
+            for kind, version, at_us, node, data in self._store.run(HISTORY, "\n".join(keys), limit)
+        ]
+
+    def _arguments(self, change: CounterChange, *, joined: bool) -> tuple[Value, ...]:
+        result_ttl_ms = (
+            conf.current().op_id_ttl_ms if change.op_id else 0 if joined else RETRY_TTL_MS
+        )
+        return (
+            *(
+                self._shard(change),
+                change.operation.value,
+                EVENT_KINDS[change.operation],
+                change.number,
+            ),
+            *(change.expected, change.id, change.signature, result_ttl_ms),
+            json.dumps(_storable(event_note(self._rules, change))),
+        )
+
+    def _shard(self, change: CounterChange) -> int:
+        if self._rules.shards == 1 or change.operation is not CounterOperation.ADD:
+            return 0
+        # A thread always uses the same shard, so one transaction locks only one row. An op id also
+        # always uses the same shard, so a retry waits for the first attempt.
+        shard_key = change.id if change.op_id else f"{os.getpid()} {threading.get_ident()}"
+        return zlib.crc32(shard_key.encode()) % self._rules.shards
+
+    def _parse_result(self, row: tuple[Any, ...]) -> ChangeResult:
+        status, value, version, signature = row
+        if status == SHARDED:
+            raise InvalidArgument(
+                f"Counter {self._rules.name!r} is sharded. Declare it with the same shards= as "
+                "its other callers. Nothing was written.",
+                name=self._rules.name,
+                store=self._store.alias,
+            )
+        return ChangeResult(ChangeStatus(status), int(value), int(version), signature)
+
+    def _maybe_clean_up(self, *, joined: bool) -> None:
+        # Never in the caller's transaction, which would keep the deleted rows locked.
+        if not joined and random() < CLEANUP_SHARE:  # noqa: S311
+            # The change has succeeded. If the cleanup fails, a later call repeats it.
+            with suppress(CoordinationError):
+                self._store.tidy()
+
+
+def _storable(note: Mapping[str, object]) -> dict[str, object]:
+    """Return an event's extra data without the characters that jsonb rejects."""
+    return {key: storable(each) if isinstance(each, str) else each for key, each in note.items()}

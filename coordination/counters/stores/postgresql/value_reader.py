@@ -1,0 +1,31 @@
+"""Reads counter values from PostgreSQL for the auditor. The events need no import."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+from coordination.counters.core.types import CounterReading
+from coordination.counters.stores.event_source import CounterShardKey
+from coordination.counters.stores.postgresql.store import PostgresCounterStore
+
+READ = """
+SELECT name, shard, value, version FROM concord_counter
+WHERE name = ANY (string_to_array({}, E'\\n'))
+"""
+
+
+class PostgresCounterStateReader:
+    """Implements `CounterStateReader` for PostgreSQL."""
+
+    def __init__(self, counters: PostgresCounterStore) -> None:
+        self.alias = counters.alias
+        self._counters = counters
+
+    def states(self, cells: Sequence[CounterShardKey]) -> Mapping[CounterShardKey, CounterReading]:
+        """Return the value and version of each requested shard that exists, read in one query."""
+        names = "\n".join(sorted({cell.name for cell in cells}))
+        stored = {
+            CounterShardKey(name, int(shard)): CounterReading(int(value), int(version))
+            for name, shard, value, version in self._counters.run(READ, names)
+        }
+        return {cell: stored[cell] for cell in cells if cell in stored}

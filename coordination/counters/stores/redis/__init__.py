@@ -1,0 +1,1 @@
+"""Counters, holds and rate limits in Redis, with their Lua scripts."""

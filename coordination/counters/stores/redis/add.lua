@@ -1,0 +1,62 @@
+-- Add to a counter. This is the hot path, so the script does as little as possible.
+--
+--     KEYS[1] value   string  "value version"
+--     KEYS[2] result  string  the result of this call, for retries
+--     KEYS[3] events  stream  one entry per event, with its timestamp as the id
+--     KEYS[4] held    string  the sums of the holds, "negative positive"; see hold_totals.lua
+--     ARGV[1] name   ARGV[2] node   ARGV[3] op id
+--     ARGV[4] ttl     how long to store the result, in milliseconds. '' stores none. A leading
+--                     minus marks the retry of a call whose result was not stored.
+--     ARGV[5] amount
+--     ARGV[6] rules   '' or "initial lowest highest"
+--     ARGV[7] note    the event's extra data: '' or the first members of a JSON object and a comma
+--     Returns "done value version +amount", "exceeded …" if nothing was written, or "unknown …"
+--
+-- Values stay within 2^53 - 1, where Lua numbers are exact. `tostring` would round them, so numbers
+-- are formatted only with `%.0f`. Times are microseconds by this server's clock.
+local found = redis.call('MGET', KEYS[2], KEYS[1], KEYS[4])
+local stored_result, current, held = found[1], found[2], found[3]
+if stored_result then return stored_result end
+
+local KIND, TTL, AMOUNT, RULES, NOTE = 'counter.added', ARGV[4], ARGV[5], ARGV[6], ARGV[7]
+if string.byte(TTL) == 45 then
+    TTL = string.sub(TTL, 2)
+--#find_first_attempt
+    local found = find_first_attempt('+' .. AMOUNT)
+    if found then
+        redis.call('SET', KEYS[2], found, 'PX', TTL)
+        return found
+    end
+end
+local initial, lowest, highest = '0', -9007199254740991, 9007199254740991
+if RULES ~= '' then
+    local _, _, first, low, high = string.find(RULES, '^(%S+) (%S+) (%S+)$')
+    initial, lowest, highest = first, tonumber(low), tonumber(high)
+end
+
+local before, version = initial, '0'
+if current then
+    local space = string.find(current, ' ', 2, true)
+    before, version = string.sub(current, 1, space - 1), string.sub(current, space + 1)
+end
+
+local sum = before + AMOUNT
+local least, most = sum, sum
+if held then
+    local _, _, negative, positive = string.find(held, '^(%S+) (%S+)$')
+    if string.byte(AMOUNT) == 45 then least = sum + negative else most = sum + positive end
+end
+if least < lowest or most > highest then
+    local result = 'exceeded ' .. before .. ' ' .. version .. ' +' .. AMOUNT
+    if TTL ~= '' then redis.call('SET', KEYS[2], result, 'PX', TTL) end
+    return result
+end
+local after = string.format('%.0f', sum)
+version = string.format('%.0f', version + 1)
+
+-- Emit the event first, so that a change that cannot be recorded is not applied.
+--#emit_event
+redis.call('SET', KEYS[1], after .. ' ' .. version)
+local result = 'done ' .. after .. ' ' .. version .. ' +' .. AMOUNT
+if TTL ~= '' then redis.call('SET', KEYS[2], result, 'PX', TTL) end
+return result

@@ -1,0 +1,25 @@
+-- Apply the hold of a committed transaction. Its capacity is reserved, so no bound is checked.
+--
+--     ARGV[4] initial   the counter's value if it has never been written
+--     ARGV[5] note      as in add.lua
+--     Returns 'applied', 'cancelled' or 'gone'
+--#hold_totals
+local amount = redis.call('HGET', KEYS[5], ARGV[3])
+if not amount then return redis.call('GET', KEYS[2]) or 'gone' end
+
+local KIND, NOTE = 'counter.added', ARGV[5]
+local before, version = ARGV[4], '0'
+local current = redis.call('GET', KEYS[1])
+if current then
+    local _
+    _, _, before, version = string.find(current, '^(%S+) (%S+)$')
+end
+local after = string.format('%.0f', before + amount)
+version = string.format('%.0f', version + 1)
+--#emit_event
+redis.call('SET', KEYS[1], after .. ' ' .. version)
+redis.call('HDEL', KEYS[5], ARGV[3])
+update_totals(tonumber(amount), -1)
+-- No expiry until the caller reports that it has recorded the outcome itself.
+redis.call('SET', KEYS[2], 'applied')
+return 'applied'

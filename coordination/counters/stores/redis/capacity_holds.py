@@ -1,0 +1,92 @@
+"""Counter holds in Redis: one Lua script per operation. `hold_totals.lua` describes the keys."""
+
+from collections.abc import Callable
+from typing import Any
+
+from coordination import conf
+from coordination.connections.redis.hash_scan import scan_hashes
+from coordination.connections.redis.server_clock import deadline_us, expire_key
+from coordination.connections.redis.store import Script
+from coordination.counters.core.capacity_holds import bound_exceeded_error
+from coordination.counters.core.events import event_note, json_prefix
+from coordination.counters.core.types import CounterReading, CounterRules
+from coordination.counters.stores.redis.store import (
+    RedisCounterStore,
+    lua_source,
+    shard_of,
+    shard_prefix,
+)
+from coordination.kernel.capacity_holds import ActiveHold, HoldState
+from coordination.kernel.names import quote_name
+from coordination.runtime.retry import retry_if_unknown
+
+
+class RedisCounterHolds:
+    """Implements `CounterHolds` for Redis."""
+
+    def __init__(self, counters: RedisCounterStore) -> None:
+        self._counters = counters
+        self._hold, self._apply, self._cancel = (
+            counters.redis.script(lua_source(name))
+            for name in ("create_hold", "apply_hold", "cancel_hold")
+        )
+
+    def hold(
+        self, rules: CounterRules, amount: int, *, branch: str, remaining_ms: Callable[[], int]
+    ) -> HoldState:
+        """Reserve capacity, unless the transaction's deadline has passed by the server's clock."""
+        key = self._keys(rules, branch)[0]
+        until_us = deadline_us(self._counters.redis, remaining_ms, of=key)
+        rules_text = f"{rules.initial} {rules.lowest} {rules.highest}"
+        reply = self._run(self._hold, rules, branch, amount, rules_text, until_us)
+        if reply.startswith("exceeded"):
+            _, value, version = reply.split(" ")
+            current = CounterReading(int(value), int(version))
+            raise bound_exceeded_error(rules, amount, current, store=self._counters.alias)
+        return HoldState(reply)
+
+    def apply(self, rules: CounterRules, amount: int, *, branch: str) -> HoldState:
+        """Add the amount that the branch reserved to the counter."""
+        return HoldState(
+            self._run(self._apply, rules, branch, rules.initial, json_prefix(event_note(rules)))
+        )
+
+    def cancel(self, rules: CounterRules, *, branch: str) -> HoldState:
+        """Release the branch's reserved amount, and reject a `hold` request that arrives later."""
+        return HoldState(self._run(self._cancel, rules, branch, conf.current().op_id_ttl_ms))
+
+    def forget(self, rules: CounterRules, *, branch: str) -> None:
+        """Set a TTL on the key that records the hold's outcome.
+
+        The key is not deleted at once, so that a delayed duplicate `hold` request is still
+        rejected.
+        """
+        outcome_key = self._keys(rules, branch)[1]
+        expire_key(self._counters.redis, outcome_key, conf.current().op_id_ttl_ms)
+
+    def kept(self) -> list[ActiveHold]:
+        """Return the amounts that prepared transactions have reserved, on all counters."""
+        return [
+            ActiveHold(key.partition("}:holds:")[2], branch.decode(), int(amount))
+            for key, fields in scan_hashes(self._counters.redis, "concord:{counter-*}:holds:*")
+            for branch, amount in fields
+        ]
+
+    def _run(self, script: Script, rules: CounterRules, branch: str, *extra: Any) -> str:
+        keys = self._keys(rules, branch)
+        arguments = (rules.name, self._counters.node, branch, *extra)
+        reply: bytes = retry_if_unknown(
+            lambda deadline_ms: script(keys, arguments, deadline_ms=deadline_ms),
+            deadline_ms=self._counters.deadline_ms,
+        )
+        return reply.decode()
+
+    def _keys(self, rules: CounterRules, branch: str) -> tuple[str, ...]:
+        shard, name = shard_prefix(shard_of(rules.name)), rules.name
+        return (
+            f"{shard}value:{name}",
+            f"{shard}ended:{quote_name(name)} {branch}",
+            f"{shard}events",
+            f"{shard}held:{name}",
+            f"{shard}holds:{name}",
+        )

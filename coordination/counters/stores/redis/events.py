@@ -1,0 +1,98 @@
+"""Reads counter events from Redis: one stream per shard, with timestamps as positions."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping, Sequence
+
+from coordination.connections.redis.store import RedisStore
+from coordination.counters.core.types import CounterReading
+from coordination.counters.stores.event_source import (
+    CounterChangeEvent,
+    CounterShardKey,
+    CounterStreamEntry,
+    CounterStreamPage,
+)
+from coordination.counters.stores.redis.store import EVENTS_KEPT, SHARDS, shard_of, shard_prefix
+from coordination.kernel.json_values import INTEGER_MAX
+from coordination.kernel.timestamps import from_us
+from coordination.observing.event_import.redis_streams import read_streams
+from coordination.observing.event_import.streams import entry_checksum
+
+
+class RedisCounterEvents:
+    """Implements `CounterEventSource` for Redis."""
+
+    shards = SHARDS
+
+    def __init__(self, store: RedisStore) -> None:
+        self.alias = store.alias
+        self._store = store
+
+    def shard_of(self, name: str) -> int:
+        """Return the stream shard, from 0, that holds the counter's events."""
+        return shard_of(name)
+
+    def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, CounterStreamPage]:
+        """Return each shard's events from the given position on, in one round trip."""
+        streams = {
+            shard: (f"{shard_prefix(shard)}events", f"{position}-0")
+            for shard, position in after.items()
+        }
+        return read_streams(self._store, streams, _parse_entry, limit=limit, kept=EVENTS_KEPT)
+
+    def live(self) -> Iterator[str]:
+        """Yield the name of every counter that has been written."""
+        for page in self._store.keys("concord:{counter-*}:value:*"):
+            for key in page:
+                yield key.decode().partition("}:value:")[2]
+
+    def states(self, cells: Sequence[CounterShardKey]) -> Mapping[CounterShardKey, CounterReading]:
+        """Return the value and version of each requested counter that exists, in one round trip."""
+        keys = [f"{shard_prefix(shard_of(cell.name))}value:{cell.name}" for cell in cells]
+        replies = self._store.pipeline([("GET", key) for key in keys])
+        readings: dict[CounterShardKey, CounterReading] = {}
+        for cell, reply in zip(cells, replies, strict=True):
+            if reply is not None:
+                readings[cell] = _reading(reply)
+        return readings
+
+
+def _reading(stored: bytes) -> CounterReading:
+    try:
+        value, version = stored.split(b" ")
+        return CounterReading(int(value), int(version))
+    except ValueError:
+        # Concord did not write this key. Return a version that no counter can have.
+        return CounterReading(0, -1)
+
+
+def _parse_entry(id_: bytes, packed: bytes) -> CounterStreamEntry:
+    return CounterStreamEntry(
+        position=int(id_.partition(b"-")[0]),
+        checksum=entry_checksum(packed),
+        event=_event(packed),
+    )
+
+
+def _event(packed: bytes) -> CounterChangeEvent | None:
+    try:
+        kind, _object, name, at_us, node, id_, version, data = packed.decode().split("\n", 7)
+        fields = json.loads(data)
+        event = CounterChangeEvent(
+            kind=kind,
+            name=name,
+            at_us=int(at_us),
+            node=node,
+            id=id_,
+            version=int(version),
+            before=int(fields.pop("before")),
+            after=int(fields.pop("after")),
+            note=fields,
+        )
+        from_us(event.at_us)
+    except (ValueError, OverflowError, KeyError, TypeError, AttributeError):
+        return None
+    # No valid name has a brace, which would make the key of its record ambiguous.
+    readable = 0 < event.version <= INTEGER_MAX and "{" not in name and "}" not in name
+    return event if readable else None

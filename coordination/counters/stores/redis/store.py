@@ -1,0 +1,222 @@
+"""Counters in Redis. Each call is one Lua script, which writes the value and its event atomically.
+
+Redis runs one script at a time, so splitting one counter would gain nothing: a counter declared
+with `shards` is still one key. Independently of that option, the store spreads different counters
+over 16 groups of keys, also called shards. The keys of each group share a Redis Cluster hash slot.
+"""
+
+import zlib
+from collections.abc import Callable, Iterator, Sequence
+from functools import cache
+from pathlib import Path
+from typing import Any, TypeVar
+
+from coordination import conf
+from coordination.connections.redis.store import Command, RedisStore, Script
+from coordination.counters.core.events import event_note, json_prefix, parse_packed
+from coordination.counters.core.types import (
+    EVENT_KINDS,
+    RETRY_TTL_MS,
+    ChangeResult,
+    ChangeStatus,
+    CounterChange,
+    CounterHistoryEntry,
+    CounterOperation,
+    CounterReading,
+    CounterRules,
+)
+from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
+from coordination.kernel.json_values import INTEGER_MAX
+from coordination.kernel.names import quote_name
+from coordination.runtime import clock
+
+SHARDS = 16
+EVENTS_KEPT = 10_000
+"""The least number of events that each stream retains. Must match emit_event.lua."""
+PAGE = 1_000
+RETRY_MARKER = f"-{RETRY_TTL_MS}"
+UNKNOWN = b"unknown"
+_HERE = Path(__file__).parent
+
+T = TypeVar("T")
+_STATUSES = {status.encode(): status for status in ChangeStatus}
+
+
+@cache
+def lua_source(script_name: str) -> str:
+    """Return the text of a Lua script, with its `--#name` lines replaced by those files."""
+    text = (_HERE / f"{script_name}.lua").read_text()
+    for part in ("find_first_attempt", "emit_event", "hold_totals"):
+        text = text.replace(f"--#{part}\n", (_HERE / f"{part}.lua").read_text())
+    return text
+
+
+class RedisCounterStore:
+    """Implements `CounterStore` for Redis."""
+
+    def __init__(self, store: RedisStore, *, node: str) -> None:
+        self.alias = store.alias
+        self.deadline_ms = store.deadline_ms
+        self.redis = store
+        self.node = node
+        self.add = store.script(lua_source("add"))
+        self.write = store.script(lua_source("set"))
+
+    def cell(self, rules: CounterRules) -> "RedisCounter":
+        """Return the handle of one counter. Does no I/O."""
+        return RedisCounter(self, rules)
+
+
+class RedisCounter:
+    """Implements `StoredCounter` for Redis."""
+
+    def __init__(self, store: RedisCounterStore, rules: CounterRules) -> None:
+        shard = shard_prefix(shard_of(rules.name))
+        self._store = store
+        self._rules = rules
+        self._value = f"{shard}value:{rules.name}"
+        # The result key includes the counter's name, so one op id can be used on two counters.
+        self._result_prefix = f"{shard}answer:{quote_name(rules.name)} "
+        self._events = f"{shard}events"
+        self._held = f"{shard}held:{rules.name}"
+        self._rules_text = f"{rules.initial} {rules.lowest} {rules.highest}"
+        plain = (rules.initial, rules.lowest, rules.highest) == (0, -INTEGER_MAX, INTEGER_MAX)
+        self._add_rules_text = "" if plain else self._rules_text
+        self._note = json_prefix(event_note(rules))
+        self._op_id_ttl_ms = conf.current().op_id_ttl_ms
+
+    def read(self) -> CounterReading:
+        """Return the value and version."""
+        stored = self._store.redis.call("GET", self._value)
+        if stored is None:
+            return CounterReading(self._rules.initial, 0)
+        value, version = stored.split(b" ")
+        return CounterReading(int(value), int(version))
+
+    def change(self, change: CounterChange) -> ChangeResult:
+        """Apply the change to the counter and return the result.
+
+        A repeated call with the same `change.id` is not applied again and returns the first call's
+        result.
+        """
+        started_at = clock.monotonic()
+        try:
+            reply = self._script(change)(*self._script_arguments(change))
+        except OutcomeUnknown as unknown:
+            retry_arguments = self._script_arguments(change, is_retry=True)
+            reply = self._retry(
+                started_at,
+                unknown,
+                lambda left_ms: self._script(change)(*retry_arguments, deadline_ms=left_ms),
+            )
+        return self._parse_result(reply)
+
+    def change_many(
+        self, changes: Sequence[CounterChange]
+    ) -> list[ChangeResult | CoordinationError]:
+        """Apply the changes independently and in order, in one round trip."""
+        if any(change.operation is not CounterOperation.ADD for change in changes):
+            return [self.change(change) for change in changes]
+        add, started_at = self._store.add, clock.monotonic()
+        try:
+            replies = add.many([self._script_arguments(change) for change in changes])
+        except OutcomeUnknown as unknown:
+            retry_arguments = [self._script_arguments(change, is_retry=True) for change in changes]
+            replies = self._retry(
+                started_at, unknown, lambda left_ms: add.many(retry_arguments, deadline_ms=left_ms)
+            )
+            # A change that failed on the retry may have been applied by the first attempt.
+            replies = [
+                unknown if isinstance(reply, StoreUnavailable) else reply for reply in replies
+            ]
+        return [self._result_or_error(reply) for reply in replies]
+
+    def history(self, limit: int) -> list[CounterHistoryEntry]:
+        """Return the latest changes that are still in the shard's stream, newest first."""
+        entries: list[CounterHistoryEntry] = []
+        for packed in self._newest_first():
+            name, entry = parse_packed(packed.decode())
+            if name == self._rules.name:
+                entries.append(entry)
+                if len(entries) == limit:
+                    break
+        return entries
+
+    def _newest_first(self) -> Iterator[bytes]:
+        end = b"+"
+        while True:
+            entries = self._store.redis.call("XREVRANGE", self._events, end, "-", "COUNT", PAGE)
+            for _, fields in entries:
+                yield fields[1]
+            if len(entries) < PAGE:
+                return
+            end = b"(" + entries[-1][0]
+
+    def _script(self, change: CounterChange) -> Script:
+        return self._store.add if change.operation is CounterOperation.ADD else self._store.write
+
+    def _script_arguments(
+        self, change: CounterChange, *, is_retry: bool = False
+    ) -> tuple[Command, Command]:
+        """Return the keys and arguments that add.lua and set.lua expect."""
+        result_ttl = self._op_id_ttl_ms if change.op_id else RETRY_MARKER if is_retry else ""
+        keys = (self._value, self._result_prefix + change.id, self._events, self._held)
+        common = (self._rules.name, self._store.node, change.id, result_ttl)
+        note = json_prefix(event_note(self._rules, change)) if change.actor else self._note
+        if change.operation is CounterOperation.ADD:
+            return keys, (*common, change.number, self._add_rules_text, note)
+        expected = "" if change.expected is None else change.expected
+        own = (
+            EVENT_KINDS[change.operation],
+            change.number,
+            expected,
+            change.signature,
+            self._rules_text,
+            note,
+        )
+        return keys, (*common, *own)
+
+    def _retry(self, started_at: float, unknown: OutcomeUnknown, call: Callable[[int], T]) -> T:
+        """Retry a call whose reply was lost, within the time left of the store's deadline.
+
+        Raise `unknown`, the first attempt's error, if no time is left or the store is unavailable.
+        """
+        left_ms = self._store.deadline_ms - int((clock.monotonic() - started_at) * 1000)
+        if left_ms <= 0:
+            raise unknown
+        try:
+            return call(left_ms)
+        except StoreUnavailable as later:
+            # the retry was not applied, but the first attempt may have been
+            raise unknown from later
+
+    def _parse_result(self, reply: bytes) -> ChangeResult:
+        status, value, version, signature = reply.split(b" ", 3)
+        if status == UNKNOWN:
+            raise OutcomeUnknown(
+                f"Store {self._store.alias!r}: it is unknown whether counter "
+                f"{self._rules.name!r} was changed. The reply was lost, and the store's history "
+                "no longer reaches back to the call. Pass an op_id to make retries safe.",
+                name=self._rules.name,
+                store=self._store.alias,
+            )
+        return ChangeResult(_STATUSES[status], int(value), int(version), signature.decode())
+
+    def _result_or_error(self, reply: Any) -> ChangeResult | CoordinationError:
+        if isinstance(reply, CoordinationError):
+            return reply
+        try:
+            return self._parse_result(reply)
+        except OutcomeUnknown as unknown:
+            return unknown
+
+
+def shard_of(name: str) -> int:
+    """Return the number of the key group (one Redis Cluster hash tag) that holds the counter."""
+    # CRC-32 only spreads names over shards. It is not used for security.
+    return zlib.crc32(name.encode()) % SHARDS
+
+
+def shard_prefix(number: int) -> str:
+    """Return the prefix of a shard's keys."""
+    return f"concord:{{counter-{number}}}:"

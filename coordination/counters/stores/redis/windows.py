@@ -1,0 +1,45 @@
+"""Windowed counters in Redis: one Lua script, which uses the server's clock."""
+
+from functools import cache
+from pathlib import Path
+
+from coordination import conf
+from coordination.connections.redis.store import RedisStore
+from coordination.counters.core.types import RETRY_TTL_MS, WindowResult, WindowSpec
+from coordination.counters.stores.redis.store import shard_of, shard_prefix
+from coordination.kernel.names import quote_name
+from coordination.runtime.retry import retry_if_unknown
+
+
+@cache
+def _source() -> str:
+    return (Path(__file__).parent / "window.lua").read_text()
+
+
+class RedisWindows:
+    """The windowed counters and rate limits of one Redis store."""
+
+    def __init__(self, store: RedisStore) -> None:
+        self.alias = store.alias
+        self.deadline_ms = store.deadline_ms
+        self._count = store.script(_source())
+
+    def count(
+        self, span: WindowSpec, amount: int, *, limit: int, id_: str, op_id: bool = False
+    ) -> WindowResult:
+        """Add `amount` to the time window's count, unless the count would then exceed `limit`.
+
+        An amount of 0 only reads the count.
+        """
+        shard = shard_prefix(shard_of(span.name))
+        # Windows with the same name but different lengths have different slots, so separate keys.
+        name = f"{span.name}:{span.width_us}:{span.back}"
+        keys = (f"{shard}window:{name}", f"{shard}counted:{quote_name(name)} {id_}")
+        result_ttl_ms = conf.current().op_id_ttl_ms if op_id else RETRY_TTL_MS
+        arguments = (result_ttl_ms, amount, limit, span.width_us, span.back)
+        reply: bytes = retry_if_unknown(
+            lambda deadline_ms: self._count(keys, arguments, deadline_ms=deadline_ms),
+            deadline_ms=self.deadline_ms,
+        )
+        passed, counted, wait_us, signature = reply.split(b" ")
+        return WindowResult(passed == b"1", int(counted), int(wait_us), signature.decode())

@@ -1,0 +1,97 @@
+"""Amounts that distributed transactions have reserved on SQLite counters (holds), one row each.
+
+Each operation runs in the same SQLite transaction as the branch's barrier row, which records that
+the step has run. That row already filters out late and repeated calls, so they need no handling
+here.
+"""
+
+import json
+from collections.abc import Callable
+
+from coordination.counters.core.capacity_holds import bound_exceeded_error
+from coordination.counters.core.events import event_note
+from coordination.counters.core.types import (
+    EVENT_KINDS,
+    CounterOperation,
+    CounterReading,
+    CounterRules,
+)
+from coordination.counters.stores.sqlite.store import (
+    INSERT_EVENT,
+    READ,
+    WRITE,
+    SqliteCounterStore,
+    read_hold_totals,
+)
+from coordination.kernel.capacity_holds import ActiveHold, HoldState
+from coordination.runtime import clock
+
+HOLD_EXISTS = "SELECT 1 FROM concord_counter_hold WHERE name = ? AND branch = ?"
+INSERT_HOLD = "INSERT INTO concord_counter_hold (name, branch, amount, at_us) VALUES (?, ?, ?, ?)"
+ALL = "SELECT name, branch, amount FROM concord_counter_hold ORDER BY at_us"
+DELETE_HOLD = "DELETE FROM concord_counter_hold WHERE name = ? AND branch = ? RETURNING amount"
+
+
+class SqliteCounterHolds:
+    """Implements `CounterHolds` for SQLite."""
+
+    def __init__(self, counters: SqliteCounterStore) -> None:
+        self._counters = counters
+
+    def hold(
+        self, rules: CounterRules, amount: int, *, branch: str, remaining_ms: Callable[[], int]
+    ) -> HoldState:
+        """Reserve capacity for `amount`."""
+        with self._counters.transaction() as raw:
+            if raw.execute(HOLD_EXISTS, (rules.name, branch)).fetchone() is not None:
+                return HoldState.HELD
+            if remaining_ms() <= 0:
+                return HoldState.LATE
+            row = raw.execute(READ, (rules.name,)).fetchone()
+            current = CounterReading(rules.initial, 0) if row is None else CounterReading(*row)
+            if not read_hold_totals(raw, rules.name).allows_adding(rules, current.value, amount):
+                raise bound_exceeded_error(rules, amount, current, store=self._counters.alias)
+            raw.execute(INSERT_HOLD, (rules.name, branch, amount, _now_us()))
+        return HoldState.HELD
+
+    def apply(self, rules: CounterRules, amount: int, *, branch: str) -> HoldState:
+        """Add the amount that the branch reserved to the counter."""
+        with self._counters.transaction() as raw:
+            held = raw.execute(DELETE_HOLD, (rules.name, branch)).fetchall()
+            if not held:
+                return HoldState.GONE
+            row = raw.execute(READ, (rules.name,)).fetchone()
+            before, version = (rules.initial, 0) if row is None else row
+            after = before + held[0][0]
+            raw.execute(WRITE, (rules.name, after, version + 1))
+            origin = (version + 1, _now_us(), self._counters.node, branch)
+            raw.execute(
+                INSERT_EVENT,
+                (
+                    EVENT_KINDS[CounterOperation.ADD],
+                    rules.name,
+                    *origin,
+                    before,
+                    after,
+                    json.dumps(event_note(rules)),
+                ),
+            )
+        return HoldState.APPLIED
+
+    def cancel(self, rules: CounterRules, *, branch: str) -> HoldState:
+        """Release the amount that the branch reserved."""
+        with self._counters.transaction() as raw:
+            raw.execute(DELETE_HOLD, (rules.name, branch)).fetchall()
+        return HoldState.CANCELLED
+
+    def forget(self, rules: CounterRules, *, branch: str) -> None:
+        """Do nothing: no record of a finished hold remains."""
+
+    def kept(self) -> list[ActiveHold]:
+        """Return the amounts that prepared transactions have reserved, on all counters."""
+        with self._counters.reading() as raw:
+            return [ActiveHold(*row) for row in raw.execute(ALL)]
+
+
+def _now_us() -> int:
+    return clock.time_ns() // 1_000

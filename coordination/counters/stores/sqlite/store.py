@@ -1,0 +1,189 @@
+"""Counters in the project's own SQLite file, for a single host without a server.
+
+The store uses Django's connection, so a change inside the caller's `atomic()` joins that
+transaction. Otherwise each call is its own transaction. SQLite allows one writer at a time, so a
+counter with `shards` is also one row. Changes are decided in Python.
+"""
+
+import json
+import sqlite3
+from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
+from random import random
+from typing import Any
+
+from coordination import conf
+from coordination.connections.sqlite.django_file import DjangoFile
+from coordination.connections.sqlite.sidecar import DEADLINE_MS
+from coordination.counters.core.capacity_holds import HoldTotals
+from coordination.counters.core.change_rules import decide
+from coordination.counters.core.events import event_note, history_entry
+from coordination.counters.core.types import (
+    EVENT_KINDS,
+    ChangeResult,
+    ChangeStatus,
+    CounterChange,
+    CounterHistoryEntry,
+    CounterReading,
+    CounterRules,
+)
+from coordination.exceptions import CoordinationError
+from coordination.kernel.settings.values import StoreSettings
+from coordination.runtime import clock
+
+EVENTS_KEPT = 100_000
+CLEANUP_SHARE = 0.01
+"""The fraction of changes that also delete expired op id results and old events."""
+
+# As the first statement, this takes the write lock. A read before it could return stale data.
+TAKE_WRITE_LOCK = "UPDATE concord_counter SET value = value WHERE name = ?"
+READ_RESULT = """
+SELECT ending, value, version, said FROM concord_counter_answer
+WHERE name = ? AND call = ? AND until_us > ?
+"""
+READ = "SELECT value, version FROM concord_counter WHERE name = ? AND shard = 0"
+HELD = """
+SELECT coalesce(sum(min(amount, 0)), 0), coalesce(sum(max(amount, 0)), 0)
+FROM concord_counter_hold WHERE name = ?
+"""
+WRITE = """
+INSERT INTO concord_counter (name, shard, value, version) VALUES (?, 0, ?, ?)
+ON CONFLICT (name, shard) DO UPDATE SET value = excluded.value, version = excluded.version
+"""
+INSERT_EVENT = """
+INSERT INTO concord_counter_event (kind, name, version, at_us, node, call, before, after, note)
+VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?)
+"""
+SAVE_RESULT = """
+INSERT OR REPLACE INTO concord_counter_answer
+    (name, call, ending, value, version, said, until_us) VALUES (?, ?, ?, ?, ?, ?, ?)
+"""
+HISTORY = """
+SELECT kind, version, at_us, node, call, before, after, note FROM concord_counter_event
+WHERE name = ? ORDER BY version DESC, position DESC LIMIT ?
+"""
+DELETE_EXPIRED_RESULTS = """
+DELETE FROM concord_counter_answer WHERE rowid IN
+    (SELECT rowid FROM concord_counter_answer WHERE until_us <= ? ORDER BY until_us LIMIT 1000)
+"""
+PRUNE = """
+DELETE FROM concord_counter_event
+WHERE position <= (SELECT max(position) FROM concord_counter_event) - ?
+"""
+
+
+class SqliteCounterStore:
+    """Implements `CounterStore` for SQLite."""
+
+    def __init__(self, settings: StoreSettings, *, node: str) -> None:
+        limits: Mapping[str, Any] = settings.options
+        self.alias = settings.alias
+        self.using = settings.using
+        self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
+        self.node = node
+        self.file = DjangoFile(settings.using, store=settings.alias)
+
+    def transaction(self) -> AbstractContextManager[sqlite3.Connection]:
+        """Open a write transaction, or join the caller's, within the store's deadline."""
+        return self.file.transaction(self.deadline_ms)
+
+    def reading(self) -> AbstractContextManager[sqlite3.Connection]:
+        """Return a connection for reading, within the store's deadline."""
+        return self.file.reading(self.deadline_ms)
+
+    def cell(self, rules: CounterRules) -> "SqliteCounter":
+        """Return the handle of one counter. Does no I/O."""
+        return SqliteCounter(self, rules)
+
+
+class SqliteCounter:
+    """Implements `StoredCounter` for SQLite."""
+
+    def __init__(self, store: SqliteCounterStore, rules: CounterRules) -> None:
+        self._store = store
+        self._rules = rules
+
+    def read(self) -> CounterReading:
+        """Return the value and version."""
+        with self._store.reading() as raw:
+            return self._read(raw)
+
+    def change(self, change: CounterChange) -> ChangeResult:
+        """Apply the change to the counter and return the result.
+
+        A repeated call with the same `change.id` is not applied again and returns the first call's
+        result.
+        """
+        (result,) = self._apply([change])
+        return result
+
+    def change_many(
+        self, changes: Sequence[CounterChange]
+    ) -> list[ChangeResult | CoordinationError]:
+        """Apply the changes independently and in order, in one transaction."""
+        return [*self._apply(changes)]
+
+    def history(self, limit: int) -> list[CounterHistoryEntry]:
+        """Return the latest changes whose events are retained, newest first."""
+        with self._store.reading() as raw:
+            rows = raw.execute(HISTORY, (self._rules.name, limit)).fetchall()
+        return [
+            history_entry(
+                json.loads(note) | {"id": call, "before": before, "after": after},
+                kind=kind,
+                version=version,
+                at_us=at_us,
+                node=node,
+            )
+            for kind, version, at_us, node, call, before, after, note in rows
+        ]
+
+    def _apply(self, changes: Sequence[CounterChange]) -> list[ChangeResult]:
+        joined = self._store.file.joined
+        with self._store.transaction() as raw:
+            raw.execute(TAKE_WRITE_LOCK, (self._rules.name,))
+            results = [self._apply_one(raw, change) for change in changes]
+            if not joined and random() < CLEANUP_SHARE * len(changes):  # noqa: S311
+                raw.execute(DELETE_EXPIRED_RESULTS, (_now_us(),))
+                raw.execute(PRUNE, (EVENTS_KEPT,))
+        return results
+
+    def _apply_one(self, raw: sqlite3.Connection, change: CounterChange) -> ChangeResult:
+        name, now_us = self._rules.name, _now_us()
+        stored = raw.execute(READ_RESULT, (name, change.id, now_us)).fetchone()
+        if stored is not None:
+            status, value, version, signature = stored
+            return ChangeResult(ChangeStatus(status), value, version, signature)
+        current = self._read(raw)
+        result = decide(self._rules, current, change, read_hold_totals(raw, name))
+        if result.status is ChangeStatus.DONE:
+            raw.execute(WRITE, (name, result.value, result.version))
+            event = (
+                EVENT_KINDS[change.operation],
+                name,
+                result.version,
+                now_us,
+                self._store.node,
+                change.id,
+            )
+            note = json.dumps(event_note(self._rules, change))
+            raw.execute(INSERT_EVENT, (*event, current.value, result.value, note))
+        # A call without an op id is never retried, because its outcome is known when it returns.
+        if change.op_id:
+            until_us = now_us + conf.current().op_id_ttl_ms * 1_000
+            status, *rest = result
+            raw.execute(SAVE_RESULT, (name, change.id, status.value, *rest, until_us))
+        return result
+
+    def _read(self, raw: sqlite3.Connection) -> CounterReading:
+        row = raw.execute(READ, (self._rules.name,)).fetchone()
+        return CounterReading(self._rules.initial, 0) if row is None else CounterReading(*row)
+
+
+def read_hold_totals(raw: sqlite3.Connection, name: str) -> HoldTotals:
+    """Return the totals that prepared transactions may still subtract from and add to a counter."""
+    return HoldTotals(*raw.execute(HELD, (name,)).fetchone())
+
+
+def _now_us() -> int:
+    return clock.time_ns() // 1_000

@@ -1,0 +1,90 @@
+"""The tables in which a database store keeps counters.
+
+Only the SQL functions of migration 0008 write to them on PostgreSQL, and only `stores/sqlite/` on
+SQLite. Times are microseconds by the server's or the host's clock.
+"""
+
+from django.db import models
+
+
+class CounterRow(models.Model):
+    """One counter, or one shard of it. Every writer locks this row first."""
+
+    pk = models.CompositePrimaryKey("name", "shard")
+    name = models.TextField()
+    shard = models.IntegerField()
+    value = models.BigIntegerField()
+    version = models.BigIntegerField()
+
+    class Meta:
+        db_table = "concord_counter"
+
+    def __str__(self) -> str:
+        return f"{self.name} = {self.value} v{self.version}"
+
+
+class CounterAnswer(models.Model):
+    """The stored result of a counter change, which a retry with the same op id receives.
+
+    `call` is the op id and `ending` is the `ChangeStatus`. `said` is a summary of the change, such
+    as "+5", which detects an op id that is reused for a different change.
+    """
+
+    pk = models.CompositePrimaryKey("name", "call")
+    name = models.TextField()
+    call = models.TextField()
+    ending = models.TextField()
+    value = models.BigIntegerField()
+    version = models.BigIntegerField()
+    said = models.TextField()
+    until_us = models.BigIntegerField()
+    """When the row may be deleted."""
+
+    class Meta:
+        db_table = "concord_counter_answer"
+        indexes = [models.Index(fields=["until_us"], name="concord_counter_until")]
+
+    def __str__(self) -> str:
+        return f"{self.name} {self.call}: {self.ending}"
+
+
+class CounterHold(models.Model):
+    """A hold in SQLite: capacity that is reserved for the addition of a prepared transaction.
+
+    PostgreSQL needs no holds, because the addition is part of the prepared transaction there.
+    """
+
+    pk = models.CompositePrimaryKey("name", "branch")
+    name = models.TextField()
+    branch = models.TextField()
+    amount = models.BigIntegerField()
+    at_us = models.BigIntegerField()
+
+    class Meta:
+        db_table = "concord_counter_hold"
+
+    def __str__(self) -> str:
+        return f"{self.name} {self.amount:+d} for {self.branch}"
+
+
+class CounterEvent(models.Model):
+    """One change of a counter in SQLite. PostgreSQL writes its events to `concord_event`."""
+
+    position = models.BigAutoField(primary_key=True)
+    kind = models.TextField()
+    name = models.TextField()
+    version = models.BigIntegerField()
+    at_us = models.BigIntegerField()
+    node = models.TextField()
+    call = models.TextField()
+    before = models.BigIntegerField()
+    after = models.BigIntegerField()
+    note = models.TextField(db_default="{}")
+    """Extra data as a JSON object. See `event_note`."""
+
+    class Meta:
+        db_table = "concord_counter_event"
+        indexes = [models.Index(fields=["name", "version"], name="concord_counter_event_name")]
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.name} v{self.version}"

@@ -1,0 +1,1 @@
+"""Counters and holds in ZooKeeper. Needs the optional kazoo package."""

@@ -1,0 +1,232 @@
+"""Amounts that distributed transactions have reserved on ZooKeeper counters (holds).
+
+Holds are stored in the counter's znode, and every write checks the znode's version. Every cancel
+changes that version, so a delayed duplicate `hold` request is rejected. A finished hold's outcome
+is stored like the result of a call with an op id. An applied hold also stays in the znode until the
+caller has recorded the outcome.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from urllib.parse import unquote
+
+from coordination.connections.zookeeper.errors import ReplyLost, ZooKeeperRefused
+from coordination.connections.zookeeper.paths import quote_node_name
+from coordination.connections.zookeeper.requests import GetChildren, Multi
+from coordination.counters.core.capacity_holds import bound_exceeded_error
+from coordination.counters.core.types import (
+    ChangeResult,
+    ChangeStatus,
+    CounterChange,
+    CounterOperation,
+    CounterReading,
+    CounterRules,
+)
+from coordination.counters.stores.zookeeper.store import (
+    CounterCall,
+    CounterNode,
+    CounterNodeSnapshot,
+    ZooKeeperCounterStore,
+)
+from coordination.exceptions import OutcomeUnknown, StoreUnavailable
+from coordination.kernel.capacity_holds import ActiveHold, HoldState
+
+HOLDS_MAX = 1_000
+"""The most holds on one counter. Every read of the counter reads them too."""
+
+HoldDecision = HoldState | tuple[CounterNode, ChangeStatus | None, HoldState]
+"""The result of a `decide` callback.
+
+It is the hold's state if nothing needs writing. Otherwise it is a tuple of the znode's new data,
+the status to store for retries (None stores nothing), and the hold's state after the write.
+"""
+
+
+class ZooKeeperCounterHolds:
+    """Implements `CounterHolds` for ZooKeeper."""
+
+    def __init__(self, counters: ZooKeeperCounterStore) -> None:
+        self._counters = counters
+
+    def hold(
+        self, rules: CounterRules, amount: int, *, branch: str, remaining_ms: Callable[[], int]
+    ) -> HoldState:
+        """Reserve capacity for `amount`."""
+
+        def decide(snapshot: CounterNodeSnapshot, outcome: HoldState | None) -> HoldDecision:
+            state = snapshot.state
+            if outcome is not None:
+                return outcome
+            if branch in state.held:
+                return HoldState.HELD
+            if remaining_ms() <= 0:
+                return HoldState.LATE
+            if not state.hold_totals.allows_adding(rules, state.value, amount):
+                current = CounterReading(state.value, state.version)
+                raise bound_exceeded_error(rules, amount, current, store=self._counters.alias)
+            if len(state.held) >= HOLDS_MAX:
+                raise StoreUnavailable(
+                    f"Counter {rules.name!r} already has the maximum of {HOLDS_MAX} holds "
+                    "(amounts reserved by open transactions). Retry when some of those "
+                    "transactions have finished.",
+                    name=rules.name,
+                    store=self._counters.alias,
+                )
+            return replace(state, held={**state.held, branch: amount}), None, HoldState.HELD
+
+        return self._hold_call(rules, branch, amount).settle(decide)
+
+    def apply(self, rules: CounterRules, amount: int, *, branch: str) -> HoldState:
+        """Add the amount that the branch reserved to the counter."""
+
+        def decide(snapshot: CounterNodeSnapshot, outcome: HoldState | None) -> HoldDecision:
+            state = snapshot.state
+            held = state.held.get(branch)
+            if outcome is not None or held is None:
+                return outcome or HoldState.GONE
+            new = replace(
+                state,
+                value=state.value + held,
+                version=state.version + 1,
+                held={**state.held, branch: None},
+            )
+            return new, ChangeStatus.DONE, HoldState.APPLIED
+
+        return self._hold_call(rules, branch, amount).settle(decide)
+
+    def cancel(self, rules: CounterRules, *, branch: str) -> HoldState:
+        """Release the branch's reserved amount, and reject a `hold` request that arrives later."""
+
+        def decide(snapshot: CounterNodeSnapshot, outcome: HoldState | None) -> HoldDecision:
+            if outcome is not None:
+                return outcome
+            new = replace(snapshot.state, held=_without(snapshot.state.held, branch))
+            return new, ChangeStatus.MISMATCH, HoldState.CANCELLED
+
+        return self._hold_call(rules, branch, 0).settle(decide)
+
+    def forget(self, rules: CounterRules, *, branch: str) -> None:
+        """Remove the applied hold from the counter's znode.
+
+        Retries still find its stored result.
+        """
+
+        def decide(snapshot: CounterNodeSnapshot, outcome: HoldState | None) -> HoldDecision:
+            if branch not in snapshot.state.held:
+                return HoldState.APPLIED
+            new = replace(snapshot.state, held=_without(snapshot.state.held, branch))
+            return new, None, HoldState.APPLIED
+
+        self._hold_call(rules, branch, 0).settle(decide)
+
+    def kept(self) -> list[ActiveHold]:
+        """Return the amounts that prepared transactions have reserved, on all counters.
+
+        The counters' znodes are read one after the other.
+        """
+        store, holds = self._counters.zookeeper, list[ActiveHold]()
+        (listed,) = store.execute(
+            GetChildren(self._counters.top), deadline_ms=self._counters.deadline_ms
+        )
+        for node in [] if isinstance(listed, ZooKeeperRefused) else listed[0]:
+            name = unquote(node)
+            path = f"{self._counters.top}/{node}"
+            state = CounterCall(self._counters, CounterRules(name), path).read_node().state
+            open_ = {each: amount for each, amount in state.held.items() if amount is not None}
+            holds += [ActiveHold(name, branch, amount) for branch, amount in open_.items()]
+        return holds
+
+    def _hold_call(self, rules: CounterRules, branch: str, amount: int) -> "_HoldCall":
+        path = f"{self._counters.top}/{quote_node_name(rules.name)}"
+        return _HoldCall(self._counters, rules, path, branch=branch, amount=amount)
+
+
+class _HoldCall(CounterCall):
+    """One operation on a hold, retried until its deadline.
+
+    Each retry reads the counter's znode to find out whether an earlier attempt was applied.
+    """
+
+    def __init__(
+        self,
+        store: ZooKeeperCounterStore,
+        rules: CounterRules,
+        path: str,
+        *,
+        branch: str,
+        amount: int,
+    ) -> None:
+        super().__init__(store, rules, path)
+        self._call = CounterChange(CounterOperation.ADD, branch, amount, op_id=True)
+        self._sent = False
+
+    def settle(
+        self, decide: Callable[[CounterNodeSnapshot, HoldState | None], HoldDecision]
+    ) -> HoldState:
+        """Change the hold as the `decide` callback chooses, and return the hold's resulting state.
+
+        Reads the counter's znode, passes it to `decide`, and writes the change that `decide`
+        returns. A conflict or a lost reply is retried until the deadline. Exceptions from `decide`
+        propagate.
+        """
+        conflicts = 0
+        while True:
+            try:
+                hold_state = self._settle_once(decide)
+            except OutcomeUnknown as unknown:
+                if self._left_ms() <= 0:
+                    raise
+                hold_state, self._sent = None, self._sent or unknown.applied is None
+            except ReplyLost:
+                if self._left_ms() <= 0:
+                    raise
+                hold_state = None
+            except StoreUnavailable as error:
+                if self._sent:
+                    raise self._unknown(error) from error
+                raise
+            if hold_state is not None:
+                return hold_state
+            conflicts += 1
+            self._pause(conflicts)
+
+    def _settle_once(
+        self, decide: Callable[[CounterNodeSnapshot, HoldState | None], HoldDecision]
+    ) -> HoldState | None:
+        snapshot = self.read_node()
+        decision = decide(snapshot, self._outcome(snapshot))
+        if isinstance(decision, HoldState):
+            return decision
+        new, status, hold_state = decision
+        return hold_state if self._write(snapshot, new, status) else None
+
+    def _outcome(self, snapshot: CounterNodeSnapshot) -> HoldState | None:
+        branch = self._call.id
+        if branch in snapshot.state.held:
+            return HoldState.APPLIED if snapshot.state.held[branch] is None else None
+        stored = self._stored_result(self._call, snapshot) if snapshot.version >= 0 else None
+        if stored is None:
+            return None
+        return HoldState.APPLIED if stored.status is ChangeStatus.DONE else HoldState.CANCELLED
+
+    def _write(
+        self, snapshot: CounterNodeSnapshot, new: CounterNode, status: ChangeStatus | None
+    ) -> bool:
+        call = self._call._replace(op_id=status is not None)
+        new_bucket = call.op_id and self._bucket_is_expired(snapshot)
+        if new_bucket:
+            new = replace(new, bucket=snapshot.state.bucket + 1, since_ms=snapshot.written_ms)
+        result = ChangeResult(
+            status or ChangeStatus.MISMATCH, new.value, new.version, call.signature
+        )
+        (reply,) = self._execute(Multi(self._steps(call, snapshot, new, result)))
+        if isinstance(reply, ZooKeeperRefused):
+            self._create_missing_parents(reply)
+            return False
+        if new_bucket:
+            self._delete_old_buckets(new.bucket - 1)
+        return True
+
+
+def _without(held: Mapping[str, int | None], branch: str) -> dict[str, int | None]:
+    return {each: amount for each, amount in held.items() if each != branch}

@@ -1,0 +1,51 @@
+"""Retries result writes during a database outage, so a failover neither fails nor repeats a
+task.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable
+from typing import Final, TypeVar
+
+from django.db import InterfaceError, OperationalError, connections
+
+from coordination.connections.django_db.deadlines import statement_deadline
+from coordination.connections.django_db.lifecycle import return_pooled_connections
+from coordination.connections.django_db.orm_isolation import retry_read_committed
+from coordination.runtime import clock
+
+T = TypeVar("T")
+
+logger = logging.getLogger(__name__)
+
+RETRY_TIMEOUT_S: Final = 30.0
+RETRY_INTERVAL_S: Final = 0.5
+DATABASE_OUTAGES = (OperationalError, InterfaceError)
+"""The errors that Django raises when a database is unreachable or overloaded."""
+
+
+def retry_during_outage(write: Callable[[], T], *, using: str) -> T:
+    """Call `write()` and return its result, retrying while the database is unavailable.
+
+    After `RETRY_TIMEOUT_S`, the database error is re-raised.
+    """
+    deadline, is_logged = clock.monotonic() + RETRY_TIMEOUT_S, False
+    while True:
+        try:
+            with statement_deadline(using):
+                result = retry_read_committed(write, using=using)
+        except DATABASE_OUTAGES as error:
+            connections[using].close()
+            if clock.monotonic() > deadline:
+                raise
+            if not is_logged:
+                logger.warning(
+                    "Cannot save task results to database %r; retrying: %s", using, error
+                )
+            is_logged = True
+            threading.Event().wait(RETRY_INTERVAL_S)
+        else:
+            return_pooled_connections()  # the task may run for a long time without a connection
+            return result

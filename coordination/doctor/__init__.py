@@ -1,0 +1,46 @@
+"""The checks behind `manage.py concord doctor`: one probe for each kind of server or process."""
+
+from dataclasses import dataclass
+from enum import StrEnum
+
+from django.core.checks import CheckMessage
+
+from coordination.health.login_failures import is_login_failure
+
+
+class ProbeFinding(StrEnum):
+    """Whether a background process is running, according to a server that responded to the
+    check.
+    """
+
+    PRESENT = "present"
+    MISSING = "missing"
+    """The background process is not running."""
+    UNKNOWN = "unknown"
+    """The server cannot tell whether the background process is running."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Probe:
+    """The result of checking one server or background process."""
+
+    name: str
+    """The checked server, for example ``database default``, ``redis redis`` or ``broker``."""
+    answered: bool
+    detail: str
+    """The server's version and relevant settings, or the reason why it did not respond."""
+    messages: tuple[CheckMessage, ...] = ()
+    """The problems that were found, as system check messages."""
+    finding: ProbeFinding = ProbeFinding.PRESENT
+
+
+def failure_phrase(error: str) -> str:
+    """Return what to say about a server that could not be used because of `error`."""
+    return "rejects the login" if is_login_failure(error) else "is unreachable"
+
+
+def failure_hint(error: str, server: str, setting: str) -> str:
+    """Return the hint for a server that could not be used because of `error`."""
+    if is_login_failure(error):
+        return f"Correct the user and the password in {setting}."
+    return f"Check that {server} is running and that {setting} is correct."

@@ -1,0 +1,68 @@
+"""Check that the Celery broker is reachable and is not a Redis Cluster."""
+
+from typing import Any
+
+from celery import current_app
+from celery.exceptions import OperationalError
+from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
+
+from coordination.celery_support import application
+from coordination.connections.redis.address import is_redis
+from coordination.connections.redis.server_info import info_by_server
+from coordination.connections.redis.store import RedisStore
+from coordination.doctor import Probe, failure_hint, failure_phrase
+from coordination.exceptions import CoordinationError
+from coordination.kernel.urls import MALFORMED
+
+CONNECT_S = 4
+
+
+def celery_app() -> Any | None:
+    """Return the current Celery app whose broker should be checked, or None if there is none.
+
+    The app must have a name other than "default", and must either be the project's own app or have
+    a broker configured.
+    """
+    if current_app.main in {None, "default"}:
+        return None
+    return current_app if application.has_broker() or application.project_has_app() else None
+
+
+def probe(app: Any) -> Probe:
+    """Open one connection to the app's broker. An unreachable broker is reported, not raised."""
+    if application.has_malformed_broker_url(app):
+        return Probe(name="broker", answered=False, detail=f"CELERY_BROKER_URL: {MALFORMED}")
+    with app.connection_for_write(connect_timeout=CONNECT_S) as connection:
+        address = connection.as_uri()
+        try:
+            connection.ensure_connection(max_retries=0, timeout=CONNECT_S)
+        except (OperationalError, OSError) as error:
+            reason = str(error) or type(error).__name__
+            message = Warning(
+                f"The broker {address} {failure_phrase(reason)}: {reason}",
+                hint=failure_hint(reason, "the broker", "CELERY_BROKER_URL"),
+                id="concord.W129",
+            )
+            return Probe(name="broker", answered=False, detail=reason, messages=(message,))
+        messages = (_cluster_error(address),) if _is_cluster(connection.as_uri(True)) else ()
+    return Probe(name="broker", answered=True, detail=address, messages=messages)
+
+
+def _is_cluster(location: str) -> bool:
+    if not is_redis(location):
+        return False
+    try:
+        store = RedisStore("broker", location)
+        servers = info_by_server(store)
+    except CoordinationError:
+        return False  # Celery reached the broker, so this error is not a broker problem
+    store.close()
+    return any(facts.get("cluster_enabled") == "1" for facts in servers.values())
+
+
+def _cluster_error(address: str) -> CheckMessage:
+    return Error(
+        f"The broker {address} is a Redis Cluster, which Celery does not support.",
+        hint="Use a Redis with cluster mode disabled, or RabbitMQ, as Celery's broker.",
+        id="concord.E134",
+    )

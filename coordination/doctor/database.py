@@ -1,0 +1,244 @@
+"""Check a database: connectivity, version, prepared transactions, durability and migrations."""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
+from django.db import Error as DatabaseError
+from django.db import connections, router
+from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.migrations.loader import MigrationLoader
+from django.db.migrations.recorder import MigrationRecorder
+
+from coordination import conf
+from coordination.connections.postgresql.pooler_detection import (
+    is_transaction_pooler,
+    mixes_prepared_statements,
+)
+from coordination.doctor import Probe, failure_hint, failure_phrase
+from coordination.routers import has_locks, vendor_supports
+
+VERSION_MIN = 150_000
+MISSING_SCHEMA_ID = "concord.W123"
+PREPARED_MIN = 64
+CONNECTIONS_SHARE_MAX = 0.8
+"""Above this share of connections in use, a restarted process may not get a connection."""
+PREPARED_SHARE_MAX = 0.8
+_TABLES: Mapping[str, tuple[str, ...]] = {
+    "coordinator": ("concord_transaction", "concord_branch", "concord_event"),
+    "xa": ("concord_witness",),
+    "tcc": ("concord_barrier",),
+    "saga": ("concord_barrier",),
+    "locks": (
+        *("concord_event", "concord_lock", "concord_lock_claim", "concord_lock_answer"),
+        *("concord_lock_floor", "concord_counter", "concord_counter_answer"),
+    ),
+}
+_ENTER = "concord_enter"
+"""The SQL function that starts a branch. Without it, a participant that uses PREPARE TRANSACTION
+(mode `xa`) can only vote no.
+"""
+_STATUS_SQL = """
+SELECT current_setting('server_version_num')::int, current_setting('server_version'),
+       current_setting('max_prepared_transactions')::int,
+       (SELECT count(*) FROM pg_prepared_xacts),
+       current_setting('fsync'), current_setting('synchronous_commit'),
+       current_setting('max_connections')::int
+           - current_setting('superuser_reserved_connections')::int
+           - coalesce(current_setting('reserved_connections', true)::int, 0),  -- since 16
+       (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend'),
+       current_setting('transaction_read_only')::bool,
+       (SELECT count(*) FROM pg_stat_replication
+        WHERE current_setting('synchronous_standby_names') = '')
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class PostgresServerStatus:
+    """A PostgreSQL server's settings and usage, in the column order of `_STATUS_SQL`."""
+
+    number: int
+    version: str
+    prepared_max: int
+    prepared: int
+    fsync: str
+    synchronous_commit: str
+    connections_max: int
+    connections: int
+    read_only: bool = False
+    async_standbys: int = 0
+    """The number of asynchronous standbys, which commits do not wait for."""
+
+
+def roles_of(alias: str) -> frozenset[str]:
+    """Return what Concord uses a database for.
+
+    The roles are ``coordinator``, ``locks``, and the modes of the participants that use it.
+    """
+    roles = {str(one.mode) for one in participants_by_alias().get(alias, ())}
+    if alias == conf.current().transactions.using and vendor_supports(alias, "transaction"):
+        roles.add("coordinator")
+    if has_locks(alias):
+        roles.add("locks")
+    return frozenset(roles)
+
+
+def participants_by_alias() -> dict[str, list[Any]]:
+    """Return the participants registered in this process, keyed by their database alias."""
+    from coordination.transactions.participants.registry import registered
+
+    by_alias: dict[str, list[Any]] = {}
+    for one in registered().values():
+        if one.route is not None:
+            continue  # its database depends on its arguments
+        by_alias.setdefault(one.using, []).append(one)
+    return by_alias
+
+
+def probe(alias: str, roles: frozenset[str]) -> Probe:
+    """Check one database. An unreachable database is reported, not raised.
+
+    Args:
+        alias: The alias in DATABASES.
+        roles: The database's roles, from ``coordinator``, ``xa``, ``tcc``, ``saga`` and ``locks``.
+    """
+    name = f"database {alias}"
+    connection = connections[alias]
+    try:
+        with connection.cursor() as cursor:
+            detail, messages = f"{connection.vendor}", []
+            if connection.vendor == "postgresql":
+                cursor.execute(_STATUS_SQL)
+                status = PostgresServerStatus(*cursor.fetchone())
+                detail = _describe(status)
+                messages = list(check_server(alias, roles, status))
+                if roles and is_transaction_pooler(alias):
+                    detail += ", behind a connection pooler in transaction mode"
+                    messages += [_pooler_error(alias)] if mixes_prepared_statements(alias) else []
+            missing = _missing_tables(roles, connection.introspection.table_names(cursor))
+            if not missing and "xa" in roles and connection.vendor == "postgresql":
+                cursor.execute("SELECT to_regproc(%s) IS NULL", [_ENTER])
+                missing = [f"{_ENTER}()"] if cursor.fetchone()[0] else []
+            if not missing and roles:
+                missing = [f"the migration {name}" for name in unapplied_migrations(connection)]
+            messages += [_missing_schema_warning(alias, missing)] if missing else []
+    except DatabaseError as error:
+        # psycopg's message spans several lines.
+        reason = " ".join(str(error).split())
+        message = Warning(
+            f"The database {alias!r} {failure_phrase(reason)}: {reason}",
+            hint=failure_hint(reason, "the database", "its entry in DATABASES"),
+            id="concord.W120",
+        )
+        return Probe(name=name, answered=False, detail=reason, messages=(message,))
+    return Probe(name=name, answered=True, detail=detail, messages=tuple(messages))
+
+
+def _describe(status: PostgresServerStatus) -> str:
+    lagging = f", asynchronous standbys: {status.async_standbys}" if status.async_standbys else ""
+    return (
+        f"PostgreSQL {status.version}, {status.prepared} of {status.prepared_max} prepared "
+        f"transactions and {status.connections} of {status.connections_max} connections in use, "
+        f"fsync {status.fsync}, synchronous_commit {status.synchronous_commit}{lagging}"
+    )
+
+
+def check_server(
+    alias: str, roles: frozenset[str], status: PostgresServerStatus
+) -> Iterator[CheckMessage]:
+    """Yield a message for each server setting that does not suit the database's roles."""
+    if roles and status.number < VERSION_MIN:
+        yield Error(
+            f"The database {alias!r} runs PostgreSQL {status.version}, which is too old.",
+            hint="Upgrade to PostgreSQL 15 or later.",
+            id="concord.E121",
+        )
+    if roles and status.read_only:
+        yield Error(
+            f"The database {alias!r} is read-only. Either its address points to a standby, or it "
+            "was configured as read-only.",
+            hint="Point the address at the primary. If HOST lists several servers, set "
+            "target_session_attrs to read-write in OPTIONS. If you use PgBouncer, run its "
+            "RECONNECT command.",
+            id="concord.E136",
+        )
+    if "xa" in roles and status.prepared_max < PREPARED_MIN:
+        kind, check_id = (Error, "E122") if status.prepared_max == 0 else (Warning, "W122")
+        yield kind(
+            f"max_prepared_transactions is only {status.prepared_max} in the database {alias!r}, "
+            "which xa participants use.",
+            hint=f"Set it to at least {PREPARED_MIN}, and to at least max_connections if every "
+            "connection may prepare a transaction. Then restart PostgreSQL.",
+            id=f"concord.{check_id}",
+        )
+    if "xa" in roles and status.prepared > PREPARED_SHARE_MAX * status.prepared_max > 0:
+        yield Warning(
+            f"The server of the database {alias!r} has {status.prepared} of {status.prepared_max} "
+            "prepared transactions in use. At the limit, every new branch on this server votes "
+            "no.",
+            hint="List them with SELECT * FROM pg_prepared_xacts ORDER BY prepared. For details "
+            "on Concord's own (cc:...), run manage.py concord resolve.",
+            id="concord.W132",
+        )
+    if roles and "off" in (status.fsync, status.synchronous_commit):
+        yield Warning(
+            f"The database {alias!r} can lose committed transactions in a crash (fsync "
+            f"{status.fsync}, synchronous_commit {status.synchronous_commit}).",
+            hint="Turn both settings on. Losing a vote or an outcome breaks atomicity.",
+            id="concord.W128",
+        )
+    if roles and status.connections > CONNECTIONS_SHARE_MAX * status.connections_max:
+        yield Warning(
+            f"The server of the database {alias!r} has {status.connections} of "
+            f"{status.connections_max} connections in use.",
+            hint="Each Concord thread keeps one connection to each database, so a restarted "
+            "process may fail to connect. Raise max_connections or run fewer threads.",
+            id="concord.W130",
+        )
+
+
+def _pooler_error(alias: str) -> CheckMessage:
+    return Error(
+        f"The connection pooler in front of the database {alias!r} is in transaction mode and "
+        "does not track prepared statements. One process could run another process's statement.",
+        hint="Remove prepare_threshold from the database's OPTIONS, or use PgBouncer 1.21 or "
+        "later with max_prepared_statements above 0.",
+        id="concord.E133",
+    )
+
+
+def _missing_tables(roles: frozenset[str], present: list[str]) -> list[str]:
+    required = sorted({table for role in roles for table in _TABLES[role]})
+    return [table for table in required if table not in present]
+
+
+def unapplied_migrations(connection: BaseDatabaseWrapper) -> list[str]:
+    """Return the names of Concord's migrations that are not applied to this database."""
+    known = {node for node in MigrationLoader(None).graph.nodes if node[0] == "coordination"}
+    missing = known - set(MigrationRecorder(connection).applied_migrations())
+    return [name for _, name in sorted(missing)]
+
+
+def _missing_schema_warning(alias: str, missing: list[str]) -> CheckMessage:
+    migrate = f"manage.py migrate --database={alias}"
+    hint = f"Run {migrate}."
+    if not router.allow_migrate(alias, "coordination", model_name="witness"):
+        hint = (
+            "A router in DATABASE_ROUTERS blocks Concord's tables. List "
+            f"'coordination.routers.CoordinationRouter' before it. Then run {migrate} --fake "
+            f"coordination zero, followed by {migrate}."
+        )
+    elif missing == [f"{_ENTER}()"]:
+        hint = (
+            "A router in DATABASE_ROUTERS blocked this function when the tables were created. "
+            f"Run {migrate} --fake coordination 0001, followed by {migrate}."
+        )
+    elif set(missing) <= set(_TABLES["locks"]):
+        hint += (
+            " If there is nothing to apply, the store was configured after the migrations ran. "
+            f"In that case, first run {migrate} --fake coordination 0002."
+        )
+    return Warning(
+        f"The database {alias!r} is missing {', '.join(missing)}.", hint=hint, id=MISSING_SCHEMA_ID
+    )

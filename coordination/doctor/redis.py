@@ -1,0 +1,132 @@
+"""Check a Redis store: connectivity, version, eviction policy, persistence and permissions."""
+
+from collections.abc import Iterator, Mapping
+
+from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
+
+from coordination import registry
+from coordination.connections.redis.errors import is_rejection
+from coordination.connections.redis.server_info import ServerInfo, info_by_server
+from coordination.connections.redis.store import RedisStore
+from coordination.doctor import Probe, failure_hint
+from coordination.exceptions import CoordinationError
+
+VERSION_MIN = (6, 2)
+
+
+def probe(alias: str) -> Probe:
+    """Check one store. An unreachable store is reported, not raised."""
+    name = f"redis {alias}"
+    try:
+        store = registry.redis_store(alias)
+        store.call("PING")
+        servers = info_by_server(store)
+        messages = (*_check_servers(alias, servers), *_check_channels(store), *_check_keys(store))
+    except CoordinationError as error:
+        message = Warning(
+            str(error),
+            hint=failure_hint(str(error), "Redis", "the store's LOCATION"),
+            id="concord.W124",
+        )
+        return Probe(name=name, answered=False, detail=str(error), messages=(message,))
+    return Probe(name=name, answered=True, detail=_detail(store, servers), messages=messages)
+
+
+def _detail(store: RedisStore, servers: Mapping[str, ServerInfo]) -> str:
+    facts = next(iter(servers.values()))
+    if not facts:
+        return f"at {store.address}"
+    size = len(servers)
+    cluster = f", a cluster of {size}" if facts.get("cluster_enabled") == "1" else ""
+    return (
+        f"{_version(facts)} at {store.address}{cluster}, {facts.get('maxmemory_policy', '?')}, "
+        f"append-only file {'on' if facts.get('aof_enabled') == '1' else 'off'}"
+    )
+
+
+def _version(facts: ServerInfo) -> str:
+    # Valkey reports both its own version and the Redis version that it is compatible with.
+    valkey_version = facts.get("valkey_version")
+    return (
+        f"Valkey {valkey_version}" if valkey_version else f"Redis {facts.get('redis_version', '?')}"
+    )
+
+
+def _check_servers(alias: str, servers: Mapping[str, ServerInfo]) -> Iterator[CheckMessage]:
+    for address, facts in servers.items():
+        yield from _check_server(
+            f"{alias!r}" if len(servers) == 1 else f"{alias!r} ({address})", facts
+        )
+
+
+def _check_server(label: str, facts: ServerInfo) -> Iterator[CheckMessage]:
+    if not facts:
+        yield Warning(
+            f"The store {label} does not report its version, eviction policy or persistence "
+            "settings.",
+            hint="Allow the INFO command for the store's account. Otherwise, verify yourself "
+            "that the server is Redis 6.2 or later, with maxmemory-policy noeviction and "
+            "appendonly yes.",
+            id="concord.W133",
+        )
+        return
+    version = facts.get("redis_version", "0")
+    if tuple(int(part) for part in version.split(".")[:2]) < VERSION_MIN:
+        yield Error(
+            f"The store {label} runs {_version(facts)}, which is too old.",
+            hint="Upgrade to Redis 6.2 or later, or use Valkey.",
+            id="concord.E127",
+        )
+    if facts.get("role") == "slave":
+        yield Error(
+            f"The store {label} is a replica, which rejects writes.",
+            hint="Set LOCATION to the primary or to its Sentinels.",
+            id="concord.E154",
+        )
+    policy = facts.get("maxmemory_policy", "noeviction")
+    if policy != "noeviction":
+        yield Warning(
+            f"The store {label} evicts keys when memory runs low (maxmemory-policy {policy}).",
+            hint="Set maxmemory-policy to noeviction. An evicted key can be a lock, a counter or "
+            "a message.",
+            id="concord.W125",
+        )
+    if facts.get("aof_enabled") == "0":
+        yield Warning(
+            f"The store {label} has no append-only file.",
+            hint="Set appendonly to yes. Otherwise a restart loses acknowledged writes.",
+            id="concord.W126",
+        )
+
+
+def _check_channels(store: RedisStore) -> Iterator[CheckMessage]:
+    """Check the PUBLISH permission. Since Redis 7, a new account has access to no channels."""
+    try:
+        store.call("PUBLISH", "concord:bell:", "")
+    except CoordinationError as error:
+        if not is_rejection(error):
+            raise
+        yield Error(
+            f"The account of store {store.alias!r} cannot publish, so lock waiters cannot be "
+            f"notified: {error}",
+            hint="Allow Concord's channels: ACL SETUSER NAME &concord:*",
+            id="concord.E135",
+        )
+
+
+def _check_keys(store: RedisStore) -> Iterator[CheckMessage]:
+    """Report an error if the Redis account may not run scripts on Concord's keys.
+
+    The check runs a trivial script, because PING succeeds even for an account that cannot access
+    any key.
+    """
+    try:
+        store.script("return 1")(["concord:doctor"])
+    except CoordinationError as error:
+        if not is_rejection(error):
+            raise
+        yield Error(
+            f"The account of store {store.alias!r} cannot run scripts on Concord's keys: {error}",
+            hint="Allow them: ACL SETUSER NAME ~concord:* +@scripting",
+            id="concord.E153",
+        )

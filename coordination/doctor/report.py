@@ -1,0 +1,163 @@
+"""Formats the doctor's findings as text or JSON."""
+
+import json
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any, Final
+
+from django.core.checks import ERROR, CheckMessage
+
+from coordination.doctor import Probe, ProbeFinding, processes
+from coordination.health.causes import QUEUE_CAUSES, ROLE_CAUSES, SERVER_CAUSES
+from coordination.health.descriptions import DOCTOR_COMMAND
+from coordination.health.types import Health, HealthStatus, Problem
+from coordination.supervisor.roles import CHECK_IDS, Role
+
+_INDENT: Final = " " * 6
+_FINDING_LABELS: Final = {
+    ProbeFinding.PRESENT: "good",
+    ProbeFinding.MISSING: "warn",
+    ProbeFinding.UNKNOWN: "?   ",
+}
+_STATUS_LABELS: Final = {
+    HealthStatus.OK: "note",
+    HealthStatus.DEGRADED: "warn",
+    HealthStatus.DOWN: "down",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class DoctorFindings:
+    """Everything that the doctor reports."""
+
+    probes: Sequence[Probe]
+    messages: Sequence[CheckMessage]
+    health: Health | None
+    """None if the settings are invalid."""
+
+    @property
+    def is_good(self) -> bool:
+        """Whether every server responded, and no message is an error."""
+        answered = all(probe.answered for probe in self.probes)
+        return answered and not any(map(_is_error, self.messages))
+
+
+def as_text(findings: DoctorFindings) -> str:
+    """Return one line for each server and process, then the messages, the health and a summary."""
+    names = [_display_name(probe) for probe in findings.probes]
+    width = max(map(len, names), default=0)
+    lines = [
+        f"{_FINDING_LABELS[probe.finding] if probe.answered else 'BAD '}  {name:<{width}}  "
+        f"{probe.detail}"
+        for name, probe in zip(names, findings.probes, strict=True)
+    ]
+    repeated = _messages_covered_by_health(findings)
+    for message in findings.messages:
+        if message not in repeated:
+            lines += [f"{'BAD ' if _is_error(message) else 'warn'}  {message.id}: {message.msg}"]
+            lines += [f"{_INDENT}{message.hint}"] if message.hint else []
+    if (health := findings.health) is not None:
+        lines.append(f"Health: {health.status}")
+        # W146 and W147 already report the queues that only deserve a notice.
+        notices = [each for each in health.notices if each.cause not in QUEUE_CAUSES]
+        for problem in (*health.problems, *notices):
+            lines += _problem_lines(problem)
+    lines.append(_summary(findings))
+    return "\n".join(lines) + "\n"
+
+
+def as_json(findings: DoctorFindings) -> str:
+    """Return the findings as one JSON document."""
+    health = findings.health
+    document = {
+        "good": findings.is_good,
+        "servers": [
+            {
+                "name": probe.name,
+                "answered": probe.answered,
+                "detail": probe.detail,
+                "finding": probe.finding if probe.answered else ProbeFinding.UNKNOWN,
+            }
+            for probe in findings.probes
+        ],
+        "messages": [
+            {
+                "id": message.id,
+                "level": "error" if _is_error(message) else "warning",
+                "message": message.msg,
+                "hint": message.hint or "",
+            }
+            for message in findings.messages
+        ],
+        "health": health
+        and {
+            "status": health.status,
+            "problems": [_problem_json(each) for each in health.problems],
+            "notices": [_problem_json(each) for each in health.notices],
+        },
+    }
+    return json.dumps(document, indent=2) + "\n"
+
+
+def _is_error(message: CheckMessage) -> bool:
+    return message.level >= ERROR
+
+
+def _display_name(probe: Probe) -> str:
+    """Return the probe's name, without the alias of a store that is named after its backend."""
+    backend, _, alias = probe.name.partition(" ")
+    return backend if alias == backend else probe.name
+
+
+def _missing_roles(problem: Problem) -> list[Role]:
+    causes = {each.cause for each in (problem, *problem.symptoms)}
+    return [role for role, cause in ROLE_CAUSES.items() if cause in causes]
+
+
+def _messages_covered_by_health(findings: DoctorFindings) -> list[CheckMessage]:
+    """Return the warnings about missing roles that a problem reports too, under the same ids."""
+    problems = () if findings.health is None else findings.health.problems
+    roles = [role for problem in problems for role in _missing_roles(problem)]
+    covered = {(processes.NAMES[role], CHECK_IDS[role]) for role in roles}
+    return [
+        message
+        for probe in findings.probes
+        for message in probe.messages
+        if (probe.name, message.id) in covered
+    ]
+
+
+def _problem_lines(problem: Problem) -> Iterator[str]:
+    ids = ", ".join(sorted({CHECK_IDS[role] for role in _missing_roles(problem)}))
+    yield f"{_STATUS_LABELS[problem.status]}  {f'{ids}: ' if ids else ''}{problem.title}"
+    yield f"{_INDENT}{problem.effect}"
+    if transactions := [each for each in problem.affected if each.kind == "transaction"]:
+        names = ", ".join(f"{each.name} ({each.key})" for each in transactions)
+        yield f"{_INDENT}Affected: {names}"
+    if problem.cause not in SERVER_CAUSES:  # the server's own message has the error and the fix
+        yield f"{_INDENT}{problem.fix}"
+    if problem.command not in ("", DOCTOR_COMMAND):
+        yield f"{_INDENT}$ {problem.command}"
+
+
+def _problem_json(problem: Problem) -> dict[str, Any]:
+    return {
+        "cause": problem.cause,
+        "subject": problem.subject,
+        "status": problem.status,
+        "title": str(problem.title),
+        "effect": str(problem.effect),
+        "fix": str(problem.fix),
+        "command": problem.command,
+        "affected": [each._asdict() for each in problem.affected],
+    }
+
+
+def _summary(findings: DoctorFindings) -> str:
+    if not findings.is_good:
+        return "Problems found: see the lines marked BAD."
+    if findings.messages or (findings.health is not None and findings.health.problems):
+        return "No errors, but there are warnings."
+    if any(probe.finding is not ProbeFinding.PRESENT for probe in findings.probes):
+        return "No errors, but not every background process is known to be running."
+    return "No problems found."

@@ -1,0 +1,95 @@
+"""Run the probes of all configured servers concurrently, under one deadline."""
+
+import queue
+import threading
+from collections.abc import Callable, Mapping
+
+from django.conf import settings as django_settings
+from django.db import connections
+
+from coordination import conf
+from coordination.connections.django_db import database
+from coordination.connections.redis.address import is_redis
+from coordination.doctor import Probe, broker, observer, processes, transactions, zookeeper_rabbitmq
+from coordination.doctor import acceptors as acceptors_probe
+from coordination.doctor import database as database_probe
+from coordination.doctor import redis as redis_probe
+from coordination.runtime import clock
+from coordination.supervisor import project
+from coordination.supervisor.roles import needed_roles
+
+ProbeFunction = Callable[[], Probe]
+
+
+def probe_all(*, deadline_ms: int) -> list[Probe]:
+    """Probe each database and store, the acceptors, the background processes and the broker.
+
+    The results are in that order. A server that has not responded by the deadline is reported as
+    unreachable.
+    """
+    return run_probes(_configured_probes(), deadline_ms=deadline_ms)
+
+
+def run_probes(functions: Mapping[str, ProbeFunction], *, deadline_ms: int) -> list[Probe]:
+    """Run each probe in its own thread, and collect the results that arrive before the deadline."""
+    results: queue.SimpleQueue[tuple[str, Probe]] = queue.SimpleQueue()
+    for name, function in functions.items():
+        # Use daemon threads, so that a probe stuck on a frozen server cannot block the exit.
+        arguments = (name, function, results)
+        threading.Thread(target=_run_probe, args=arguments, name=name, daemon=True).start()
+    until = clock.monotonic() + deadline_ms / 1000
+    by_name: dict[str, Probe] = {}
+    while len(by_name) < len(functions):
+        try:
+            name, probe = results.get(timeout=max(0.001, until - clock.monotonic()))
+        except queue.Empty:
+            break
+        by_name[name] = probe
+    timeout_detail = f"no response within {deadline_ms / 1000:g} s"
+    return [
+        by_name.get(name) or Probe(name=name, answered=False, detail=timeout_detail)
+        for name in functions
+    ]
+
+
+def _run_probe(
+    name: str, function: ProbeFunction, results: "queue.SimpleQueue[tuple[str, Probe]]"
+) -> None:
+    try:
+        probe = function()
+    except Exception as error:  # noqa: BLE001  any failure is the probe's result
+        failure = f"{type(error).__name__}: {error}"
+        probe = Probe(name=name, answered=False, detail=failure)
+    # Close first: once the caller has the result, it may drop the database.
+    connections.close_all()
+    results.put((name, probe))
+
+
+def _configured_probes() -> dict[str, ProbeFunction]:
+    settings = conf.current()
+    by_name: dict[str, ProbeFunction] = {}
+    for alias in django_settings.DATABASES:
+        needs = database_probe.roles_of(alias)
+        by_name[f"database {alias}"] = _bind(database_probe.probe, alias, needs)
+    for store in settings.stores.values():
+        if is_redis(store.location):
+            by_name[f"redis {store.alias}"] = _bind(redis_probe.probe, store.alias)
+        elif store.backend in zookeeper_rabbitmq.CHECKS_BY_BACKEND:
+            function = _bind(zookeeper_rabbitmq.probe, store.backend, store.alias)
+            by_name[f"{store.backend} {store.alias}"] = function
+    if settings.consensus.acceptors:
+        by_name["acceptors"] = acceptors_probe.probe
+    coordinator = settings.transactions.using
+    if coordinator in django_settings.DATABASES and database.is_postgresql(coordinator):
+        by_name[transactions.NAME] = transactions.probe
+        by_name[observer.NAME] = observer.probe
+    for role in needed_roles(project.read_facts()):
+        by_name.setdefault(processes.NAMES[role], _bind(processes.probe, role))
+    app = broker.celery_app()
+    if app is not None:
+        by_name["broker"] = _bind(broker.probe, app)
+    return by_name
+
+
+def _bind(probe: Callable[..., Probe], *arguments: object) -> ProbeFunction:
+    return lambda: probe(*arguments)

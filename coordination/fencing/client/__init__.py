@@ -1,0 +1,1 @@
+"""The checks behind fenced writes: tokens, lost updates, cascades and stale write reports."""

@@ -1,0 +1,98 @@
+"""Remembers what the caller last read from a fenced value, so its next write can detect a change.
+
+`get()` takes no token, so a read is matched to a write by the locks that this process held at the
+time of the read. A write under a lock is not compared with a read from before that lock was
+acquired.
+"""
+
+import threading
+from contextvars import ContextVar
+from hashlib import sha1
+
+from coordination.locks.client.grant import unreleased_tokens
+
+Digests = dict[int, str]
+"""Maps a fencing token to the digest of the value that its next write expects to replace."""
+
+OTHER_PROCESS = 0
+"""The key in `Digests` that stands for every fencing token granted to another process.
+
+This process does not know when such a lock was acquired, so a write with its token is compared with
+the thread's latest read.
+"""
+NAMES_MAX = 256
+"""The maximum number of fenced values whose last read is remembered in `_in_context`.
+
+Each `FencedValue` object also remembers its own reads.
+"""
+
+_in_context: ContextVar[dict[tuple[str, str], Digests] | None] = ContextVar(
+    "concord_fenced_reads", default=None
+)
+"""The digests of the fenced values that this thread or asyncio task read, by store and name.
+
+With these, a write can detect a concurrent change even if the caller read through one
+`fenced_value(name)` object and writes through another.
+"""
+
+
+class ReadTracker:
+    """Remembers what each thread last read through one `FencedValue`, to detect lost updates."""
+
+    def __init__(self, store: str, name: str) -> None:
+        self._key = (store, name)
+        self._thread = threading.local()
+
+    def record_read(self, text: str | None) -> None:
+        """Remember the value that the caller read, so that a later write can detect a change.
+
+        `text` is the value's JSON, or None if there is no value. Its digest is stored under the
+        fencing token of each lock that this process has not released.
+        """
+        digest = _digest(text)
+        digests = dict.fromkeys(unreleased_tokens(), digest)
+        self._thread.digests = digests | {OTHER_PROCESS: digest}
+        if digests:
+            self._share(digests)
+
+    def record_write(self, text: str | None, fence: int | None) -> None:
+        """Record the text just written as the value that the next write expects to replace.
+
+        Does nothing if the caller never read the value.
+        """
+        own, shared, digest = self._own, self._shared, _digest(text)
+        if own:
+            tokens = own if fence is None else own.keys() & {fence, OTHER_PROCESS}
+            self._thread.digests = own | dict.fromkeys(tokens, digest)
+        if tokens := shared if fence is None else shared.keys() & {fence}:
+            self._share(shared | dict.fromkeys(tokens, digest))
+
+    def expected(self, fence: int) -> str | None:
+        """Return the digest that the stored value must still have for a write with the token
+        `fence`.
+
+        This is the digest of the value that the caller last read or wrote with that fencing token.
+        Return None if there is no read to compare with.
+        """
+        own = self._own
+        if digest := own.get(fence) or self._shared.get(fence):
+            return digest
+        return own[OTHER_PROCESS] if own and fence not in unreleased_tokens() else None
+
+    @property
+    def _own(self) -> Digests:
+        return getattr(self._thread, "digests", {})
+
+    @property
+    def _shared(self) -> Digests:
+        return (_in_context.get() or {}).get(self._key, {})
+
+    def _share(self, digests: Digests) -> None:
+        # A new dict each time, because asyncio tasks share the one that they inherited.
+        others = [each for each in (_in_context.get() or {}).items() if each[0] != self._key]
+        _in_context.set(dict([*others[1 - NAMES_MAX :], (self._key, digests)]))
+
+
+def _digest(text: str | None) -> str:
+    # SHA-1 is the hash that Lua has in Redis; nothing is secured by it.
+    return sha1((text or "").encode(), usedforsecurity=False).hexdigest()

@@ -1,0 +1,34 @@
+"""The value types of fenced values. Pure."""
+
+from dataclasses import dataclass
+from typing import Any
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FencedReading:
+    """A fenced value and the newest token that wrote it."""
+
+    value: Any
+    """None if the value was never written or has been deleted."""
+    token: int
+    """0 if no token has written it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FencedWriteResult:
+    """The result of a write. It is rejected if the token is stale or the value has changed."""
+
+    current_token: int
+    """The token that is stored after the call."""
+    refused: bool
+    changed: bool = False
+    """Whether the write was rejected because the value changed after the caller read it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FencedWriteId:
+    """Identifies one write. A retry with the same id gets the first result."""
+
+    id: str
+    result_ttl_ms: int
+    """How long the store retains the result."""

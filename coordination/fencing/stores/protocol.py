@@ -1,0 +1,41 @@
+"""The interface of a store for fenced values."""
+
+from typing import Protocol
+
+from coordination.fencing.core.types import FencedWriteId, FencedWriteResult
+
+
+class FencedValueStore(Protocol):
+    """The fenced values of one store alias.
+
+    Every method may raise StoreUnavailable (not applied) or OutcomeUnknown, within the store's
+    deadline. A write whose reply is lost is retried with the same `call`, and gets the first
+    result.
+    """
+
+    alias: str
+
+    def read(self, name: str) -> tuple[str | None, int]:
+        """Return the JSON text (None if there is none) and the token that wrote it (0 if none)."""
+
+    def write(
+        self,
+        name: str,
+        value: str | None,
+        *,
+        fence: int | None,
+        call: FencedWriteId,
+        expected: str | None = None,
+    ) -> FencedWriteResult:
+        """Write the value (None deletes it), unless the stored token is newer than `fence`.
+
+        With `fence=None`, nothing is checked. With `expected`, write only if it equals the SHA-1 of
+        the stored JSON text (of "" if there is no value).
+        """
+
+    def claim(self, name: str, *, fence: int, call: FencedWriteId) -> FencedWriteResult:
+        """Store the fencing token `fence` without changing the value, to block earlier lock
+        holders.
+
+        The call is rejected if a newer token is already stored.
+        """

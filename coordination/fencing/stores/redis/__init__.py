@@ -1,0 +1,1 @@
+"""Fenced values in Redis, with their Lua script."""

@@ -1,0 +1,94 @@
+"""Fenced values in Redis. One Lua script compares the token, writes and emits the event."""
+
+import zlib
+from functools import cache
+from pathlib import Path
+
+from coordination.connections.redis.store import Command, RedisStore
+from coordination.fencing.core.types import FencedWriteId, FencedWriteResult
+from coordination.kernel.names import quote_name
+from coordination.runtime.retry import retry_if_unknown
+
+SHARDS = 16
+TOMBSTONE_TTL_MS = 7 * 24 * 3_600_000
+"""How long a deleted value's token is retained: longer than any process pauses."""
+
+
+@cache
+def _source() -> str:
+    return (Path(__file__).parent / "write.lua").read_text()
+
+
+class RedisFencedValueStore:
+    """Implements `FencedValueStore` for Redis."""
+
+    def __init__(self, store: RedisStore, *, node: str) -> None:
+        self.alias = store.alias
+        self._store = store
+        self._node = node
+        self._write = store.script(_source())
+
+    def read(self, name: str) -> tuple[str | None, int]:
+        """Return the JSON text (None if there is none) and the token that wrote it (0 if none)."""
+        key = f"{_shard(name)}value:{name}"
+        value, token = self._store.call("HMGET", key, "value", "token")
+        return None if value is None else value.decode(), int(token or 0)
+
+    def write(
+        self,
+        name: str,
+        value: str | None,
+        *,
+        fence: int | None,
+        call: FencedWriteId,
+        expected: str | None = None,
+    ) -> FencedWriteResult:
+        """Write the value (None deletes it), unless the stored token is newer than `fence`.
+
+        With `fence=None`, nothing is checked.
+        """
+        operation = "delete" if value is None else "set"
+        return self._run(
+            name, operation, value or "", fence=fence, call=call, expected=expected or ""
+        )
+
+    def claim(self, name: str, *, fence: int, call: FencedWriteId) -> FencedWriteResult:
+        """Store the token unless a newer one is there, and leave the value as it is."""
+        return self._run(name, "claim", "", fence=fence, call=call, expected="")
+
+    def _run(
+        self,
+        name: str,
+        operation: str,
+        value: str,
+        *,
+        fence: int | None,
+        call: FencedWriteId,
+        expected: str,
+    ) -> FencedWriteResult:
+        arguments = (
+            *(name, self._node, call.id, operation, value),
+            *("" if fence is None else str(fence), call.result_ttl_ms, TOMBSTONE_TTL_MS, expected),
+        )
+        keys = _keys(name, call.id)
+        status, current_token = retry_if_unknown(
+            lambda deadline_ms: self._write(keys, arguments, deadline_ms=deadline_ms),
+            deadline_ms=self._store.deadline_ms,
+        )
+        return FencedWriteResult(
+            current_token=int(current_token),
+            refused=status != b"written",
+            changed=status == b"changed",
+        )
+
+
+def _keys(name: str, op_id: str) -> Command:
+    shard = _shard(name)
+    # The result key includes the value's name, so one op id can be used on two values.
+    result_key = f"{shard}answer:{quote_name(name)} {op_id}"
+    return (f"{shard}value:{name}", result_key, f"{shard}position", f"{shard}events")
+
+
+def _shard(name: str) -> str:
+    # CRC-32 only spreads names over shards. It is not used for security.
+    return f"concord:{{fenced-{zlib.crc32(name.encode()) % SHARDS}}}:"

@@ -1,0 +1,66 @@
+-- Write a value, unless a newer token has written or the value is not the one that was read.
+--
+--     KEYS[1] value      hash    'value' as JSON, and 'token', the newest that wrote it
+--     KEYS[2] result     string  the result of this call, for retries
+--     KEYS[3] position   string  the number of events in this shard
+--     KEYS[4] events     stream  one entry per event, with its position as the id
+--     ARGV[1] name
+--     ARGV[2] node       the caller's node, for the event
+--     ARGV[3] op id
+--     ARGV[4] operation  set | delete | claim (store only the token)
+--     ARGV[5] value      JSON
+--     ARGV[6] token      empty: compare nothing and keep the stored token
+--     ARGV[7] ttl        how long to store the result, in milliseconds
+--     ARGV[8] tombstone  how long to retain a deleted value's token, in milliseconds
+--     ARGV[9] expected   SHA-1 of the value that was read, or of '' for none; empty: any value
+--     Returns {'written' | 'stale' | 'changed', the stored token}
+--
+-- Tokens stay below 2^53, where Lua numbers compare exactly. They are stored as they were received,
+-- because `tostring` would round them. The event field 'standing' holds the stored token.
+local VALUE, RESULT, POSITION, EVENTS = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
+local NAME, NODE, OP, OPERATION, TOKEN = ARGV[1], ARGV[2], ARGV[3], ARGV[4], ARGV[6]
+local EVENTS_KEPT = 100000
+
+local stored_result = redis.call('GET', RESULT)
+if stored_result then return cjson.decode(stored_result) end
+
+local function emit(kind, ...)
+    local clock = redis.call('TIME')
+    local position = string.format('%.0f', redis.call('INCR', POSITION))
+    redis.call('XADD', EVENTS, 'MAXLEN', '~', EVENTS_KEPT, position .. '-0',
+        'kind', kind, 'name', NAME, 'at', string.format('%.0f', clock[1] * 1000000 + clock[2]),
+        'node', NODE, 'id', OP, 'token', TOKEN, ...)
+end
+
+local function save_result(status, current_token)
+    redis.call('SET', RESULT, cjson.encode({status, current_token}), 'PX', ARGV[7])
+    return {status, current_token}
+end
+
+local current_token = redis.call('HGET', VALUE, 'token') or '0'
+if TOKEN ~= '' then
+    if tonumber(TOKEN) < tonumber(current_token) then
+        emit('fenced.refused', 'standing', current_token)
+        return save_result('stale', current_token)
+    end
+    if ARGV[9] ~= '' and ARGV[9] ~= redis.sha1hex(redis.call('HGET', VALUE, 'value') or '') then
+        emit('fenced.conflict', 'standing', current_token)
+        return save_result('changed', current_token)
+    end
+    current_token = TOKEN
+end
+redis.call('HSET', VALUE, 'token', current_token)
+if OPERATION == 'claim' then
+    if redis.call('HEXISTS', VALUE, 'value') == 0 then redis.call('PEXPIRE', VALUE, ARGV[8]) end
+    emit('fenced.claimed')
+elseif OPERATION == 'delete' then
+    -- The token remains as a tombstone, which rejects a writer that paused before the delete.
+    redis.call('HDEL', VALUE, 'value')
+    redis.call('PEXPIRE', VALUE, ARGV[8])
+    emit('fenced.deleted')
+else
+    redis.call('HSET', VALUE, 'value', ARGV[5])
+    redis.call('PERSIST', VALUE)
+    emit('fenced.set', 'bytes', #ARGV[5])
+end
+return save_result('written', current_token)

@@ -1,0 +1,162 @@
+"""Tracks which state of its row a model instance last read or wrote (its baseline).
+
+A write inside a transaction leaves an `Undo` on the instance, which restores the baseline after a
+rollback. It is applied lazily, when the instance is next used, so copies of the instance are
+restored too.
+"""
+
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from django.db import models
+
+from coordination.exceptions import ConflictError
+from coordination.guards import column_snapshots
+from coordination.guards.column_snapshots import Snapshot
+from coordination.guards.rollback_tracker import WriteGroup, WriteOutcome, find_write, open_log
+from coordination.kernel.reprs import short_repr
+
+ATTRIBUTE = "concord_baseline"
+"""The attribute of `instance._state` that holds the row state last read or written (`Baseline`).
+
+The attribute's name is stored in pickles.
+"""
+VERSION = "version"
+
+
+class Undo(NamedTuple):
+    """The state to restore on a model instance if the database rolls back its save (`write`).
+
+    If `version` or `snapshot` is None, that part of the instance's state is left unchanged.
+    """
+
+    write: WriteGroup
+    adding: bool = False
+    version: int | None = None
+    snapshot: Snapshot | None = None
+    unconfirmed: Snapshot | None = None
+
+
+@dataclass(slots=True)
+class Baseline:
+    """The state of its row that a model instance last read or wrote, used to detect conflicts."""
+
+    snapshot: Snapshot = field(default_factory=dict)
+    """The column values last read or written.
+
+    Kept for fenced rows and rows read without their version.
+    """
+    unconfirmed: Snapshot | None = None
+    """Values that a versioned row must still have before the instance's version is trusted.
+
+    If that version was rolled back, another writer may since have used the same number for
+    different data.
+    """
+    undo: tuple[Undo, ...] = ()
+
+
+def of(instance: models.Model) -> Baseline:
+    """Return the row state that the model instance last read or wrote (its `Baseline`).
+
+    If a save is known to have been rolled back, the state from before that save is restored first.
+    """
+    baseline: Baseline | None = getattr(instance._state, ATTRIBUTE, None)
+    if baseline is None:
+        baseline = Baseline()
+        setattr(instance._state, ATTRIBUTE, baseline)
+    elif baseline.undo:
+        _apply_outcomes(instance, baseline)
+    return baseline
+
+
+def apply_outcomes(instance: models.Model) -> None:
+    """Restore the instance's version and snapshot if a save was rolled back. Sends no query."""
+    baseline = getattr(instance._state, ATTRIBUTE, None)
+    if baseline is not None and baseline.undo:
+        _apply_outcomes(instance, baseline)
+
+
+def _apply_outcomes(instance: models.Model, baseline: Baseline) -> None:
+    # A rollback always undoes the latest writes, so checking from the last entry is enough.
+    while baseline.undo and baseline.undo[-1].write.outcome is WriteOutcome.ROLLED_BACK:
+        undo, baseline.undo = baseline.undo[-1], baseline.undo[:-1]
+        instance._state.adding = undo.adding
+        baseline.unconfirmed = undo.unconfirmed
+        if undo.version is not None:
+            instance.__dict__[VERSION] = undo.version
+        if undo.snapshot is not None:
+            baseline.snapshot = undo.snapshot
+    if baseline.undo and baseline.undo[-1].write.outcome is WriteOutcome.COMMITTED:
+        baseline.undo = ()
+
+
+def resolve(instance: models.Model) -> None:
+    """Find out whether a distributed transaction that saved the instance has committed.
+
+    Call this before the next write, so that the instance's state is restored if that transaction
+    rolled back. Raises ConflictError if the transaction is still prepared.
+    """
+    undo = of(instance).undo
+    if not undo or undo[-1].write.outcome is not WriteOutcome.PREPARED:
+        return
+    write = undo[-1].write
+    write.resolve()
+    if write.outcome is WriteOutcome.PREPARED:
+        row = f"{instance._meta.label} {short_repr(instance.pk)}"
+        raise ConflictError(
+            f"{row} was saved in a distributed transaction that has not finished; nothing was "
+            "written. Try again when it has.",
+            name=row,
+            store=write.using,
+            reason="prepared",
+        )
+    resolve(instance)
+
+
+def record_undo(instance: models.Model, using: str, *, inserted: bool = False) -> None:
+    """Save the instance's current state, to be restored if the open transaction is rolled back.
+
+    Does nothing outside a transaction.
+    """
+    log = open_log(using)
+    if log is None:
+        return
+    baseline, write = of(instance), log.write()
+    if baseline.undo and baseline.undo[-1].write is write and not inserted:
+        return
+    undo = Undo(
+        write,
+        adding=inserted or instance._state.adding,
+        version=instance.__dict__.get(VERSION) if is_versioned(instance) else None,
+        # If the INSERT is rolled back, another row may get this primary key. Keep the snapshot, so
+        # that a save does not overwrite that row.
+        snapshot=None if inserted else baseline.snapshot,
+        unconfirmed=baseline.unconfirmed,
+    )
+    baseline.undo += (undo,)
+
+
+def is_versioned(instance: object) -> bool:
+    """Return whether this is a VersionedModel: an instance or a subclass."""
+    return getattr(instance, "_has_version", False)
+
+
+def dump(instance: models.Model) -> dict[str, Any]:
+    """Return the instance's `Baseline` as built-in types, which older releases can unpickle."""
+    baseline = of(instance)
+    undo = [(each.write.export(), *each[1:]) for each in baseline.undo]
+    return {"snapshot": baseline.snapshot, "unconfirmed": baseline.unconfirmed, "undo": undo}
+
+
+def load(instance: models.Model, dumped: dict[str, Any]) -> None:
+    """Restore the `Baseline` of an unpickled or copied instance from the result of `dump`."""
+    baseline = Baseline(dumped["snapshot"], dumped["unconfirmed"])
+    for key, *values in dumped["undo"]:
+        write = find_write(key)
+        if write is None:
+            # Pickled inside a transaction of another process, which may have been rolled back.
+            baseline.undo = ()
+            baseline.unconfirmed = column_snapshots.of_instance(instance)
+            break
+        baseline.undo += (Undo(write, *values),)
+    setattr(instance._state, ATTRIBUTE, baseline)

@@ -1,0 +1,235 @@
+"""Track whether the transaction around a write was committed or rolled back.
+
+Django has no rollback hook, and `on_commit()` is no substitute: it is not allowed in a participant
+or under manual transaction management, and it never runs in a `TestCase`. So the methods that end
+a transaction are wrapped on the connection's class, the first time a guarded row is written in one.
+"""
+
+import os
+import secrets
+import weakref
+from collections import deque
+from collections.abc import Callable, Hashable
+from enum import Enum, auto
+from typing import Any
+
+from django.db import connections
+
+from coordination.connections.django_db import patches
+from coordination.connections.django_db.database import in_transaction
+
+_LOG = "concord_write_log"
+"""Attribute of a connection: the `WriteLog` of its open transaction."""
+
+
+class WriteOutcome(Enum):
+    """Whether a write was committed or rolled back."""
+
+    PENDING = auto()
+    COMMITTED = auto()
+    ROLLED_BACK = auto()
+    PREPARED = auto()
+    """The write is in a prepared transaction, which another process may commit or roll back.
+
+    See `WriteGroup.resolve`.
+    """
+
+
+class WriteGroup:
+    """The writes between two savepoints of a transaction, which share one outcome."""
+
+    def __init__(self, using: str, position: int, xid: str | None) -> None:
+        self.outcome = WriteOutcome.PENDING
+        self.using = using
+        self.position = position
+        self.xid = xid
+        self._key: str | None = None
+
+    def resolve(self) -> None:
+        """Update `outcome` if PostgreSQL reports that the prepared transaction has finished."""
+        with connections[self.using].cursor() as cursor:
+            cursor.execute("SELECT pg_xact_status(%s::xid8)", [self.xid])
+            (status,) = cursor.fetchone()
+        if status != "in progress":
+            self.outcome = (
+                WriteOutcome.COMMITTED if status == "committed" else WriteOutcome.ROLLED_BACK
+            )
+
+    def export(self) -> str:
+        """Return a key that stands for this group of writes in a pickled model instance.
+
+        After unpickling in the same process, `find_write` looks the group up by that key.
+        """
+        if self._key is None:
+            self._key = secrets.token_hex(12)
+            _exported[os.getpid(), self._key] = self
+            _recently_exported.append(self)
+        return self._key
+
+
+_exported: "weakref.WeakValueDictionary[tuple[int, str], WriteGroup]" = (
+    weakref.WeakValueDictionary()
+)
+_recently_exported: deque[WriteGroup] = deque(maxlen=1000)
+"""Strong references to recently pickled write groups, so they are not garbage-collected."""
+
+
+def find_write(key: str) -> WriteGroup | None:
+    """Return the `WriteGroup` that was exported with this key, or None if this process lacks it."""
+    return _exported.get((os.getpid(), key))
+
+
+class WriteLog:
+    """Tracks the writes to fenced and versioned rows in one open database transaction."""
+
+    def __init__(self, using: str, xid: str | None) -> None:
+        self._using = using
+        self._xid = xid
+        self._writes: list[WriteGroup] = []
+        self._current: WriteGroup | None = None
+        self._savepoints: dict[str, int] = {}
+        self._notes: dict[Hashable, list[tuple[WriteGroup, Any]]] = {}
+
+    def write(self) -> WriteGroup:
+        """Return the `WriteGroup` that tracks whether a write made now commits or rolls back."""
+        if self._current is None:
+            self._current = WriteGroup(self._using, len(self._writes), self._xid)
+            self._writes.append(self._current)
+        return self._current
+
+    def note(self, key: Hashable, value: Any) -> None:
+        """Attach `value` to the writes since the last savepoint, for `notes(key)` to return.
+
+        If the current `WriteGroup` already has a value under `key`, that value is kept.
+        """
+        write, notes = self.write(), self.notes(key)
+        if not notes or notes[-1][0] is not write:
+            self._notes.setdefault(key, notes).append((write, value))
+
+    def notes(self, key: Hashable) -> list[tuple[WriteGroup, Any]]:
+        """Return the values that `note()` attached under `key`, as (`WriteGroup`, value) pairs.
+
+        The oldest comes first. Values attached to writes that were rolled back are left out.
+        """
+        notes = self._notes.get(key, [])
+        while notes and notes[-1][0].outcome is WriteOutcome.ROLLED_BACK:
+            notes.pop()
+        return notes
+
+    def savepoint(self, sid: str) -> None:
+        """Record that a savepoint was created."""
+        self._savepoints[sid] = len(self._writes)
+        self._current = None
+
+    def roll_back_to(self, sid: str) -> None:
+        """Mark the writes since the savepoint as rolled back.
+
+        An unknown savepoint was created before the first tracked write, so all writes are marked.
+        """
+        position = self._savepoints.get(sid, 0)
+        for write in self._writes[position:]:
+            write.outcome = WriteOutcome.ROLLED_BACK
+        del self._writes[position:]
+        self._current = None
+
+    def finish(self, *, committed: bool) -> None:
+        """Mark the transaction's remaining writes as committed, prepared or rolled back."""
+        success = WriteOutcome.COMMITTED if self._xid is None else WriteOutcome.PREPARED
+        for write in self._writes:
+            write.outcome = success if committed else WriteOutcome.ROLLED_BACK
+
+
+_open_logs: "weakref.WeakSet[WriteLog]" = weakref.WeakSet()
+
+
+def open_log(using: str) -> WriteLog | None:
+    """Return the open transaction's `WriteLog`, created if needed, or None in autocommit mode."""
+    if not in_transaction(using):
+        return None
+    connection = connections[using]
+    log: WriteLog | None = getattr(connection, _LOG, None)
+    if log is None:
+        patches.hook_backend_methods(type(connection), _HOOKS, attribute=_LOG)
+        log = WriteLog(using, _branch_xid(using))
+        setattr(connection, _LOG, log)
+        _open_logs.add(log)
+    return log
+
+
+def existing_log(using: str | None) -> WriteLog | None:
+    """Return the open transaction's `WriteLog`, or None if it wrote no fenced or versioned row."""
+    # This runs for each row that is loaded, and looking up a connection is slow.
+    if not _open_logs or using is None or using not in connections.settings:
+        return None
+    return getattr(connections[using], _LOG, None)
+
+
+def _branch_xid(using: str) -> str | None:
+    if connections[using].vendor != "postgresql" or not patches.commit_is_intercepted(using):
+        return None
+    with connections[using].cursor() as cursor:
+        cursor.execute("SELECT pg_current_xact_id()::text")
+        return str(cursor.fetchone()[0])
+
+
+def _commit(commit: Callable[..., Any], connection: Any, log: WriteLog) -> None:
+    committed = False
+    try:
+        # PostgreSQL answers the COMMIT of a failed transaction with a rollback and no error.
+        failed = _has_failed(connection)
+        commit(connection)
+        committed = not failed
+    finally:
+        # Treat an unknown outcome as a rollback. At worst, the next save raises a needless
+        # conflict.
+        if not connection.in_atomic_block:  # Django refuses to commit inside a block
+            _finish(connection, log, committed=committed)
+
+
+def _has_failed(connection: Any) -> bool:
+    raw = connection.connection
+    if connection.vendor != "postgresql" or raw is None:
+        return False
+    return bool(raw.info.transaction_status.name == "INERROR")
+
+
+def _rollback(rollback: Callable[..., Any], connection: Any, log: WriteLog) -> None:
+    if not connection.in_atomic_block:
+        _finish(connection, log, committed=False)
+    rollback(connection)
+
+
+def _disconnect(method: Callable[..., Any], connection: Any, log: WriteLog) -> Any:
+    _finish(connection, log, committed=False)
+    return method(connection)
+
+
+def _savepoint(savepoint: Callable[..., Any], connection: Any, log: WriteLog) -> Any:
+    sid = savepoint(connection)
+    log.savepoint(sid)
+    return sid
+
+
+def _savepoint_rollback(
+    roll_back: Callable[..., Any], connection: Any, log: WriteLog, sid: str
+) -> None:
+    log.roll_back_to(sid)
+    roll_back(connection, sid)
+
+
+def _finish(connection: Any, log: WriteLog, *, committed: bool) -> None:
+    # A backend and its subclass may both be wrapped; the inner call has finished the log then.
+    if getattr(connection, _LOG) is log:
+        setattr(connection, _LOG, None)
+        _open_logs.discard(log)
+        log.finish(committed=committed)
+
+
+_HOOKS: dict[str, Callable[..., Any]] = {
+    "commit": _commit,
+    "rollback": _rollback,
+    "_close": _disconnect,
+    "connect": _disconnect,
+    "savepoint": _savepoint,
+    "savepoint_rollback": _savepoint_rollback,
+}

@@ -1,0 +1,74 @@
+"""Read the health of the system."""
+
+import threading
+
+from coordination import conf, runtime
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import UNREACHABLE, Statement, StatementError
+from coordination.health import queries
+from coordination.health.background_probe import HUNG_S
+from coordination.health.monitor import HealthMonitor
+from coordination.health.server_checks import DEADLINE_MS
+from coordination.health.types import Health, ObserverProgress
+
+
+class _SharedMonitor:
+    """This process's monitor, which is created on first use."""
+
+    def __init__(self) -> None:
+        self._forget()
+        runtime.register(reset=self._forget, pause=self.close)
+        conf.when_changed(self.close)
+
+    def _forget(self) -> None:
+        self._mutex = threading.Lock()
+        self._monitor: HealthMonitor | None = None
+        self._closing: list[threading.Thread] = []
+
+    def get(self) -> HealthMonitor:
+        runtime.check_fork()
+        with self._mutex:
+            if self._monitor is None:
+                self._monitor = HealthMonitor()
+            return self._monitor
+
+    def close(self) -> list[threading.Thread]:
+        """Discard the monitor. Return its threads, and those of earlier ones, that still run."""
+        runtime.check_fork()
+        with self._mutex:
+            monitor, self._monitor = self._monitor, None
+            threads = self._closing + ([] if monitor is None else monitor.close())
+            self._closing = [thread for thread in threads if thread.is_alive()]
+            return self._closing
+
+
+_shared = _SharedMonitor()
+
+
+def read_health(*, fresh: bool = False) -> Health:
+    """Return the current status and problems. An outage is reported, not raised.
+
+    The result is cached for a second. The servers are probed in background threads, for which a
+    call waits at most 0.1 s, or 5 s if it is the first in a while. With `fresh`, the call skips the
+    cache and waits until every probe has a result.
+    """
+    return _shared.get().read(fresh=fresh)
+
+
+def reset_health() -> None:
+    """Discard the cached result and the memory of recent problems, and end the probes' threads."""
+    for thread in _shared.close():
+        thread.join(HUNG_S)
+
+
+def read_observer_progress() -> ObserverProgress:
+    """Return how current the observer's records are, with one small query.
+
+    If the coordinator's database cannot be read, the observer counts as stopped.
+    """
+    using = conf.current().transactions.using
+    try:
+        (result,) = database.run(using, Statement(queries.OBSERVER), deadline_ms=DEADLINE_MS)
+    except (StatementError, *UNREACHABLE):
+        return ObserverProgress(is_stopped=True, is_lagging=False, as_of_ms=None, age_ms=None)
+    return queries.parse_observer(database.load_json(result.rows[0][0]))

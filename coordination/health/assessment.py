@@ -1,0 +1,131 @@
+"""Turns facts into a status and its problems. Pure."""
+
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
+
+from coordination.health import process_problems, root_causes, thresholds, work_problems
+from coordination.health.causes import PROCESS_CAUSES, QUEUE_CAUSES, SERVER_CAUSES
+from coordination.health.facts import HealthFacts
+from coordination.health.types import Cause, Health, HealthStatus, Problem, ProblemKey
+
+_ONGOING_MS: Final = 10_000
+_OUTCOME_AFTERMATH_MS: Final = thresholds.OUTCOME_WINDOW_MS + thresholds.RECONNECT_MS
+"""The aborts of an outage stay in the statistics for this long after it."""
+_FROM_RECORDS: Final = QUEUE_CAUSES | {Cause.DEADLOCK, Cause.CACHE_UNFLUSHED}
+
+
+class ProblemSighting(NamedTuple):
+    """A problem, and when it was last seen."""
+
+    problem: Problem
+    at_ms: int
+
+
+Sightings = Mapping[ProblemKey, ProblemSighting]
+
+
+def assess(facts: HealthFacts, recent: Sightings) -> Health:
+    """Return the health that the facts show. `recent` is the last result of `remember`."""
+    ongoing = {key for key, seen in recent.items() if facts.now_ms - seen.at_ms < _ONGOING_MS}
+    found = [*_server_problems(facts), *process_problems.find(facts)]
+    if facts.coordinator is not None:
+        found += work_problems.find(facts.coordinator, ongoing)
+    active = [each for each in found if each.status is not HealthStatus.OK]
+    recovering = _recovering(active, recent, facts.now_ms)
+    problems = root_causes.group([each for each in active if each not in recovering])
+    unknown = _unknown_causes(facts)
+    # After an outage, the sampler must reconnect, and some backlogs take a minute to show again.
+    lately = [
+        seen.problem
+        for seen in recent.values()
+        if facts.now_ms - seen.at_ms < _OUTCOME_AFTERMATH_MS
+    ]
+    if any(map(_interrupts_sampling, (*active, *lately))):
+        unknown |= QUEUE_CAUSES
+    return Health(
+        status=problems[0].status if problems else HealthStatus.OK,
+        problems=problems,
+        notices=tuple(each for each in found if each.status is HealthStatus.OK),
+        observer_age_ms=None if facts.coordinator is None else facts.coordinator.observer.age_ms,
+        unknown=frozenset(unknown | {each.cause for each in recovering}),
+    )
+
+
+def remember(recent: Sightings, health: Health, now_ms: int) -> Sightings:
+    """Return the problems that the next assessment must know of."""
+    kept = {
+        key: seen for key, seen in recent.items() if now_ms - seen.at_ms < _OUTCOME_AFTERMATH_MS
+    }
+    return kept | {each.key: ProblemSighting(each, now_ms) for each in health.problems_and_symptoms}
+
+
+def _server_problems(facts: HealthFacts) -> Iterator[Problem]:
+    lost_acceptors = sum(outage.server.is_acceptor for outage in facts.outages)
+    has_majority = 2 * lost_acceptors < facts.needs.acceptors
+    for outage in facts.outages:
+        server = outage.server
+        stops_work = server.is_essential or (server.is_acceptor and not has_majority)
+        yield Problem(
+            cause=server.cause,
+            subject=server.alias,
+            status=HealthStatus.DOWN if stops_work else HealthStatus.DEGRADED,
+            params={
+                "address": server.address,
+                "error": outage.error,
+                "stops_work": stops_work,
+                "is_coordinator": server.is_coordinator,
+                "holds_heartbeats": server.holds_heartbeats,
+            },
+            since_ms=outage.since_ms,
+        )
+    if facts.lacks_tables or (facts.coordinator and not facts.coordinator.has_incident_table):
+        yield Problem(
+            cause=Cause.NOT_MIGRATED,
+            subject=facts.needs.coordinator,
+            status=HealthStatus.DOWN if facts.lacks_tables else HealthStatus.DEGRADED,
+        )
+
+
+def _recovering(active: list[Problem], recent: Sightings, now_ms: int) -> list[Problem]:
+    """Return the symptoms whose cause has just ended, and which should soon end too."""
+    keys = {each.key for each in active}
+    ended = [
+        seen
+        for key, seen in recent.items()
+        # When one process is back, the others that are still missing must be reported.
+        if key not in keys and seen.problem.cause is not Cause.ALL_PROCESSES_MISSING
+    ]
+    return [
+        symptom
+        for symptom in active
+        if symptom.cause not in SERVER_CAUSES
+        and any(
+            root_causes.explains(seen.problem, symptom)
+            and now_ms - seen.at_ms < _aftermath_ms(symptom.cause)
+            for seen in ended
+        )
+    ]
+
+
+def _aftermath_ms(cause: Cause) -> int:
+    is_outcome = cause in (Cause.COMMITS_STOPPED, Cause.ABORTS_SPIKING)
+    return _OUTCOME_AFTERMATH_MS if is_outcome else thresholds.RECONNECT_MS
+
+
+def _interrupts_sampling(problem: Problem) -> bool:
+    """Return whether the problem is an outage of a server that may hold queues."""
+    is_store = problem.cause in (Cause.STORE_UNREACHABLE, Cause.DATABASE_UNREACHABLE)
+    return is_store and bool(problem.params["stops_work"] or problem.params["holds_heartbeats"])
+
+
+def _unknown_causes(facts: HealthFacts) -> set[Cause]:
+    unknown = set(facts.unanswered)
+    if facts.heartbeats is None and facts.needs.sends_heartbeats:
+        unknown |= PROCESS_CAUSES | {Cause.PARTICIPANT_WORKER_MISSING}
+    if facts.coordinator is None:
+        unknown |= set(Cause) - SERVER_CAUSES
+    elif facts.coordinator.observer.is_stale:
+        unknown |= _FROM_RECORDS
+    elif facts.coordinator.has_unsampled_changes:
+        unknown.add(Cause.CACHE_UNFLUSHED)
+    return unknown

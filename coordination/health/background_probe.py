@@ -1,0 +1,103 @@
+"""Runs one server's check in a thread, so that a server that hangs delays nothing else."""
+
+import logging
+import threading
+from typing import Final
+
+from coordination import runtime
+from coordination.health.reachability import ProbeHistory
+from coordination.health.server_checks import DEADLINE_MS, ServerCheck
+from coordination.runtime import clock
+
+logger = logging.getLogger(__name__)
+
+IDLE_S: Final = 30.0
+"""How long the thread and its connection outlast the last request."""
+RETRY_S: Final = 0.25
+HUNG_S: Final = 2 * DEADLINE_MS / 1000
+"""An attempt that takes this long has failed. Some have no deadline, such as a DNS lookup."""
+ERROR_CHARS_MAX: Final = 300
+
+
+class BackgroundProbe:
+    """Checks a server on request, and repeats a failed check until the failure is confirmed."""
+
+    def __init__(self, check: ServerCheck) -> None:
+        self.server = check.server
+        self._check = check
+        self._history = ProbeHistory()
+        self._changed = threading.Condition()
+        self._thread: threading.Thread | None = None
+        self._attempt_at: float | None = None
+        """When the current attempt began, or None while the probe is idle."""
+        self._is_closed = False
+
+    def request(self) -> None:
+        """Start a check, unless one is running."""
+        with self._changed:
+            if self._attempt_at is None and not self._is_closed:
+                if self._thread is None:
+                    name = f"concord-health-{self.server.alias or 'broker'}"
+                    self._thread = runtime.start_thread(self._serve, name)
+                self._attempt_at = clock.monotonic()
+                self._changed.notify_all()
+
+    def wait(self, until: float) -> ProbeHistory:
+        """Wait until the check has ended, at most until the monotonic time `until`."""
+        with self._changed:
+            timeout = max(0.0, until - clock.monotonic())
+            self._changed.wait_for(lambda: self._attempt_at is None, timeout)
+            now, started_at = clock.monotonic(), self._attempt_at
+            if started_at is not None and now - started_at > HUNG_S:
+                self._history = self._history.after_failure("No response.", started_at, now)
+            return self._history
+
+    def close(self) -> threading.Thread | None:
+        """Make the thread end after its current attempt, and return it if it is running."""
+        with self._changed:
+            self._is_closed = True
+            self._changed.notify_all()
+            return self._thread
+
+    def _serve(self) -> None:
+        while self._await_request():
+            self._attempt()
+
+    def _await_request(self) -> bool:
+        """Return True once there is an attempt to make. Otherwise clean up and return False."""
+        with self._changed:
+            self._changed.wait_for(lambda: self._attempt_at is not None or self._is_closed, IDLE_S)
+            if self._attempt_at is not None and not self._is_closed:
+                return True
+        self._check.close()  # outside the lock, because it may wait for the server
+        with self._changed:
+            if self._attempt_at is not None and not self._is_closed:
+                return True
+            self._thread = self._attempt_at = None
+            self._changed.notify_all()
+            return False
+
+    def _attempt(self) -> None:
+        started_at, result, error = clock.monotonic(), None, None
+        try:
+            result = self._check.run()
+        except Exception as failure:  # each server's client has its own errors
+            logger.debug("The health check of %s failed.", self.server, exc_info=True)
+            error = _describe(failure)
+        with self._changed:
+            now = clock.monotonic()
+            if error is None:
+                self._history = self._history.after_success(result, now)
+            else:
+                self._history = self._history.after_failure(error, started_at, now)
+            if error is None or self._history.is_down:
+                self._attempt_at = None
+                self._changed.notify_all()
+            else:
+                self._attempt_at = now
+                self._changed.wait_for(lambda: self._is_closed, RETRY_S)
+
+
+def _describe(error: Exception) -> str:
+    text = getattr(error, "reason", None) or str(error) or type(error).__name__
+    return " ".join(str(text).split())[:ERROR_CHARS_MAX]

@@ -1,0 +1,139 @@
+"""The evidence from which health is assessed. Times are milliseconds since the epoch."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+
+from coordination.health.types import AffectedObject, Cause, ObserverProgress
+from coordination.supervisor.roles import Role
+from coordination.workers.types import LastHeartbeat
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServerUse:
+    """A database, store or broker, and what the project uses it for."""
+
+    cause: Cause
+    """The cause that reports this server's outage."""
+    alias: str = ""
+    address: str = ""
+    """The host and port. Several aliases may share one server."""
+    is_essential: bool = True
+    """False for a server that is only an acceptor, or only holds notifications and heartbeats."""
+    is_acceptor: bool = False
+    is_coordinator: bool = False
+    holds_heartbeats: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServerOutage:
+    """A server that keeps failing its probe."""
+
+    server: ServerUse
+    error: str
+    since_ms: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProjectNeeds:
+    """What the project's settings call for."""
+
+    node: str
+    coordinator: str = "default"
+    """The alias of the coordinator's database."""
+    roles: frozenset[Role] = frozenset()
+    participant_nodes: frozenset[str] = frozenset()
+    """The nodes whose workers run participants. Other projects (peers) are left out."""
+    acceptors: int = 0
+    sends_heartbeats: bool = True
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ObjectSample:
+    """A number of objects in some state, with the first few."""
+
+    count: int = 0
+    since_ms: int | None = None
+    """When the first of them entered that state."""
+    objects: tuple[AffectedObject, ...] = ()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecentOutcomes:
+    """The outcomes of the transactions that were decided recently."""
+
+    committed: int = 0
+    aborted: ObjectSample = ObjectSample()
+    timed_out: int = 0
+    """How many of `aborted` reached their deadline."""
+    streak: ObjectSample = ObjectSample()
+    """The aborts since the last commit."""
+    streak_timed_out: int = 0
+    last_commit_ms: int | None = None
+    usual_abort_share: float = 0.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueueFacts:
+    """The latest sample and the recent traffic of a queue with ready messages or dead letters."""
+
+    store: str
+    name: str
+    ready: int = 0
+    """The messages that a consumer could reserve now."""
+    in_flight: int = 0
+    oldest_ms: int | None = None
+    """How long the oldest ready message has waited, if the store knows."""
+    is_paused: bool = False
+    has_only_moved_messages: bool = False
+    """Whether every message that the queue has ever held was moved there by an operator."""
+    depths: Sequence[int] = ()
+    """The number of ready messages every ten seconds of the last minute, oldest first."""
+    delivered: int | None = None
+    """The deliveries of the last half minute, if the store counts them."""
+    published: int = 0
+    """The messages that arrived in the last five minutes."""
+    dead: int = 0
+    new_dead: int = 0
+    """The dead letters that arrived in the last five minutes."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CoordinatorFacts:
+    """What the coordinator's database shows. The last four fields are the observer's records."""
+
+    now_ms: int
+    observer: ObserverProgress
+    has_incident_table: bool = True
+    sweep_overdue_ms: int = 0
+    in_doubt: ObjectSample = ObjectSample()
+    stuck: ObjectSample = ObjectSample()
+    heuristic: ObjectSample = ObjectSample()
+    outcomes: RecentOutcomes = RecentOutcomes()
+    unclaimed: Mapping[str, ObjectSample] = field(default_factory=dict)
+    """By node: the transactions whose requests no worker of that node has received."""
+    violations: Mapping[str, ObjectSample] = field(default_factory=dict)
+    """By verdict: the violations that are not acknowledged."""
+    queues: Sequence[QueueFacts] = ()
+    unflushed: Mapping[str, ObjectSample] = field(default_factory=dict)
+    """By cache: the write-back changes, if the oldest has waited too long."""
+    has_unsampled_changes: bool = False
+    """Whether a cache had such changes in its last sample, and that sample is stale."""
+    deadlocked: ObjectSample = ObjectSample()
+    """The locks in deadlocks that have lasted."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HealthFacts:
+    """All the evidence for one assessment."""
+
+    now_ms: int
+    needs: ProjectNeeds
+    outages: Sequence[ServerOutage] = ()
+    unanswered: frozenset[Cause] = frozenset()
+    """The causes of the servers whose probes have no conclusive result yet."""
+    heartbeats: Sequence[LastHeartbeat] | None = None
+    """None if the project has no heartbeats, or they cannot be read."""
+    coordinator: CoordinatorFacts | None = None
+    """None if the coordinator's database is not PostgreSQL, or cannot be read."""
+    lacks_tables: bool = False
+    """Whether the coordinator's database responds, but lacks the tables that are queried."""

@@ -1,0 +1,101 @@
+"""Gathers the facts from the probes, and keeps this process's latest assessment."""
+
+import threading
+from collections.abc import Mapping
+from typing import Final
+
+from coordination import conf
+from coordination.health import assessment
+from coordination.health.background_probe import HUNG_S, BackgroundProbe
+from coordination.health.facts import HealthFacts, ProjectNeeds, ServerOutage, ServerUse
+from coordination.health.reachability import ProbeHistory
+from coordination.health.server_checks import DEADLINE_MS, configured_checks
+from coordination.health.types import Health
+from coordination.runtime import clock
+from coordination.supervisor import project
+from coordination.supervisor.roles import CHECK_IDS, needed_roles
+
+CACHE_S: Final = 1.0
+WARM_S: Final = 8.0
+"""For this long after a read, the next one can fall back on the probes' previous results."""
+WARM_WAIT_S: Final = 0.1
+COLD_WAIT_S: Final = DEADLINE_MS / 1000 + 1
+
+
+class HealthMonitor:
+    """Assesses health on demand. Without readers, it soon has no threads and no connections."""
+
+    def __init__(self) -> None:
+        self._needs = _read_needs()
+        self._probes = [BackgroundProbe(check) for check in configured_checks()]
+        self._mutex = threading.Lock()
+        self._recent: assessment.Sightings = {}
+        self._health: Health | None = None
+        self._assessed_at = float("-inf")
+
+    def read(self, *, fresh: bool) -> Health:
+        """Return the current health. See `api.read_health`."""
+        with self._mutex:
+            age_s = clock.monotonic() - self._assessed_at
+            if fresh or self._health is None or age_s >= CACHE_S:
+                wait_s = WARM_WAIT_S if age_s < WARM_S else COLD_WAIT_S
+                facts = self._gather(HUNG_S + 1 if fresh else wait_s)
+                self._health = assessment.assess(facts, self._recent)
+                self._recent = assessment.remember(self._recent, self._health, facts.now_ms)
+                self._assessed_at = clock.monotonic()
+            return self._health
+
+    def close(self) -> list[threading.Thread]:
+        """Make the probes' threads end, and return those that are running."""
+        return [thread for probe in self._probes if (thread := probe.close()) is not None]
+
+    def _gather(self, wait_s: float) -> HealthFacts:
+        for probe in self._probes:
+            probe.request()
+        until = clock.monotonic() + wait_s
+        histories = {probe.server: probe.wait(until) for probe in self._probes}
+        return _to_facts(self._needs, histories, clock.monotonic(), clock.time_ns() // 1_000_000)
+
+
+def _read_needs() -> ProjectNeeds:
+    settings = conf.current()
+    roles = needed_roles(project.read_facts())
+    return ProjectNeeds(
+        node=settings.node,
+        coordinator=settings.transactions.using,
+        roles=frozenset(role for role in roles if not conf.is_silenced(CHECK_IDS[role])),
+        participant_nodes=frozenset(
+            node for _, node in settings.participants if node not in settings.peers
+        ),
+        acceptors=len(settings.consensus.acceptors),
+        sends_heartbeats=settings.transactions.mailbox is not None,
+    )
+
+
+def _to_facts(
+    needs: ProjectNeeds, histories: Mapping[ServerUse, ProbeHistory], now: float, now_ms: int
+) -> HealthFacts:
+    results = {server: each.result for server, each in histories.items() if each.is_current(now)}
+    coordinator = [result for server, result in results.items() if server.is_coordinator]
+    heartbeats = [result for server, result in results.items() if server.holds_heartbeats]
+    return HealthFacts(
+        now_ms=now_ms,
+        needs=needs,
+        outages=[
+            ServerOutage(
+                server=server,
+                error=each.error,
+                since_ms=now_ms - round((now - each.failing_since) * 1000),
+            )
+            for server, each in histories.items()
+            if each.is_down
+        ],
+        unanswered=frozenset(
+            server.cause
+            for server, each in histories.items()
+            if not each.is_down and server not in results
+        ),
+        heartbeats=next(iter(heartbeats), None),
+        coordinator=next(iter(coordinator), None),
+        lacks_tables=coordinator == [None],
+    )

@@ -1,0 +1,99 @@
+"""Finds the background processes that are missing or behind. Pure."""
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from coordination.health import thresholds
+from coordination.health.causes import ROLE_CAUSES, Cause, HealthStatus
+from coordination.health.facts import HealthFacts, ObjectSample
+from coordination.health.types import Problem
+from coordination.supervisor.roles import Role, has_role
+from coordination.workers.types import SILENT_MS, LastHeartbeat
+
+
+def find(facts: HealthFacts) -> list[Problem]:
+    """Return a problem for each needed process that does not do its work."""
+    needed = [role for role in Role if role in facts.needs.roles]
+    problems = [problem for role in needed if (problem := _check_role(role, facts))]
+    missing = [each for each in problems if each.cause in ROLE_CAUSES.values()]
+    if len(missing) == len(needed) > 1 and facts.heartbeats is not None:
+        since_ms = max((each.since_ms for each in missing if each.since_ms), default=None)
+        cause = Cause.ALL_PROCESSES_MISSING
+        problems.append(Problem(cause=cause, status=HealthStatus.DEGRADED, since_ms=since_ms))
+    return [*problems, *_participant_workers(facts)]
+
+
+def _check_role(role: Role, facts: HealthFacts) -> Problem | None:
+    if role is Role.OBSERVE and facts.coordinator is not None:
+        return _check_observer(facts)
+    if facts.heartbeats is not None:
+        own = [each for each in facts.heartbeats if has_role(each.report, role, facts.needs.node)]
+        if any(not each.is_silent for each in own):
+            return None
+        return _missing(role, facts, since_ms=_last_heartbeat_ms(own, facts))
+    # Without heartbeats, only work that is left undone shows that a process is missing.
+    if (coordinator := facts.coordinator) is None:
+        return None
+    if role is Role.SWEEP and coordinator.sweep_overdue_ms > thresholds.SWEEP_OVERDUE_MS:
+        return _missing(role, facts, since_ms=coordinator.now_ms - coordinator.sweep_overdue_ms)
+    if role is Role.PREPARE and (waiting := coordinator.unclaimed.get(facts.needs.node)):
+        return _missing(role, facts, since_ms=waiting.since_ms, affected=waiting.objects)
+    return None
+
+
+def _missing(role: Role, facts: HealthFacts, *, since_ms: int | None, **params: Any) -> Problem:
+    # The sweeper does the finish worker's job too, only later. A project may never send a call.
+    runs_participants = role is Role.PREPARE and facts.needs.node in facts.needs.participant_nodes
+    stops_work = runs_participants or role in (Role.FLUSH, Role.TASKS)
+    return Problem(
+        cause=ROLE_CAUSES[role],
+        status=HealthStatus.DOWN if stops_work else HealthStatus.DEGRADED,
+        params=params,
+        since_ms=since_ms,
+    )
+
+
+def _check_observer(facts: HealthFacts) -> Problem | None:
+    assert facts.coordinator is not None
+    progress = facts.coordinator.observer
+    if not progress.is_stale:
+        return None
+    # Half the limit, because a stopped process's last heartbeat may be newer than its last batch.
+    is_alive = any(
+        has_role(each.report, Role.OBSERVE, facts.needs.node) and each.ago_ms < SILENT_MS // 2
+        for each in facts.heartbeats or ()
+    )
+    if progress.is_stopped and not is_alive:
+        return _missing(Role.OBSERVE, facts, since_ms=progress.as_of_ms, age_ms=progress.age_ms)
+    is_far_behind = (progress.age_ms or 0) > thresholds.OBSERVER_LAG_MS
+    return Problem(
+        cause=Cause.OBSERVER_LAGGING,
+        status=HealthStatus.DEGRADED if is_far_behind else HealthStatus.OK,
+        params={"age_ms": progress.age_ms},
+        since_ms=progress.as_of_ms,
+    )
+
+
+def _participant_workers(facts: HealthFacts) -> Iterator[Problem]:
+    """Check the queues of participants that run on other nodes.
+
+    Such a worker usually sends its heartbeats under its own node's name, so their absence proves
+    nothing.
+    """
+    unclaimed = {} if facts.coordinator is None else facts.coordinator.unclaimed
+    for node in sorted(facts.needs.participant_nodes - {facts.needs.node}):
+        queue = f"{node}.prepare"
+        workers = [each for each in facts.heartbeats or () if queue in each.report.queues]
+        if (workers or node in unclaimed) and all(each.is_silent for each in workers):
+            waiting = unclaimed.get(node, ObjectSample())
+            yield Problem(
+                cause=Cause.PARTICIPANT_WORKER_MISSING,
+                subject=queue,
+                status=HealthStatus.DOWN,
+                params={"affected": waiting.objects},
+                since_ms=_last_heartbeat_ms(workers, facts) or waiting.since_ms,
+            )
+
+
+def _last_heartbeat_ms(heartbeats: Sequence[LastHeartbeat], facts: HealthFacts) -> int | None:
+    return max((facts.now_ms - each.ago_ms for each in heartbeats), default=None)

@@ -1,0 +1,340 @@
+"""Reads the facts in the coordinator's database, with one statement that returns JSON.
+
+Every part reads a bounded number of rows through an index. Transactions come from the
+coordinator's own tables, so they are right while no observer runs.
+"""
+
+# ruff: noqa: S608 - only constants are interpolated
+
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime
+from typing import Any, Final
+
+from django.conf import settings as django_settings
+
+from coordination.connections.postgresql.pool import PostgreSQLPool
+from coordination.counters.core.events import parse_counter_key
+from coordination.health import thresholds
+from coordination.health.facts import CoordinatorFacts, ObjectSample, QueueFacts, RecentOutcomes
+from coordination.health.types import AffectedObject, ObserverProgress
+from coordination.kernel.settings.values import Settings
+from coordination.locks.core import wait_graph
+from coordination.locks.core.types import LockMode
+from coordination.locks.core.wait_graph import ContendedResource, Contender
+from coordination.observing.audit.auditor import UNIMPORTED_MAX
+from coordination.observing.event_log import BATCH_EVENTS_MAX, FEED_CURSOR
+from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
+
+MARKER: Final = "/* concord health */"
+"""How the statement begins, so that it can be recognized among the running ones."""
+ROWS_MAX: Final = 1_000
+"""Counts stop here, so that an outage does not make the statement slow."""
+QUEUES_MAX: Final = 50
+_OBJECT_KINDS: Final = {
+    "atomicity": "transaction",
+    "mutual_exclusion": "lock",
+    "counter_history": "counter",
+    "queue_balance": "queue",
+    "cache_staleness": "cache",
+}
+
+
+def _ms(expression: str) -> str:
+    return f"(extract(epoch FROM {expression}) * 1000)::bigint"
+
+
+def sql_ago(ms: int | str) -> str:
+    """Return SQL for the time `ms` milliseconds ago. `ms` is a number or an SQL expression."""
+    return f"statement_timestamp() - {ms} * interval '1 millisecond'"
+
+
+def _sample(rows: str, since: str, order: str = "") -> str:
+    """Return SQL for an `ObjectSample` of `rows`, which have the columns `gid` and `name`."""
+    return f"""(SELECT json_build_object('count', count(*), 'since_ms', {_ms(f"min({since})")},
+        'objects', (SELECT json_agg(json_build_array(gid, name)) FROM (
+            SELECT gid, name FROM {rows} ORDER BY {since} {order} LIMIT {thresholds.AFFECTED_MAX}
+        ) AS listed)) FROM {rows})"""
+
+
+# The records are complete up to the observer's last report, unless it has more than one batch to
+# apply or to import. Fewer events may be old because their transaction was long.
+OBSERVER: Final = f"""
+SELECT json_build_object('now_ms', {_ms("statement_timestamp()")},
+    'reported_ms', (SELECT {_ms("updated_at")} FROM concord_cursor WHERE name = '{FEED_CURSOR}'),
+    'pending_ms', (SELECT {_ms("at")} FROM concord_event WHERE seq IS NULL
+        ORDER BY id OFFSET {BATCH_EVENTS_MAX} LIMIT 1),
+    'importing_ms', (SELECT min((
+        SELECT {_ms("max(at)")} FROM (
+            SELECT at, object FROM concord_event ORDER BY id DESC LIMIT {ROWS_MAX}) AS e
+        WHERE e.object = split_part(c.name, ':', 1)))
+        FROM concord_cursor c WHERE c.name ~ '^(lock|counter|queue):[^:]+$'
+            AND c.seq > {UNIMPORTED_MAX}
+            AND c.updated_at > {sql_ago(thresholds.OBSERVER_STALE_MS)}))
+"""
+
+# Only unfinished transactions have a `next_at`. A saga's steps hold no locks while they wait.
+_TRANSACTIONS: Final = f"""
+unfinished AS MATERIALIZED (
+    SELECT gid, name, outcome, created_at, deadline_at, decided_at, next_at,
+        CASE WHEN outcome IS NULL AND created_at < {sql_ago(thresholds.IN_DOUBT_MS)} THEN (
+            SELECT min(voted_at) FROM concord_branch b WHERE b.transaction_id = t.gid
+                AND vote = 'yes' AND actual IS NULL AND mode <> 'saga') END AS prepared_at
+    FROM concord_transaction t WHERE next_at IS NOT NULL ORDER BY next_at LIMIT {ROWS_MAX}
+), in_doubt AS (
+    SELECT * FROM unfinished WHERE prepared_at < {sql_ago(thresholds.IN_DOUBT_MS)}
+), stuck AS (
+    SELECT *, coalesce(decided_at, deadline_at) AS due_at FROM unfinished
+    WHERE (decided_at < {sql_ago("$1::bigint")}
+            OR outcome IS NULL AND deadline_at < {sql_ago("$2::bigint")})
+        AND gid NOT IN (SELECT gid FROM in_doubt)
+), heuristic AS (
+    SELECT gid, name, coalesce(ended_at, begun_at) AS ended_at FROM concord_transaction_record r
+    WHERE heuristic <> '' AND begun_at > statement_timestamp() - interval '1 day'
+        AND NOT coalesce((SELECT bool_and(acknowledged_at IS NOT NULL) FROM concord_violation v
+            WHERE v.gid = r.gid AND v.verdict = 'atomicity'), false)
+    ORDER BY begun_at DESC LIMIT {ROWS_MAX}
+), decided AS MATERIALIZED (
+    SELECT gid, name, outcome, created_at, decided_at,
+        outcome = 'aborted' AND decided_at >= deadline_at AS timed_out
+    FROM concord_transaction
+    WHERE created_at > statement_timestamp() - interval '3 minutes'
+        AND decided_at > {sql_ago(thresholds.OUTCOME_WINDOW_MS)}
+    ORDER BY created_at DESC LIMIT {ROWS_MAX}
+), aborted AS (
+    SELECT * FROM decided WHERE outcome = 'aborted'
+), commits AS (
+    SELECT count(*) AS total, max(decided_at) AS last_at FROM decided WHERE outcome = 'committed'
+), streak AS (
+    SELECT * FROM aborted WHERE decided_at > coalesce((SELECT last_at FROM commits), '-infinity')
+), branches AS MATERIALIZED (
+    SELECT t.*, b.* FROM (
+        (SELECT gid, name, created_at, true AS waited FROM unfinished WHERE outcome IS NULL
+            ORDER BY created_at LIMIT 100)
+        UNION ALL (SELECT gid, name, created_at, timed_out FROM decided
+            ORDER BY decided_at DESC LIMIT 100)
+    ) AS t, LATERAL (
+        SELECT node, participant, voted_at, vote IS NULL AND attempts = 0 AND last_error = ''
+            AND form IN ('prepare', 'one_phase') AND "after" = '[]' AS is_unclaimed
+        FROM concord_branch WHERE transaction_id = t.gid OFFSET 0) AS b
+), unclaimed AS (
+    SELECT node, participant, gid, name, {_ms("created_at")} AS since_ms
+    FROM (SELECT *, max(voted_at) OVER (PARTITION BY node) AS last_vote_at FROM branches) AS b
+    WHERE waited AND is_unclaimed AND created_at < {sql_ago(thresholds.UNCLAIMED_MS)}
+        AND coalesce(last_vote_at, '-infinity')
+            < greatest(created_at, {sql_ago(thresholds.UNCLAIMED_MS)})
+)"""
+
+_OUTCOMES: Final = f"""json_build_object(
+    'committed', (SELECT total FROM commits),
+    'last_commit_ms', (SELECT {_ms("last_at")} FROM commits),
+    'aborted', {_sample("aborted", "decided_at", "DESC")},
+    'timed_out', (SELECT count(*) FROM aborted WHERE timed_out),
+    'streak', {_sample("streak", "decided_at", "DESC")},
+    'streak_timed_out', (SELECT count(*) FROM streak WHERE timed_out),
+    'usual_abort_share', CASE WHEN EXISTS (SELECT FROM aborted) THEN (
+        SELECT sum(aborted)::float8 / nullif(sum(aborted + committed), 0) FROM concord_rollup
+        WHERE bucket BETWEEN statement_timestamp() - interval '3 hours'
+            AND statement_timestamp() - interval '10 minutes') END)"""
+
+_VIOLATIONS: Final = f"""
+SELECT verdict, count(*) AS count, {_ms("min(found_at)")} AS since_ms,
+    (array_agg(json_build_array(gid, name) ORDER BY found_at DESC))[:{thresholds.AFFECTED_MAX}]
+        AS objects
+FROM (
+    SELECT verdict, gid, found_at, CASE WHEN verdict = 'atomicity'
+        THEN (SELECT name FROM concord_transaction t WHERE t.gid = v.gid) END AS name
+    FROM concord_violation v WHERE acknowledged_at IS NULL LIMIT {ROWS_MAX}
+) AS v GROUP BY verdict ORDER BY verdict"""
+
+# A dead-letter queue has no consumer, and its source queue reports its messages. A store that keeps
+# no totals shows new dead letters only by the depth of that queue.
+_QUEUES: Final = f"""
+SELECT q.store, q.name, q.ready - q.grouped AS ready, q.in_flight, q.dead,
+    {_ms("q.sampled_at - q.oldest_at")} AS oldest_ms, q.consuming_paused AS is_paused,
+    coalesce(q.moved_in > 0 AND q.published + q.redriven = 0, false) AS has_only_moved_messages,
+    coalesce(b.depths, '{{}}') AS depths, coalesce(b.published, 0) AS published,
+    CASE WHEN q.delivered IS NOT NULL THEN coalesce(b.delivered, 0) END AS delivered,
+    coalesce(b.died, (
+        SELECT q.dead - min(ready) FROM concord_queue_bucket WHERE q.died IS NULL
+            AND key = q.store || ' ' || q.dead_letter
+            AND start > statement_timestamp() - interval '5 minutes'), 0) AS new_dead
+FROM (
+    SELECT * FROM concord_queue_record q
+    WHERE seen_at > {sql_ago(thresholds.SAMPLE_STALE_MS)} AND name NOT LIKE '%{DEAD_LETTER_SUFFIX}'
+        AND (dead > 0 OR ready > grouped AND coalesce(
+            oldest_at < sampled_at - {thresholds.BACKLOG_MS} * interval '1 millisecond', true))
+        AND (store, name) NOT IN (SELECT store, dead_letter FROM concord_queue_record)
+    ORDER BY ready > grouped DESC, event_at DESC NULLS LAST, key LIMIT {QUEUES_MAX}
+) AS q, LATERAL (
+    SELECT sum(published) AS published, sum(died) AS died,
+        sum(delivered) FILTER (WHERE start > statement_timestamp() - interval '40 s') AS delivered,
+        array_agg(ready ORDER BY start)
+            FILTER (WHERE start > statement_timestamp() - interval '1 minute') AS depths
+    FROM concord_queue_bucket
+    WHERE key = q.key AND start > statement_timestamp() - interval '5 minutes'
+) AS b ORDER BY q.key"""
+
+_CACHES: Final = f"""
+SELECT key, (journal->>'journal')::bigint AS count,
+    {_ms("seen_at")} - ((journal->>'oldest_s')::float8 * 1000)::bigint AS since_ms,
+    coalesce(seen_at <= {sql_ago(thresholds.SAMPLE_STALE_MS)}, true) AS is_stale
+FROM concord_cache_record
+WHERE (journal->>'oldest_s')::float8 * 1000 > {thresholds.UNFLUSHED_MS} ORDER BY key"""
+
+_CONTENDED_LOCKS: Final = f"""
+SELECT key, name, holders, waiters FROM concord_lock_record
+WHERE waiting > 0 AND holding > 0 AND waiting_since < {sql_ago(thresholds.DEADLOCK_MS)}
+    AND coalesce(until > statement_timestamp(), true)
+ORDER BY waiting DESC, key LIMIT 100"""
+
+PING: Final = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_current_xact_id()::text END"
+"""Fails on a standby, which makes the pool try the other servers in HOST."""
+
+FACTS: Final = f"""{MARKER} WITH {_TRANSACTIONS}
+SELECT json_build_object(
+    'observer', ({OBSERVER}),
+    'has_incident_table', to_regclass('concord_incident') IS NOT NULL,
+    'sweep_overdue_ms', (
+        SELECT greatest(0, {_ms("statement_timestamp() - min(next_at)")}) FROM unfinished),
+    'in_doubt', {_sample("in_doubt", "prepared_at")},
+    'stuck', {_sample("stuck", "due_at")},
+    'heuristic', {_sample("heuristic", "ended_at")},
+    'outcomes', {_OUTCOMES},
+    'unclaimed', (SELECT json_agg(x ORDER BY since_ms) FROM unclaimed AS x),
+    'violations', (SELECT json_agg(x) FROM ({_VIOLATIONS}) AS x),
+    'queues', (SELECT json_agg(x) FROM ({_QUEUES}) AS x),
+    'caches', (SELECT json_agg(x) FROM ({_CACHES}) AS x),
+    'locks', (SELECT json_agg(x) FROM ({_CONTENDED_LOCKS}) AS x)
+), ({PING})"""
+
+
+def read_coordinator(
+    pool: PostgreSQLPool, settings: Settings, *, deadline_ms: int
+) -> CoordinatorFacts:
+    """Read the facts. Raises the errors of `PostgreSQLPool.run`."""
+    limits = settings.transactions
+    values = (limits.stuck_ms, max(limits.resend_after_ms, thresholds.PAST_DEADLINE_MS))
+    ((text, _),) = pool.run(FACTS, values, deadline_ms=deadline_ms)
+    row = json.loads(text or "")
+    now_ms, outcomes = row["observer"]["now_ms"], row["outcomes"]
+    caches = row["caches"] or ()
+    return CoordinatorFacts(
+        now_ms=now_ms,
+        observer=parse_observer(row["observer"]),
+        has_incident_table=row["has_incident_table"],
+        sweep_overdue_ms=row["sweep_overdue_ms"],
+        in_doubt=_parse_sample(row["in_doubt"]),
+        stuck=_parse_sample(row["stuck"]),
+        heuristic=_parse_sample(row["heuristic"]),
+        outcomes=RecentOutcomes(
+            committed=outcomes["committed"],
+            aborted=_parse_sample(outcomes["aborted"]),
+            timed_out=outcomes["timed_out"],
+            streak=_parse_sample(outcomes["streak"]),
+            streak_timed_out=outcomes["streak_timed_out"],
+            last_commit_ms=outcomes["last_commit_ms"],
+            usual_abort_share=outcomes["usual_abort_share"] or 0.0,
+        ),
+        unclaimed=_parse_unclaimed(row["unclaimed"] or (), settings),
+        violations={
+            each["verdict"]: _parse_sample(each, _OBJECT_KINDS.get(each["verdict"]))
+            for each in row["violations"] or ()
+        },
+        queues=[QueueFacts(**each) for each in row["queues"] or ()],
+        unflushed={
+            each["key"]: _parse_sample(each | {"objects": [(each["key"], None)]}, "cache")
+            for each in caches
+            if not each["is_stale"]
+        },
+        has_unsampled_changes=any(
+            each["is_stale"] and each["key"] in django_settings.CACHES for each in caches
+        ),
+        deadlocked=_find_deadlocks(row["locks"] or (), now_ms),
+    )
+
+
+def parse_observer(row: Mapping[str, Any]) -> ObserverProgress:
+    """Build the observer's progress from the result of `OBSERVER`."""
+    now_ms, reported_ms = row["now_ms"], row["reported_ms"]
+    if reported_ms is None:
+        return ObserverProgress(is_stopped=True, is_lagging=False, as_of_ms=None, age_ms=None)
+    as_of_ms = min(each for each in (reported_ms, row["pending_ms"], row["importing_ms"]) if each)
+    is_stopped = now_ms - reported_ms > thresholds.OBSERVER_STALE_MS
+    return ObserverProgress(
+        is_stopped=is_stopped,
+        is_lagging=not is_stopped and now_ms - as_of_ms > thresholds.OBSERVER_STALE_MS,
+        as_of_ms=as_of_ms,
+        age_ms=max(0, now_ms - as_of_ms),
+    )
+
+
+def _parse_sample(row: Mapping[str, Any], kind: str | None = "transaction") -> ObjectSample:
+    objects = [
+        AffectedObject(kind, key, name or _name_in(kind, key))
+        for key, name in row["objects"] or ()
+        if kind is not None
+    ]
+    return ObjectSample(
+        count=row["count"], since_ms=row["since_ms"], objects=tuple(dict.fromkeys(objects))
+    )
+
+
+def _name_in(kind: str, key: str) -> str:
+    if kind == "counter":
+        return parse_counter_key(key)[1]
+    return key.split(" ", {"lock": 2, "queue": 1}.get(kind, 0))[-1]
+
+
+def _parse_unclaimed(
+    rows: Iterable[Mapping[str, Any]], settings: Settings
+) -> dict[str, ObjectSample]:
+    by_node: dict[str, dict[str, Mapping[str, Any]]] = {}
+    for row in rows:
+        # Other participants run in their caller, which does not claim them.
+        if settings.node_of_participant(row["participant"]) == row["node"]:
+            by_node.setdefault(row["node"], {})[row["gid"]] = row
+    return {
+        node: ObjectSample(
+            count=len(by_gid),
+            since_ms=min(row["since_ms"] for row in by_gid.values()),
+            objects=tuple(
+                AffectedObject("transaction", gid, row["name"]) for gid, row in by_gid.items()
+            )[: thresholds.AFFECTED_MAX],
+        )
+        for node, by_gid in by_node.items()
+    }
+
+
+def _find_deadlocks(locks: Sequence[Mapping[str, Any]], now_ms: int) -> ObjectSample:
+    resources = [
+        ContendedResource(
+            key=lock["key"],
+            name=lock["name"],
+            holders=[_contender(each) for each in lock["holders"]],
+            waiters=[_contender(each) for each in lock["waiters"]],
+        )
+        for lock in locks
+    ]
+    started_ms: dict[AffectedObject, int] = {}
+    for cycle in wait_graph.cycles(wait_graph.edges(resources)):
+        starts = [round(edge.since.timestamp() * 1000) for edge in cycle.edges if edge.since]
+        if now_ms - (since_ms := max(starts, default=now_ms)) > thresholds.DEADLOCK_MS:
+            for edge in cycle.edges:
+                started_ms[AffectedObject("lock", edge.key, edge.name)] = since_ms
+    return ObjectSample(
+        count=len(started_ms),
+        since_ms=min(started_ms.values(), default=None),
+        objects=tuple(sorted(started_ms)[: thresholds.AFFECTED_MAX]),
+    )
+
+
+def _contender(claim: Mapping[str, Any]) -> Contender:
+    owner, since = claim.get("owner") or "unknown", claim.get("since")
+    return Contender(
+        context=claim.get("context") or f"owner:{owner}",
+        owner=owner,
+        mode=LockMode(claim.get("mode") or LockMode.EXCLUSIVE),
+        limit=int(claim.get("limit") or 1),
+        since=datetime.fromisoformat(since) if since else None,
+    )

@@ -1,0 +1,52 @@
+"""The history of problems."""
+
+from __future__ import annotations
+
+from django.db import models
+from django.db.models import Q
+from django.utils import timezone
+
+from coordination.health.types import Cause, HealthStatus, Problem
+
+
+class Incident(models.Model):
+    """The period during which one problem lasted. The observer and the sweeper write these rows."""
+
+    id = models.BigAutoField(primary_key=True)
+    cause = models.TextField()
+    subject = models.TextField(default="")
+    status = models.TextField()
+    """The worst status that the problem has had."""
+    params = models.JSONField(default=dict)
+    started_at = models.DateTimeField()
+    last_seen_at = models.DateTimeField(default=timezone.now)
+    """When any process last saw the problem."""
+    ended_at = models.DateTimeField(null=True)
+
+    class Meta:
+        db_table = "concord_incident"
+        constraints = (
+            models.UniqueConstraint(
+                fields=("cause", "subject"),
+                condition=Q(ended_at__isnull=True),
+                name="concord_incident_open",
+            ),
+        )
+        indexes = (
+            models.Index(fields=("-started_at",), name="concord_incident_started"),
+            models.Index(fields=("ended_at",), name="concord_incident_ended"),
+        )
+
+    def __str__(self) -> str:
+        return f"{self.cause} {self.subject}".strip()
+
+    @property
+    def problem(self) -> Problem:
+        """The problem as it was last seen. Raises ValueError for a cause of a newer version."""
+        return Problem(
+            cause=Cause(self.cause),
+            subject=self.subject,
+            status=HealthStatus(self.status),
+            params=self.params,
+            since_ms=round(self.started_at.timestamp() * 1000),
+        )

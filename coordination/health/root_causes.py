@@ -1,0 +1,99 @@
+"""Groups problems by their root cause. Pure."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final
+
+from coordination.health.causes import (
+    PROCESS_CAUSES,
+    QUEUE_CAUSES,
+    ROLE_CAUSES,
+    SERVER_CAUSES,
+    Cause,
+    HealthStatus,
+)
+from coordination.health.descriptions import is_task_queue
+from coordination.health.types import Problem, ProblemKey
+
+_UNFINISHED: Final = frozenset({Cause.IN_DOUBT, Cause.STUCK})
+_FAILING: Final = _UNFINISHED | {Cause.COMMITS_STOPPED, Cause.ABORTS_SPIKING}
+_CELERY_WORKERS: Final = frozenset(
+    {
+        Cause.PREPARE_WORKER_MISSING,
+        Cause.FINISH_WORKER_MISSING,
+        Cause.CALL_WORKER_MISSING,
+        Cause.PARTICIPANT_WORKER_MISSING,
+    }
+)
+_EFFECTS: Final[dict[Cause, frozenset[Cause]]] = {
+    Cause.DATABASE_UNREACHABLE: _FAILING | {Cause.CACHE_UNFLUSHED},
+    # A Celery worker sends no heartbeats while it waits for its broker.
+    Cause.BROKER_UNREACHABLE: _FAILING | _CELERY_WORKERS,
+    Cause.STORE_UNREACHABLE: _FAILING,
+    Cause.ALL_PROCESSES_MISSING: frozenset(ROLE_CAUSES.values()),
+    Cause.PREPARE_WORKER_MISSING: _FAILING,
+    Cause.PARTICIPANT_WORKER_MISSING: _FAILING,
+    Cause.FINISH_WORKER_MISSING: _UNFINISHED,
+    Cause.SWEEPER_MISSING: _UNFINISHED,
+    Cause.FLUSHER_MISSING: frozenset({Cause.CACHE_UNFLUSHED}),
+}
+_ORDER: Final = {cause: index for index, cause in enumerate(Cause)}
+
+
+def explains(root: Problem, symptom: Problem) -> bool:
+    """Return whether `root` is enough to cause `symptom`."""
+    if root.cause in SERVER_CAUSES and _server_explains(root, symptom):
+        return True
+    if root.cause is Cause.TASK_WORKER_MISSING:
+        waits = symptom.cause in (Cause.CONSUMER_MISSING, Cause.BACKLOG)
+        return waits and is_task_queue(symptom.subject)
+    if root.key == (Cause.VERDICT_VIOLATED, "atomicity"):
+        return symptom.cause is Cause.HEURISTIC
+    # These two are only degraded if no transaction depends on them.
+    is_bystander = root.cause in (*SERVER_CAUSES, Cause.PREPARE_WORKER_MISSING) and (
+        root.status is not HealthStatus.DOWN
+    )
+    return not is_bystander and symptom.cause in _EFFECTS.get(root.cause, ())
+
+
+def _server_explains(server: Problem, symptom: Problem) -> bool:
+    if symptom.cause in SERVER_CAUSES:
+        address = server.params["address"]
+        return bool(address) and symptom.params["address"] == address
+    if symptom.cause in QUEUE_CAUSES:
+        is_store = server.cause is Cause.STORE_UNREACHABLE
+        return is_store and symptom.subject.partition(" ")[0] == server.subject
+    if server.params["holds_heartbeats"]:
+        return symptom.cause in PROCESS_CAUSES | _CELERY_WORKERS | {Cause.OBSERVER_LAGGING}
+    stalls = symptom.cause in (Cause.OBSERVER_MISSING, Cause.OBSERVER_LAGGING)
+    return stalls and bool(server.params["is_coordinator"])
+
+
+def group(problems: Sequence[Problem]) -> tuple[Problem, ...]:
+    """Return the root causes, worst first. Each has its symptoms, and the worst of their
+    statuses.
+    """
+    ordered = sorted(problems, key=_precedence)
+    groups: dict[ProblemKey, list[Problem]] = {}
+    root_of: dict[ProblemKey, ProblemKey] = {}
+    for index, problem in enumerate(ordered):
+        cause = next((each for each in ordered[:index] if explains(each, problem)), None)
+        root_of[problem.key] = problem.key if cause is None else root_of[cause.key]
+        groups.setdefault(root_of[problem.key], []).append(problem)
+    roots = [_with_symptoms(root, symptoms) for root, *symptoms in groups.values()]
+    return tuple(sorted(roots, key=lambda root: -root.status.severity))
+
+
+def _precedence(problem: Problem) -> tuple[int, bool, str]:
+    return _ORDER[problem.cause], not problem.params.get("is_coordinator"), problem.subject
+
+
+def _with_symptoms(root: Problem, symptoms: Sequence[Problem]) -> Problem:
+    if not symptoms:
+        return root
+    stored = [
+        {"cause": each.cause, "subject": each.subject, "status": each.status, "params": each.params}
+        for each in symptoms
+    ]
+    status = max((each.status for each in (root, *symptoms)), key=lambda each: each.severity)
+    return replace(root, status=status, params={**root.params, "symptoms": stored})

@@ -1,0 +1,181 @@
+"""Records problems as incidents. Every observer and every sweeper runs a tracker.
+
+Any tracker opens an incident for a problem that lasts, and a unique index admits only one. An
+incident closes when no tracker has seen its problem for a while, so trackers that disagree keep it
+open instead of making it flap.
+"""
+
+import json
+import logging
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from coordination.health.api import read_health
+from coordination.health.causes import PROCESS_CAUSES, SERVER_CAUSES
+from coordination.health.queries import sql_ago
+from coordination.health.server_checks import DEADLINE_MS, database_pool
+from coordination.health.types import Cause, Health, Problem, ProblemKey
+from coordination.observing.pipeline import LoopRole, ObserverLoop
+from coordination.runtime import clock
+
+logger = logging.getLogger(__name__)
+
+OPEN_AFTER_MS: Final = 4_000
+RESTART_MS: Final = 30_000
+"""How long a process may take to start, after a clean shutdown or together with this one."""
+CLOSE_AFTER_MS: Final = 15_000
+RETENTION_DAYS: Final = 35
+PRUNE_EVERY_MS: Final = 3_600_000
+
+# One tracker writes at a time, so that two cannot deadlock. An incident never starts before the
+# previous one of its problem has ended, and one that another tracker has recorded is not repeated.
+_SAVE: Final = f"""
+WITH turn AS MATERIALIZED (
+    SELECT pg_try_advisory_xact_lock('concord_incident'::regclass::oid::int, 0) AS is_mine
+), seen AS MATERIALIZED (
+    SELECT x.*, {sql_ago("started_ago_ms")} AS started_at,
+        {sql_ago("seen_ago_ms")} AS seen_at
+    FROM jsonb_to_recordset($1::jsonb) AS x(cause text, subject text, status text, params jsonb,
+        started_ago_ms bigint, seen_ago_ms bigint, is_root boolean, is_due boolean)
+    WHERE (SELECT is_mine FROM turn)
+), updated AS (
+    UPDATE concord_incident i SET last_seen_at = s.seen_at,
+        params = CASE WHEN s.is_root THEN s.params ELSE i.params END,
+        status = CASE WHEN s.status = 'down' THEN s.status ELSE i.status END
+    FROM seen s WHERE i.ended_at IS NULL AND i.cause = s.cause AND i.subject = s.subject
+        AND i.last_seen_at < s.seen_at
+), opened AS (
+    INSERT INTO concord_incident (cause, subject, status, params, started_at, last_seen_at)
+    SELECT cause, subject, status, params, greatest(started_at, previous.ended_at), seen_at
+    FROM seen s, LATERAL (
+        SELECT max(coalesce(ended_at, 'infinity')) AS ended_at FROM concord_incident i
+        WHERE i.cause = s.cause AND i.subject = s.subject
+            AND (ended_at IS NULL OR ended_at > s.started_at - interval '1 minute')
+    ) AS previous
+    WHERE is_due
+        AND coalesce(previous.ended_at, '-infinity')
+            < seen_at - {CLOSE_AFTER_MS} * interval '1 millisecond'
+    ON CONFLICT DO NOTHING RETURNING 'opened' AS change, cause, subject
+), closed AS (
+    UPDATE concord_incident i SET ended_at = last_seen_at
+    WHERE (SELECT is_mine FROM turn) AND ended_at IS NULL AND $2::jsonb ? cause
+        AND last_seen_at < {sql_ago(CLOSE_AFTER_MS)}
+        AND NOT EXISTS (SELECT FROM seen s WHERE s.cause = i.cause AND s.subject = i.subject)
+    RETURNING 'closed' AS change, cause, subject
+)
+SELECT * FROM opened UNION ALL SELECT * FROM closed
+UNION ALL SELECT 'skipped', '', '' FROM turn WHERE NOT is_mine
+"""  # noqa: S608
+_PRUNE: Final = f"""
+DELETE FROM concord_incident
+WHERE ended_at < statement_timestamp() - interval '{RETENTION_DAYS} days'
+"""  # noqa: S608
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TrackedProblem:
+    """A problem that this tracker has seen without a break. Times are epoch milliseconds."""
+
+    problem: Problem
+    first_ms: int
+    last_ms: int
+    root_since_ms: int | None
+    """Since when no other problem explains this one. None while it is a symptom."""
+
+
+class IncidentTracker:
+    """Opens, updates and closes the incidents in the database `using`."""
+
+    def __init__(self, using: str) -> None:
+        self._using = using
+        self._tracked: dict[ProblemKey, TrackedProblem] = {}
+        self._unsaved: dict[ProblemKey, TrackedProblem] = {}
+        """The lasting problems that are not saved yet, such as an outage of this database."""
+        self._started_ms: int | None = None
+        self._saving_since_ms: int | None = None
+        self._prune_at_ms = 0
+
+    def step(self) -> int:
+        """Record the current health."""
+        self.record(read_health(), clock.time_ns() // 1_000_000)
+        return 0
+
+    def record(self, health: Health, now_ms: int) -> None:
+        """Record one assessment. Raises the errors of `PostgreSQLPool.run`."""
+        self._started_ms = self._started_ms or now_ms
+        self._tracked = _track(self._tracked, health, now_ms)
+        self._unsaved |= {key: each for key, each in self._tracked.items() if self._is_due(each)}
+        saving_since_ms, self._saving_since_ms = self._saving_since_ms or now_ms, None
+        if _cannot_save(health):
+            return
+        # A tracker that has just started or reconnected has not seen enough to close anything.
+        may_close = now_ms - saving_since_ms >= CLOSE_AFTER_MS
+        self._save([each for each in Cause if may_close and each not in health.unknown], now_ms)
+        self._saving_since_ms = saving_since_ms
+        if now_ms >= self._prune_at_ms:
+            self._prune_at_ms = now_ms + PRUNE_EVERY_MS
+            database_pool(self._using).run(_PRUNE, (), deadline_ms=DEADLINE_MS)
+
+    def _is_due(self, tracked: TrackedProblem) -> bool:
+        if tracked.root_since_ms is None:
+            return False
+        problem = tracked.problem
+        may_be_starting = problem.cause in PROCESS_CAUSES and (problem.since_ms or 0) < (
+            self._started_ms or 0
+        )
+        lasted_ms = tracked.last_ms - tracked.root_since_ms
+        return lasted_ms >= (RESTART_MS if may_be_starting else OPEN_AFTER_MS)
+
+    def _save(self, closable: list[Cause], now_ms: int) -> None:
+        rows = [
+            _to_row(each, now_ms) | {"is_due": key in self._unsaved}
+            for key, each in (self._tracked | self._unsaved).items()
+        ]
+        values = (json.dumps(rows), json.dumps(closable))
+        changes = database_pool(self._using).run(_SAVE, values, deadline_ms=DEADLINE_MS)
+        if [change for change, _, _ in changes] == ["skipped"]:
+            return
+        self._unsaved.clear()
+        for change, cause, subject in changes:
+            logger.info("incident %s: %s", change, f"{cause} {subject}".strip())
+
+
+def make_tracker_loop(using: str) -> ObserverLoop:
+    """Return the loop that tracks incidents. Does no I/O."""
+    return ObserverLoop("incident tracker", LoopRole.TRACKER, IncidentTracker(using).step)
+
+
+def _track(
+    before: Mapping[ProblemKey, TrackedProblem], health: Health, now_ms: int
+) -> dict[ProblemKey, TrackedProblem]:
+    roots = {problem.key for problem in health.problems}
+    tracked = {}
+    for problem in health.problems_and_symptoms:
+        new = TrackedProblem(problem=problem, first_ms=now_ms, last_ms=now_ms, root_since_ms=None)
+        old = before.get(problem.key, new)
+        root_since_ms = (old.root_since_ms or now_ms) if problem.key in roots else None
+        tracked[problem.key] = replace(new, first_ms=old.first_ms, root_since_ms=root_since_ms)
+    return tracked
+
+
+def _cannot_save(health: Health) -> bool:
+    return any(
+        problem.cause is Cause.NOT_MIGRATED
+        or (problem.cause in SERVER_CAUSES and problem.params.get("is_coordinator"))
+        for problem in health.problems_and_symptoms
+    )
+
+
+def _to_row(tracked: TrackedProblem, now_ms: int) -> dict[str, Any]:
+    """Return a row of `seen`. It holds ages, so that this machine's clock does not matter."""
+    problem = tracked.problem
+    return {
+        "cause": problem.cause,
+        "subject": problem.subject,
+        "status": problem.status,
+        "params": problem.params,
+        "started_ago_ms": now_ms - min(tracked.first_ms, problem.since_ms or now_ms),
+        "seen_ago_ms": now_ms - tracked.last_ms,
+        "is_root": tracked.root_since_ms is not None,
+    }

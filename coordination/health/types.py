@@ -1,0 +1,131 @@
+"""The result of a health assessment: a status and the problems that explain it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from coordination.health import descriptions
+from coordination.health.causes import Cause, HealthStatus
+from coordination.translatable import Text
+
+__all__ = ["AffectedObject", "Cause", "Health", "HealthStatus", "ObserverProgress", "Problem"]
+
+ProblemKey = tuple[Cause, str]
+
+
+class AffectedObject(NamedTuple):
+    """An object that a problem affects."""
+
+    kind: str
+    """One of `transaction`, `lock`, `counter`, `queue` and `cache`."""
+    key: str
+    """The key of the object's record, such as a transaction's gid or a queue's `store name`."""
+    name: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Problem:
+    """One root cause, with its effect and its fix. The texts are translated when they are shown."""
+
+    cause: Cause
+    subject: str = ""
+    """Tells apart problems with the same cause. See `Cause`."""
+    status: HealthStatus
+    """OK marks a notice, which is listed but neither changes the status nor opens an incident."""
+    params: Mapping[str, Any] = field(default_factory=dict)
+    """The JSON values from which the texts, `affected` and `symptoms` are built."""
+    since_ms: int | None = None
+    """When the problem began, in milliseconds since the epoch, if that is known."""
+
+    @property
+    def key(self) -> ProblemKey:
+        """The cause and the subject, which identify the problem over time."""
+        return self.cause, self.subject
+
+    @property
+    def title(self) -> Text:
+        """A headline that names the cause."""
+        return self._description.title
+
+    @property
+    def effect(self) -> Text:
+        """What does not work, in whole sentences that include the titles of `symptoms`."""
+        titles = [symptom.title for symptom in self.symptoms]
+        return descriptions.with_symptoms(self._description.effect, titles)
+
+    @property
+    def fix(self) -> Text:
+        """What the operator should do."""
+        return self._description.fix
+
+    @property
+    def command(self) -> str:
+        """A shell command that fixes or diagnoses the problem, or an empty string."""
+        return self._description.command
+
+    @property
+    def affected(self) -> tuple[AffectedObject, ...]:
+        """Some of the affected objects, including those of `symptoms`."""
+        own = [AffectedObject(*each) for each in self.params.get("affected", ())]
+        others = [each for symptom in self.symptoms for each in symptom.affected]
+        return tuple(dict.fromkeys(own + others))
+
+    @property
+    def symptoms(self) -> tuple[Problem, ...]:
+        """The problems that this one explains, and that are therefore not listed by themselves."""
+        return tuple(
+            Problem(
+                cause=Cause(each["cause"]),
+                subject=each["subject"],
+                status=HealthStatus(each["status"]),
+                params=each["params"],
+            )
+            for each in self.params.get("symptoms", ())
+            if each["cause"] in list(Cause)  # a newer version may have stored it
+        )
+
+    @property
+    def _description(self) -> descriptions.ProblemDescription:
+        return descriptions.describe(self.cause, self.subject, self.params)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Health:
+    """The status of the system, and its problems."""
+
+    status: HealthStatus
+    """The worst status of the problems."""
+    problems: tuple[Problem, ...] = ()
+    """The problems, worst first. Those with the status OK are in `notices` instead."""
+    notices: tuple[Problem, ...] = ()
+    """Things to clean up that do not affect the status, such as old dead letters."""
+    observer_age_ms: int | None = None
+    """The age of the observer's records, or None if it is unknown."""
+    unknown: frozenset[Cause] = frozenset()
+    """The causes that cannot be ruled out at the moment, because their evidence is missing."""
+
+    @property
+    def problems_and_symptoms(self) -> tuple[Problem, ...]:
+        """The problems, each followed by the symptoms that it explains."""
+        return tuple(each for problem in self.problems for each in (problem, *problem.symptoms))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ObserverProgress:
+    """How current the observer's records are."""
+
+    is_stopped: bool
+    """Whether no observer has run recently, or ever."""
+    is_lagging: bool
+    """Whether an observer runs, but is far behind the events."""
+    as_of_ms: int | None
+    """The time up to which the records are complete, or None if no observer has ever run."""
+    age_ms: int | None
+    """How long ago `as_of_ms` was."""
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether the records are too old to derive anything from."""
+        return self.is_stopped or self.is_lagging

@@ -1,0 +1,100 @@
+"""Time buckets of measurements, and how they add up to longer buckets. Does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from enum import StrEnum
+from typing import Final, NamedTuple
+
+BUCKET_S: Final = 10
+"""The length of the shortest bucket. It equals that of the queues' and caches' own buckets."""
+RETENTION_S: Final[Mapping[int, int]] = {
+    BUCKET_S: 3 * 3_600,
+    60: 26 * 3_600,
+    600: 8 * 86_400,
+    3_600: 31 * 86_400,
+}
+"""How long the buckets of each length are kept. That is 4,536 buckets in all."""
+OBJECTS_MAX: Final = 50
+"""How many queues, and how many caches, have a bucket of their own at any one time."""
+TOTAL: Final = ""
+"""The key of the buckets that cover all objects of a primitive."""
+
+SUMS: Final = (
+    *("committed", "aborted", "decide_ms", "grants", "waits", "deadlocks", "stale_writes"),
+    *("changes", "published", "acked", "sampled_s", "hits", "fetched"),
+)
+"""The measurements that are added when buckets are merged."""
+PEAKS: Final = ("decide_ms_max", "in_doubt", "backlog", "dead", "stale_us", "activity")
+"""The measurements of which the highest is kept when buckets are merged."""
+MEASUREMENTS: Final = (*SUMS, *PEAKS)
+
+Measurements = Mapping[str, int]
+"""Values by their names in `MEASUREMENTS`. A missing name means unknown, not zero."""
+
+
+class Primitive(StrEnum):
+    """A kind of object that has a history."""
+
+    TRANSACTIONS = "transactions"
+    LOCKS = "locks"
+    COUNTERS = "counters"
+    QUEUES = "queues"
+    CACHES = "caches"
+
+
+class BucketId(NamedTuple):
+    """Identifies a bucket. Times are in seconds since the epoch."""
+
+    primitive: Primitive
+    key: str
+    start_s: int
+    length_s: int = BUCKET_S
+
+
+Buckets = dict[BucketId, Measurements]
+
+
+def round_down(seconds: int, length_s: int = BUCKET_S) -> int:
+    """Return the start of the bucket that contains the time `seconds`."""
+    return seconds - seconds % length_s
+
+
+def merge(first: Measurements, second: Measurements) -> Measurements:
+    """Return the measurements of two periods taken together."""
+    merged = dict(first)
+    for name, value in second.items():
+        known = merged.get(name, 0)
+        merged[name] = max(known, value) if name in PEAKS else known + value
+    return merged
+
+
+def collect(parts: Iterable[tuple[BucketId, Measurements]]) -> Buckets:
+    """Merge the parts that belong to the same bucket."""
+    buckets: Buckets = {}
+    for bucket, values in parts:
+        buckets[bucket] = merge(buckets.get(bucket, {}), values)
+    return buckets
+
+
+def keep_most_active(buckets: Buckets) -> Buckets:
+    """Return the totals, and the `OBJECTS_MAX` most active objects of each primitive and time."""
+    kept: Buckets = {}
+    counts: dict[BucketId, int] = {}
+    for bucket in sorted(buckets, key=lambda each: (-buckets[each].get("activity", 0), each)):
+        period = bucket._replace(key=TOTAL)
+        counts[period] = counts.get(period, 0) + (bucket.key != TOTAL)
+        if bucket.key == TOTAL or counts[period] <= OBJECTS_MAX:
+            kept[bucket] = buckets[bucket]
+    return kept
+
+
+def roll_up(buckets: Buckets, now_s: int) -> Buckets:
+    """Return what the shortest `buckets` add to the buckets of every length that are still kept."""
+    active = keep_most_active(buckets)
+    return collect(
+        (bucket._replace(start_s=start_s, length_s=length_s), values)
+        for length_s, retention_s in RETENTION_S.items()
+        for bucket, values in active.items()
+        if (start_s := round_down(bucket.start_s, length_s)) >= now_s - retention_s
+    )

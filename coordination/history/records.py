@@ -1,0 +1,65 @@
+"""The table of roll-ups. Only `HistorySampler` writes it, and a rebuild leaves it unchanged."""
+
+from __future__ import annotations
+
+from django.db import models
+
+
+class HistoryBucket(models.Model):
+    """The measurements of one primitive, queue or cache during one period.
+
+    A period without a row was not observed. A measurement is null if it is unknown, or belongs to
+    another primitive.
+    """
+
+    id = models.BigAutoField(primary_key=True)
+    primitive = models.TextField()
+    key = models.TextField()
+    """The key of a queue's or cache's record, or empty for the total of the primitive."""
+    length_s = models.IntegerField()
+    start = models.DateTimeField()
+    activity = models.BigIntegerField(null=True)
+    """Ranks queues and caches when there are too many to keep: their messages, or their reads."""
+
+    committed = models.BigIntegerField(null=True)
+    aborted = models.BigIntegerField(null=True)
+    decide_ms = models.BigIntegerField(null=True)
+    """The sum of the times from begin to decision."""
+    decide_ms_max = models.BigIntegerField(null=True)
+    in_doubt = models.BigIntegerField(null=True)
+    """The highest sampled number of transactions in doubt."""
+
+    grants = models.BigIntegerField(null=True)
+    waits = models.BigIntegerField(null=True)
+    deadlocks = models.BigIntegerField(null=True)
+    stale_writes = models.BigIntegerField(null=True)
+
+    changes = models.BigIntegerField(null=True)
+    """The number of changes to counters."""
+
+    published = models.BigIntegerField(null=True)
+    acked = models.BigIntegerField(null=True)
+    sampled_s = models.BigIntegerField(null=True)
+    """The seconds of the period that `published` and `acked` cover."""
+    backlog = models.BigIntegerField(null=True)
+    """The highest sampled number of ready messages."""
+    dead = models.BigIntegerField(null=True)
+    """The highest sampled number of dead letters."""
+
+    hits = models.BigIntegerField(null=True)
+    fetched = models.BigIntegerField(null=True)
+    """Cache reads that went to Redis."""
+    stale_us = models.BigIntegerField(null=True)
+    """The highest staleness of a cache read."""
+
+    class Meta:
+        db_table = "concord_history"
+        constraints = (
+            models.UniqueConstraint(
+                fields=("primitive", "key", "length_s", "start"), name="concord_history_once"
+            ),
+        )
+        indexes = (models.Index(fields=("length_s", "start"), name="concord_history_start"),)
+
+    def __str__(self) -> str:
+        return f"{self.key or self.primitive} {self.start:%Y-%m-%d %H:%M:%S} +{self.length_s} s"

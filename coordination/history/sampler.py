@@ -1,0 +1,186 @@
+"""Adds new measurements to the history, every ten seconds.
+
+Two cursors record what has been added: a position in the event feed, and a time for the sampled
+records. They move by compare-and-set in the transaction that adds the measurements, so nothing is
+counted twice however many observers run. PostgreSQL aggregates the events, so the number of
+statements and of written rows does not depend on the number of events.
+"""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
+from coordination.health.api import read_observer_progress
+from coordination.history import sources
+from coordination.history.buckets import (
+    BUCKET_S,
+    MEASUREMENTS,
+    OBJECTS_MAX,
+    PEAKS,
+    RETENTION_S,
+    SUMS,
+    TOTAL,
+    Buckets,
+    collect,
+    roll_up,
+    round_down,
+)
+from coordination.observing.cursors import CursorMoved, move_cursor, run_if_cursor_unchanged
+from coordination.observing.event_log import FEED_CURSOR
+from coordination.observing.pipeline import LoopRole, ObserverLoop
+from coordination.runtime import clock
+
+EVENT_CURSOR: Final = "history-events"
+TIME_CURSOR: Final = "history-time"
+"""Holds the time, in seconds since the epoch, up to which the history is complete."""
+
+SETTLE_S: Final = 2
+"""How long after its end a bucket is read, so that the last writes to it have committed."""
+EVENTS_MAX: Final = 20_000
+PERIOD_MAX_S: Final = 300
+"""The most events, and the longest period of stored samples, that one step adds."""
+BACKFILL_EVENTS: Final = 1_000_000
+"""How many past events the first observer counts. More would delay the current charts."""
+RECENT_S: Final = 30
+"""After a longer pause, a sample of the current state describes only the last bucket."""
+
+_POSITION: Final = """
+SELECT extract(epoch FROM clock_timestamp())::float8,
+    coalesce((SELECT seq FROM concord_cursor WHERE name = %s), 0),
+    (SELECT seq FROM concord_cursor WHERE name = %s),
+    (SELECT seq FROM concord_cursor WHERE name = %s)
+"""
+_CREATE_CURSORS: Final = """
+INSERT INTO concord_cursor (name, seq, epoch) VALUES (%s, %s, ''), (%s, 0, '')
+ON CONFLICT DO NOTHING
+"""
+_ADD: Final = f"""
+INSERT INTO concord_history AS h (primitive, key, length_s, start, {", ".join(MEASUREMENTS)})
+SELECT primitive, key, length_s, to_timestamp(start_s), {", ".join(MEASUREMENTS)}
+FROM jsonb_to_recordset(%s::jsonb) AS x(primitive text, key text, length_s int, start_s bigint,
+    {", ".join(f"{name} bigint" for name in MEASUREMENTS)})
+ON CONFLICT (primitive, key, length_s, start) DO UPDATE SET
+    {", ".join(f"{n} = coalesce(h.{n} + excluded.{n}, h.{n}, excluded.{n})" for n in SUMS)},
+    {", ".join(f"{n} = greatest(h.{n}, excluded.{n})" for n in PEAKS)}
+"""  # noqa: S608
+# A long bucket collects the most active objects of many short ones.
+_DELETE_LEAST_ACTIVE: Final = """
+DELETE FROM concord_history WHERE id = ANY(ARRAY(
+    SELECT ranked.id FROM unnest(%s::int[], %s::bigint[]) AS x(length_s, start_s), LATERAL (
+        SELECT id, row_number() OVER (PARTITION BY primitive ORDER BY activity DESC, key) AS rank
+        FROM concord_history
+        WHERE length_s = x.length_s AND start = to_timestamp(x.start_s) AND key <> ''
+    ) ranked WHERE rank > %s))
+"""
+_DELETE_OLD: Final = "DELETE FROM concord_history WHERE length_s = %s AND start < to_timestamp(%s)"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HistoryPosition:
+    """The database's time and the end of the event feed, and how far the history has followed."""
+
+    now_s: float
+    feed_seq: int
+    counted_seq: int
+    sampled_until_s: int
+
+    @property
+    def settled_s(self) -> int:
+        """The end of the last bucket that can be read."""
+        return round_down(int(self.now_s) - SETTLE_S)
+
+
+class HistorySampler:
+    """Maintains the `HistoryBucket` rows in the database alias `using`."""
+
+    def __init__(self, using: str) -> None:
+        self._using = using
+        self._due_at = 0.0
+
+    def step(self) -> int:
+        """Add one batch if a bucket has ended or the history is behind. Return 1 if one was added.
+
+        Raises the errors of `database.run`.
+        """
+        if clock.monotonic() < self._due_at:
+            return 0
+        started_at, position = clock.monotonic(), self.read_position()
+        with suppress(CursorMoved):  # another observer has added this batch
+            if self.add_batch(position):
+                wait_s = position.settled_s + BUCKET_S + SETTLE_S - position.now_s
+                self._due_at = started_at + wait_s
+            return 1
+        return 0
+
+    def read_position(self) -> HistoryPosition:
+        """Read the cursors, and create them if they do not exist."""
+        statement = Statement(_POSITION, (FEED_CURSOR, EVENT_CURSOR, TIME_CURSOR))
+        now_s, feed_seq, counted_seq, until_s = database.run(self._using, statement)[0].rows[0]
+        if counted_seq is None or until_s is None:
+            values = (EVENT_CURSOR, max(0, feed_seq - BACKFILL_EVENTS), TIME_CURSOR)
+            database.run(self._using, Statement(_CREATE_CURSORS, values))
+            return self.read_position()
+        return HistoryPosition(
+            now_s=now_s, feed_seq=feed_seq, counted_seq=counted_seq, sampled_until_s=until_s
+        )
+
+    def add_batch(self, position: HistoryPosition) -> bool:
+        """Add the next measurements after `position`. Return whether the history has caught up.
+
+        Raises CursorMoved if another observer has added them, and the errors of `database.run`.
+        """
+        using, since_s = self._using, position.sampled_until_s
+        seq = min(position.feed_seq, position.counted_seq + EVENTS_MAX)
+        until_s = self._period_end(position)
+        recent = _recent_buckets(since_s, until_s) if until_s == position.settled_s else []
+        parts = [
+            *sources.read_events(using, position.counted_seq, seq),
+            *sources.read_period(using, since_s, until_s, recent),
+        ]
+        # Without current records, the absence of events does not show that nothing happened.
+        if recent and seq == position.feed_seq and not read_observer_progress().is_stale:
+            parts += sources.read_current(using, recent)
+        now_s = int(position.now_s)
+        run_if_cursor_unchanged(
+            using,
+            move_cursor(EVENT_CURSOR, before=position.counted_seq, after=seq),
+            move_cursor(TIME_CURSOR, before=since_s, after=until_s),
+            *save_statements(roll_up(collect(parts), now_s)),
+            *(Statement(_DELETE_OLD, (each, now_s - kept)) for each, kept in RETENTION_S.items()),
+        )
+        return seq == position.feed_seq and until_s >= position.settled_s
+
+    def _period_end(self, position: HistoryPosition) -> int:
+        """Return the end of the next period, skipping times for which nothing is stored."""
+        since_s, settled_s = position.sampled_until_s, position.settled_s
+        if settled_s - since_s <= PERIOD_MAX_S:
+            return max(since_s, settled_s)  # the clock may have been set back
+        first_s = sources.first_stored(self._using, since_s)
+        return settled_s if first_s is None else min(settled_s, round_down(first_s) + PERIOD_MAX_S)
+
+
+def _recent_buckets(since_s: int, until_s: int) -> list[int]:
+    """Return the starts of the period's buckets that a sample of the current state describes."""
+    first_s = since_s if until_s - since_s <= RECENT_S else until_s - BUCKET_S
+    return list(range(first_s, until_s, BUCKET_S))
+
+
+def save_statements(buckets: Buckets) -> list[Statement]:
+    """Return the statements that add `buckets` to the stored ones, within `OBJECTS_MAX`."""
+    rows = [bucket._asdict() | dict(values) for bucket, values in buckets.items()]
+    periods = sorted({(each.length_s, each.start_s) for each in buckets if each.key != TOTAL})
+    lengths, starts = [each[0] for each in periods], [each[1] for each in periods]
+    return [
+        Statement(_ADD, (json.dumps(rows),)),
+        Statement(_DELETE_LEAST_ACTIVE, (lengths, starts, OBJECTS_MAX)),
+    ]
+
+
+def make_loops(using: str) -> list[ObserverLoop]:
+    """Return the observer's loops for the history in the database alias `using`. Does no I/O."""
+    return [ObserverLoop("history sampler", LoopRole.SAMPLER, HistorySampler(using).step)]

@@ -1,0 +1,174 @@
+"""Reads measurements from the event log and from the observer's other records.
+
+Events are counted at the time when they happened, however late they were imported. Queues and
+caches are sampled, so they have no measurements for a time when no observer ran.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
+from coordination.counters.observe.projection import CHANGES
+from coordination.history.buckets import BUCKET_S, TOTAL, BucketId, Measurements, Primitive
+from coordination.locks.observe.history_rows import VICTIM_EVENTS
+from coordination.queues.observe.sampler import SAMPLE_GAP_MAX_S
+
+Parts = Iterator[tuple[BucketId, Measurements]]
+
+IN_DOUBT_AFTER_S: Final = 1
+
+_COUNTED: Final = {
+    Primitive.TRANSACTIONS: ("committed", "aborted", "decide_ms", "decide_ms_max"),
+    Primitive.LOCKS: ("grants", "waits", "deadlocks", "stale_writes"),
+    Primitive.COUNTERS: ("changes",),
+}
+"""The measurements that are counted from events, and that are zero if there was no event."""
+_EVENT_COLUMNS: Final = (
+    *("committed", "aborted", "decide_ms", "decide_ms_max", "grants", "waits", "deadlocks"),
+    "changes",
+)
+
+
+def _bucket_of(time: str) -> str:
+    return f"floor(extract(epoch FROM {time}) / {BUCKET_S})::bigint * {BUCKET_S}"
+
+
+# A store's clock may be ahead. One counter event can stand for the changes `first` to `v`.
+_EVENTS: Final = f"""
+SELECT e.object || 's', {_bucket_of("least(e.at, now())")},
+    count(*) FILTER (WHERE t.outcome = 'committed'),
+    count(*) FILTER (WHERE t.outcome <> 'committed'),
+    coalesce(sum(t.decide_ms), 0)::bigint, coalesce(max(t.decide_ms), 0)::bigint,
+    count(*) FILTER (WHERE e.kind = 'lock.granted'),
+    count(*) FILTER (WHERE e.kind = 'lock.waiting'),
+    count(*) FILTER (WHERE e.object = 'lock' AND e.data->>'deadlock' IS NOT NULL),
+    sum(CASE WHEN e.object <> 'counter' THEN 0
+        WHEN (e.data->>'first') || ' ' || (e.data->>'v') ~ '^[0-9]{{1,15}} [0-9]{{1,15}}$'
+        THEN (e.data->>'v')::bigint - (e.data->>'first')::bigint + 1 ELSE 1 END)::bigint
+FROM concord_event e LEFT JOIN LATERAL (
+    SELECT outcome, greatest(0, extract(epoch FROM e.at - begun_at) * 1000) AS decide_ms
+    FROM concord_transaction_record WHERE e.kind = 'transaction.decided' AND gid = e.name LIMIT 1
+) t ON true
+WHERE e.seq > %s AND e.seq <= %s AND (e.kind = ANY(%s::text[])
+    OR e.kind = ANY(%s::text[]) AND jsonb_typeof(e.data->'deadlock') = 'object')
+GROUP BY 1, 2
+"""  # noqa: S608
+_COUNTED_KINDS: Final = ["transaction.decided", "lock.granted", "lock.waiting", *sorted(CHANGES)]
+
+_FIRST_STORED: Final = """
+SELECT floor(extract(epoch FROM least(
+    (SELECT min(start) FROM concord_queue_bucket WHERE start >= to_timestamp(%s)),
+    (SELECT min(start) FROM concord_cache_bucket WHERE start >= to_timestamp(%s)),
+    (SELECT min(at) FROM concord_lock_refusal WHERE at >= to_timestamp(%s)))))::bigint
+"""
+_STALE_WRITES: Final = f"""
+SELECT {_bucket_of("at")}, count(*) FROM concord_lock_refusal
+WHERE at >= to_timestamp(%s) AND at < to_timestamp(%s) AND what <> 'release' GROUP BY 1
+"""  # noqa: S608
+_CACHES: Final = f"""
+SELECT key, {_bucket_of("start")}, hits, fetched, stale_us FROM concord_cache_bucket
+WHERE start >= to_timestamp(%s) AND start < to_timestamp(%s) AND hits + fetched > 0
+"""  # noqa: S608
+# An idle or very long queue is not sampled in every bucket. Its next sample makes up for that, so
+# such a bucket counts as zero.
+_QUEUES: Final = f"""
+WITH stored AS (
+    SELECT key, {_bucket_of("start")} AS start_s, published, acked, ready FROM concord_queue_bucket
+    WHERE start >= to_timestamp(%s) AND start < to_timestamp(%s)
+), latest AS (
+    SELECT key, start_s, 0 * published AS zero, ready, dead
+    FROM concord_queue_record, unnest(%s::bigint[]) AS start_s
+    WHERE seen_at > now() - interval '{SAMPLE_GAP_MAX_S} s'
+)
+SELECT key, start_s, key IN (SELECT store || ' ' || dead_letter FROM concord_queue_record),
+    CASE WHEN s.key IS NULL THEN l.zero ELSE s.published END,
+    CASE WHEN s.key IS NULL THEN l.zero ELSE s.acked END, coalesce(s.ready, l.ready), l.dead
+FROM stored s FULL JOIN latest l USING (key, start_s)
+"""  # noqa: S608
+_IN_USE: Final = f"""
+SELECT EXISTS (SELECT FROM concord_transaction_record), EXISTS (SELECT FROM concord_lock_record),
+    EXISTS (SELECT FROM concord_counter_record),
+    (SELECT count(*) FROM concord_transaction_record
+    WHERE ended_at IS NULL AND outcome IS NULL
+        AND begun_at < now() - interval '{IN_DOUBT_AFTER_S} s'
+        AND branches @? '$[*] ? (@.vote == "yes" && @.actual == null && @.mode != "saga")')
+"""  # noqa: S608
+
+
+def read_events(using: str, after: int, until: int) -> Parts:
+    """Count the events whose feed position is above `after` and at most `until`."""
+    statement = Statement(_EVENTS, (after, until, _COUNTED_KINDS, list(VICTIM_EVENTS)))
+    for name, start_s, *counts in database.run(using, statement)[0].rows:
+        primitive, values = Primitive(name), dict(zip(_EVENT_COLUMNS, counts, strict=True))
+        yield (
+            BucketId(primitive, TOTAL, start_s),
+            {column: values.get(column, 0) for column in _COUNTED[primitive]},
+        )
+
+
+def first_stored(using: str, since_s: int) -> int | None:
+    """Return the first time from `since_s` on for which `read_period` may find anything stored."""
+    first_s: int | None = database.run(using, Statement(_FIRST_STORED, (since_s,) * 3))[0].rows[0][
+        0
+    ]
+    return first_s
+
+
+def read_period(using: str, since_s: int, until_s: int, recent: Sequence[int]) -> Parts:
+    """Read the stale writes, queues and caches of a period that has ended.
+
+    Args:
+        recent: The starts of the buckets that the queues' latest samples also describe.
+    """
+    stale_writes, caches, queues = database.run(
+        using,
+        Statement(_STALE_WRITES, (since_s, until_s)),
+        Statement(_CACHES, (since_s, until_s)),
+        Statement(_QUEUES, (since_s, until_s, list(recent))),
+    )
+    for start_s, count in stale_writes.rows:
+        yield BucketId(Primitive.LOCKS, TOTAL, start_s), {"stale_writes": count}
+    for key, start_s, hits, fetched, stale_us in caches.rows:
+        values = {"hits": hits, "fetched": fetched, "stale_us": stale_us}
+        yield BucketId(Primitive.CACHES, TOTAL, start_s), values
+        yield BucketId(Primitive.CACHES, key, start_s), values | {"activity": hits + fetched}
+    yield from _queue_parts(queues.rows)
+
+
+def _queue_parts(rows: Sequence[Sequence[Any]]) -> Parts:
+    """Yield each queue's buckets and their totals, in which a dead letter is not backlog."""
+    totals: dict[int, dict[str, int]] = {}
+    for key, start_s, is_dead_letter_queue, published, acked, backlog, dead in rows:
+        known = {"published": published, "acked": acked, "backlog": backlog, "dead": dead}
+        values = {name: value for name, value in known.items() if value is not None}
+        yield (
+            BucketId(Primitive.QUEUES, key, start_s),
+            _with_sampled_time(values) | {"activity": sum(values.values())},
+        )
+        total = totals.setdefault(start_s, {"backlog": 0, "dead": 0})
+        share = {"dead": backlog} if is_dead_letter_queue else values | {"dead": 0}
+        for name, value in share.items():
+            total[name] = total.get(name, 0) + value
+    for start_s, total in totals.items():
+        yield BucketId(Primitive.QUEUES, TOTAL, start_s), _with_sampled_time(total)
+
+
+def _with_sampled_time(values: dict[str, int]) -> dict[str, int]:
+    return values | {"sampled_s": BUCKET_S} if "published" in values else values
+
+
+def read_current(using: str, recent: Sequence[int]) -> Parts:
+    """Mark the buckets that start at `recent` as observed, and sample the transactions in doubt.
+
+    Call this only while the observer's records are current.
+    """
+    *in_use, in_doubt = database.run(using, Statement(_IN_USE))[0].rows[0]
+    for (primitive, columns), is_used in zip(_COUNTED.items(), in_use, strict=True):
+        values = dict.fromkeys(columns, 0)
+        if primitive is Primitive.TRANSACTIONS:
+            values["in_doubt"] = in_doubt
+        if is_used:
+            yield from ((BucketId(primitive, TOTAL, start_s), values) for start_s in recent)

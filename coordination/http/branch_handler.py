@@ -1,0 +1,212 @@
+"""Prepare, commit or cancel a branch for a verified HTTP request, with the code that a worker runs.
+
+A caller can only address branches of its own transactions. A participant that is not registered
+here, or that the caller may not use, votes no. The cancel that follows then blocks the branch, so
+that another process that does know the participant can never prepare it.
+"""
+
+import json
+import logging
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from coordination import conf
+from coordination.exceptions import UnknownParticipant
+from coordination.kernel.http_signatures import SignedRequest
+from coordination.kernel.reprs import short_repr
+from coordination.kernel.settings.values import HttpCaller
+from coordination.kernel.transaction_ids import branch_gid, is_gid, node_of, parse_branch_gid
+from coordination.transactions import spans
+from coordination.transactions.branches import tcc, witness_rows
+from coordination.transactions.branches.http import CANCEL, COMMIT, PREPARE, VERSION
+from coordination.transactions.core.types import (
+    ActualOutcome,
+    BranchBallot,
+    BranchResult,
+    BranchWork,
+    Form,
+    Mode,
+    Outcome,
+    Vote,
+)
+from coordination.transactions.errors import RETRYABLE, InDoubt
+from coordination.transactions.execution import action_runner, completion
+from coordination.transactions.participants import tenancy
+from coordination.transactions.participants.http_client import DONE, NOT_YET, REFUSED
+from coordination.transactions.participants.registry import Participant, registered
+
+logger = logging.getLogger(__name__)
+
+BAD_REQUEST, FORBIDDEN = 400, 403
+RETRY_AFTER_S = 1
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BranchResponse:
+    """The response to a branch request, before it is signed."""
+
+    status: int
+    body: Mapping[str, Any] = field(default_factory=dict)
+    retry_after_s: int = 0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BranchRequest:
+    """A parsed request: the action (prepare, commit or cancel) and the branch to apply it to."""
+
+    phase: str
+    work: BranchWork
+
+
+class MalformedRequest(Exception):
+    """The request body does not follow the protocol."""
+
+
+def handle_request(
+    request: SignedRequest, caller: HttpCaller, *, traceparent: str | None = None
+) -> BranchResponse:
+    """Prepare, commit or cancel a branch as a verified request asks, and return the response."""
+    try:
+        call = _parse_body(request.body)
+    except MalformedRequest as error:
+        return BranchResponse(status=BAD_REQUEST, body={"reason": str(error)})
+    if node_of(call.work.gid) != request.sender:
+        reason = (
+            f"transaction {call.work.gid} does not belong to the calling service {request.sender!r}"
+        )
+        return BranchResponse(status=FORBIDDEN, body={"reason": reason})
+    spans.remember({call.work.gid: traceparent})
+    try:
+        return _run_phase(call, caller)
+    except (UnknownParticipant, *RETRYABLE) as error:
+        logger.info(
+            "%s of transaction %s must be retried later: %s", call.phase, call.work.gid, error
+        )
+        reason = f"{type(error).__name__}: {error}"
+        return BranchResponse(status=NOT_YET, body={"reason": reason}, retry_after_s=RETRY_AFTER_S)
+
+
+def _run_phase(call: BranchRequest, caller: HttpCaller) -> BranchResponse:
+    participant = _find_participant(call.work.participant, caller)
+    if participant is None:
+        return _handle_unknown_participant(call)
+    work = replace(call.work, using=participant.using, mode=participant.mode)
+    if call.phase == PREPARE:
+        return _vote_response(action_runner.prepare_branch(work))
+    if call.phase == COMMIT:
+        # Always check for after-commit tasks. Only the branch's own database records whether it has
+        # any.
+        return _finish_response(
+            completion.finish_branch(replace(work, after_commit=True), Outcome.COMMITTED)
+        )
+    return _finish_response(completion.finish_branch(work, Outcome.ABORTED))
+
+
+def _find_participant(name: str, caller: HttpCaller) -> Participant | None:
+    """Return the named participant if it is registered here and the caller may use it."""
+    participant = registered().get(name)
+    if participant is None or participant.route is not None or not caller.may_call(name):
+        return None
+    # Do not forward to another HTTP service: two services could pass a request back and forth.
+    return None if conf.current().http_service(name) is not None else participant
+
+
+def _handle_unknown_participant(call: BranchRequest) -> BranchResponse:
+    name = call.work.participant
+    reason = f"participant {name!r} is not registered here, or the caller is not allowed to use it"
+    if call.phase == PREPARE:
+        return BranchResponse(status=REFUSED, body={"reason": reason})
+    if call.phase == COMMIT:
+        raise UnknownParticipant(reason, name=name)
+    for work, participant in _possible_locations(call.work):
+        _block_branch(work, participant, reason)
+    return BranchResponse(status=DONE)
+
+
+def _possible_locations(work: BranchWork) -> Iterator[tuple[BranchWork, Participant]]:
+    """Yield every database and mode in which this project could have run the branch.
+
+    Each item is a copy of `work` for that database and mode, and a participant that uses them.
+    """
+    locations = {(one.using, one.mode): one for one in registered().values() if one.route is None}
+    # XA goes first: a prepared transaction holds the branch's lock, which the other modes need.
+    for (using, mode), participant in sorted(
+        locations.items(), key=lambda location: location[1].mode is not Mode.XA
+    ):
+        yield replace(work, using=using, mode=mode), participant
+
+
+def _block_branch(work: BranchWork, participant: Participant, reason: str) -> None:
+    """Roll the branch back in one database if it exists there, and block any later prepare.
+
+    Raises InDoubt if the branch exists and only the participant's own code can undo it.
+    """
+    gid = branch_gid(work.gid, work.seq)
+    if work.mode is Mode.XA:
+        # Only the database that prepared the branch can finish it, even on the same server.
+        if witness_rows.is_prepared(work.using, gid):
+            completion.finish_branch(work, Outcome.ABORTED)
+        if witness_rows.write_tombstone(work.using, gid) != witness_rows.TOMBSTONE:
+            raise InDoubt(f"branch {gid} is committed on {work.using}; {reason}")
+    elif tcc.abort_unless_reserved(work, reason, participant).vote is not Vote.NO:
+        raise InDoubt(f"branch {gid} is reserved on {work.using}; {reason}")
+
+
+def _vote_response(ballot: BranchBallot) -> BranchResponse:
+    if ballot.vote is not Vote.NO:
+        return BranchResponse(status=DONE, body={"vote": ballot.vote})
+    committed = {"committed": True} if ballot.actual is ActualOutcome.HEURISTIC_COMMIT else {}
+    payload = {"vote": ballot.vote, "reason": ballot.reason, **committed}
+    return BranchResponse(status=REFUSED, body=payload)
+
+
+def _finish_response(result: BranchResult) -> BranchResponse:
+    if result.actual.heuristic:
+        return BranchResponse(
+            status=REFUSED, body={"actual": result.actual, "reason": result.reason}
+        )
+    return BranchResponse(status=DONE, body={"actual": result.actual})
+
+
+def _parse_body(body: bytes) -> BranchRequest:
+    try:
+        payload = json.loads(body)
+    except (ValueError, RecursionError) as error:
+        raise MalformedRequest("the body is not valid JSON") from error
+    if not isinstance(payload, dict):
+        raise MalformedRequest("the body must be a JSON object")
+    if payload.get("version") != VERSION:
+        raise MalformedRequest(
+            f"version must be {VERSION}, not {short_repr(payload.get('version'), 20)}"
+        )
+    phase = payload.get("phase")
+    if phase not in (PREPARE, COMMIT, CANCEL):
+        raise MalformedRequest(
+            f"phase must be prepare, commit or cancel, not {short_repr(phase, 20)}"
+        )
+    gid, branch = payload.get("gid"), payload.get("branch")
+    parsed = parse_branch_gid(branch) if isinstance(branch, str) else None
+    if not is_gid(gid) or parsed is None or parsed[0] != gid:
+        raise MalformedRequest(
+            f"branch {short_repr(branch)} does not belong to transaction {short_repr(gid)}"
+        )
+    name, args = payload.get("participant"), payload.get("args")
+    if not isinstance(name, str) or not isinstance(args, dict):
+        raise MalformedRequest("participant must be a string and args must be an object")
+    remaining_ms = payload.get("remaining_ms") if phase == PREPARE else 0
+    if not isinstance(remaining_ms, int):
+        raise MalformedRequest(
+            f"remaining_ms must be an integer, not {short_repr(remaining_ms, 20)}"
+        )
+    work = BranchWork(
+        gid=parsed[0],
+        seq=parsed[1],
+        participant=name,
+        using="",
+        mode=Mode.XA,
+        form=Form.PREPARE,
+        args=tenancy.with_tenant(args),  # this request's tenant, not one that the sender names
+        remaining_ms=remaining_ms,
+    )
+    return BranchRequest(phase=phase, work=work)

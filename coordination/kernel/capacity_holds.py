@@ -1,0 +1,38 @@
+"""The states of a hold: capacity that a counter or queue reserves for one branch of a transaction.
+
+A hold is created at prepare, applied by the commit and cancelled by the abort, each at most once.
+"""
+
+from enum import StrEnum
+from typing import NamedTuple
+
+
+class HoldState(StrEnum):
+    """The state of a hold: counter or queue capacity reserved for a branch of a transaction."""
+
+    HELD = "held"
+    """The capacity is reserved, by this call or an earlier one."""
+    APPLIED = "applied"
+    """The reserved change has been applied, exactly once."""
+    CANCELLED = "cancelled"
+    """The reserved capacity was released, or the cancel arrived before anything was reserved.
+
+    A later request to reserve capacity for this branch is rejected.
+    """
+    LATE = "late"
+    """The request arrived after the transaction's deadline, so nothing was reserved."""
+    GONE = "gone"
+    """The store has no record of a hold that it confirmed earlier, so it has lost data."""
+
+
+class ActiveHold(NamedTuple):
+    """Counter or queue capacity that is reserved for a transaction and not yet applied or
+    cancelled.
+    """
+
+    name: str
+    """The name of the counter or queue."""
+    branch: str
+    """The gid of the branch that owns the hold."""
+    amount: int
+    """The amount to add, or the number of messages to publish."""

@@ -1,0 +1,33 @@
+"""Public names that are imported on first use, and attributes that also have a former name."""
+
+from collections.abc import Callable, Mapping
+from importlib import import_module
+from typing import Any
+
+
+def lazy_exports(package: str, modules: Mapping[str, str]) -> Callable[[str], Any]:
+    """Return a module `__getattr__` (PEP 562) that imports each public name on first use.
+
+    Django imports a package while it loads apps and models, when most of the API cannot be
+    imported yet. `modules` maps each name to its module, relative to `package`.
+    """
+
+    def load(name: str) -> Any:
+        if name not in modules:
+            raise AttributeError(f"module {package!r} has no attribute {name!r}")
+        return getattr(import_module(f"{package}.{modules[name]}"), name)
+
+    return load
+
+
+def link_former_names(cls: type, former_names: Mapping[str, str]) -> None:
+    """Make a subclass's override of a renamed attribute apply under both of its names.
+
+    Call this from `__init_subclass__`. `former_names` maps each current name to the former one.
+    """
+    for current, former in former_names.items():
+        nearest = next(each for each in map(vars, cls.__mro__) if current in each or former in each)
+        if current not in nearest:
+            setattr(cls, current, nearest[former])
+        elif former not in nearest:
+            setattr(cls, former, nearest[current])

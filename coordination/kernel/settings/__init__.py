@@ -1,0 +1,1 @@
+"""The COORDINATION setting: its parsed values, its parser and the validators that it uses."""

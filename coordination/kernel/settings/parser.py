@@ -1,0 +1,329 @@
+"""Parses the COORDINATION dict into ``Settings``. Each error names the path of the invalid key."""
+
+from collections.abc import Iterator, Mapping
+from types import MappingProxyType
+
+from coordination.kernel.settings import validators
+from coordination.kernel.settings.alerts import parse_alerts
+from coordination.kernel.settings.http import http_callers, http_participants
+from coordination.kernel.settings.stores import BACKENDS, CacheServer, parse_stores
+from coordination.kernel.settings.validators import (
+    SettingsError,
+    choice,
+    count,
+    duration,
+    optional,
+    section,
+)
+from coordination.kernel.settings.values import (
+    DATABASE,
+    RABBITMQ,
+    REDIS,
+    ZOOKEEPER,
+    ConsensusSettings,
+    LockSettings,
+    QueueSettings,
+    Settings,
+    StoreRoute,
+    StoreSettings,
+    TransactionSettings,
+)
+
+__all__ = ["SettingsError", "parse_settings"]
+
+DEFAULT_NODE = "local"
+OP_ID_TTL_S = 86_400
+ENVELOPE_TTL_S = 3_600
+RETENTION_S = HISTORY_S = 7 * 86_400
+_ROOT = "COORDINATION"
+KEYS = (
+    *("NODE", "STORES", "ROUTES", "DEFAULT", "TRANSACTIONS", "PARTICIPANTS", "LOCKS", "QUEUES"),
+    *("CONSENSUS", "OP_ID_TTL", "PEERS", "ENVELOPE_TTL", "CONTINUATIONS", "FAILPOINTS"),
+    *("HTTP_PARTICIPANTS", "HTTP_CALLERS", "HISTORY", "METRICS_TOKEN", "ALERTS"),
+)
+SECTION_KEYS: Mapping[str, tuple[str, ...]] = {
+    "TRANSACTIONS": (
+        *("USING", "REGISTER", "MAILBOX", "DEADLINE", "PATIENCE", "POLL"),
+        *("ARGUMENTS_BYTES_MAX", "BRANCHES_PER_MESSAGE", "RETENTION", "STUCK"),
+    ),
+    "LOCKS": ("TTL", "WAIT", "MAX_HOLD"),
+    "QUEUES": (
+        *("VISIBILITY", "MAX_ATTEMPTS", "BACKOFF", "BACKOFF_MAX"),
+        *("DEDUP_WINDOW", "BODY_BYTES_MAX"),
+    ),
+    "CONSENSUS": ("ACCEPTORS", "DEADLINE"),
+}
+_LOCK_PRIMITIVES = ("lock", "semaphore", "election", "barrier")
+# The built-in backends that support each primitive. A dotted backend is not checked.
+_PRIMITIVES: Mapping[str, tuple[str, ...]] = {
+    **dict.fromkeys(_LOCK_PRIMITIVES, (REDIS, ZOOKEEPER, DATABASE)),
+    "optimistic": (REDIS, DATABASE),
+    "counter": (REDIS, ZOOKEEPER, DATABASE),
+    "queue": (REDIS, DATABASE, RABBITMQ),
+    "ring": (REDIS, ZOOKEEPER),
+}
+
+
+def parse_settings(raw: object, *, cache_server: CacheServer | None = None) -> Settings:
+    """Validate a COORDINATION dict and return it as frozen settings.
+
+    Raises:
+        SettingsError: a key is unknown, a value is invalid, or two values contradict each other.
+    """
+    top = validators.table(raw, _ROOT, KEYS)
+    node = validators.node(top.get("NODE", DEFAULT_NODE), f"{_ROOT}['NODE']")
+    stores = parse_stores(
+        top.get("STORES", {DATABASE: {"BACKEND": DATABASE}}), f"{_ROOT}['STORES']", cache_server
+    )
+    default = _default(top, stores)
+    sections = {key: section(top, key, _ROOT, known) for key, known in SECTION_KEYS.items()}
+    consensus = _consensus(sections["CONSENSUS"], stores)
+    settings = Settings(
+        node=node,
+        stores=stores,
+        routes=_routes(top.get("ROUTES"), stores),
+        default=default,
+        transactions=_transactions(sections["TRANSACTIONS"], stores, default, consensus),
+        participants=_participants(top.get("PARTICIPANTS")),
+        locks=_locks(sections["LOCKS"]),
+        queues=_queues(sections["QUEUES"]),
+        consensus=consensus,
+        op_id_ttl_ms=duration(top, "OP_ID_TTL", OP_ID_TTL_S, _ROOT),
+        history_ms=duration(top, "HISTORY", HISTORY_S, _ROOT),
+        peers=_peers(top.get("PEERS"), node),
+        envelope_ttl_ms=duration(top, "ENVELOPE_TTL", ENVELOPE_TTL_S, _ROOT),
+        http_participants=http_participants(top.get("HTTP_PARTICIPANTS"), _ROOT),
+        http_callers=http_callers(top.get("HTTP_CALLERS"), _ROOT, own=node),
+        continuations=validators.texts(top.get("CONTINUATIONS"), f"{_ROOT}['CONTINUATIONS']"),
+        failpoints=validators.flag(top, "FAILPOINTS", default=False, where=_ROOT),
+        metrics_token=_metrics_token(top),
+        alerts=parse_alerts(top, _ROOT),
+        given=frozenset(top),
+    )
+    return _check_retention(settings)
+
+
+def _metrics_token(top: Mapping[str, object]) -> str | None:
+    token = optional(top, "METRICS_TOKEN", None)
+    if token is None:
+        return None
+    # A header cannot carry the newline that ends a secret's file.
+    stripped = token.strip() if isinstance(token, str) else token
+    return validators.secret(stripped, f"{_ROOT}['METRICS_TOKEN']")
+
+
+def _default(top: Mapping[str, object], stores: Mapping[str, StoreSettings]) -> str:
+    fallback = REDIS if REDIS in stores else next(iter(stores))
+    # With several stores, an empty value would send this process's locks to a different one.
+    if len(stores) == 1:
+        typed = optional(top, "DEFAULT", fallback)
+    else:
+        typed = validators.text(top, "DEFAULT", fallback, _ROOT)
+    alias = choice("store", typed, stores, f"{_ROOT}['DEFAULT']")
+    if stores[alias].backend == RABBITMQ:
+        raise SettingsError(
+            f"{_ROOT}['DEFAULT'] names the RabbitMQ store {alias!r}, which serves queues only. "
+            "Route queues to it in 'ROUTES'."
+        )
+    return alias
+
+
+def _routes(raw: object, stores: Mapping[str, StoreSettings]) -> tuple[StoreRoute, ...]:
+    routes = []
+    rows = list(_route_rows(raw)) if isinstance(raw, Mapping) else raw
+    for where, (kind, pattern, store) in validators.tuples(rows, f"{_ROOT}['ROUTES']", 3):
+        singular = validators.match(kind.strip().lower().removesuffix("s"), _PRIMITIVES)
+        primitive = singular or choice("primitive", kind, _PRIMITIVES, where)
+        alias = choice("store", store, stores, where)
+        backend = stores[alias].backend
+        if backend in BACKENDS and backend not in _PRIMITIVES[primitive]:
+            supported = ", ".join(_PRIMITIVES[primitive])
+            raise SettingsError(
+                f"{where}: a {primitive} cannot be stored in {backend}. Use one of: {supported}."
+            )
+        routes.append(StoreRoute(primitive=primitive, pattern=pattern, store=alias))
+    return tuple(routes)
+
+
+def _route_rows(routes: Mapping[object, object]) -> Iterator[tuple[object, ...]]:
+    """Convert the dict form of the ROUTES setting to (primitive, pattern, store) tuples."""
+    for key, value in routes.items():
+        if isinstance(key, tuple):
+            yield (*key, value)
+        elif isinstance(value, Mapping):
+            yield from ((key, pattern, store) for pattern, store in value.items())
+        else:
+            yield key, "*", value
+
+
+def _transactions(
+    table: Mapping[str, object],
+    stores: Mapping[str, StoreSettings],
+    default: str,
+    consensus: ConsensusSettings,
+) -> TransactionSettings:
+    where = f"{_ROOT}['TRANSACTIONS']"
+    typed = validators.text(table, "REGISTER", DATABASE, where)
+    register = choice("register", typed, (DATABASE, "paxos", *stores), f"{where}['REGISTER']")
+    _check_register(register, stores, consensus, f"{where}['REGISTER']")
+    return TransactionSettings(
+        using=validators.text(table, "USING", "default", where),
+        register=register,
+        mailbox=_mailbox(table, stores, default, where),
+        deadline_ms=duration(table, "DEADLINE", 10, where),
+        resend_after_ms=duration(table, "PATIENCE", 2, where),
+        poll_ms=duration(table, "POLL", 1, where),
+        arguments_bytes_max=count(table, "ARGUMENTS_BYTES_MAX", 64 * 1024, where),
+        branches_per_message=count(table, "BRANCHES_PER_MESSAGE", 64, where),
+        stuck_ms=duration(table, "STUCK", 30, where),
+        retention_ms=duration(table, "RETENTION", RETENTION_S, where),
+    )
+
+
+def _check_register(
+    register: str, stores: Mapping[str, StoreSettings], consensus: ConsensusSettings, where: str
+) -> None:
+    if register == DATABASE:
+        return
+    if register == "paxos":
+        if not consensus.acceptors:
+            raise SettingsError(f"{where} is 'paxos', but CONSENSUS names no ACCEPTORS.")
+        return
+    backend = stores[register].backend
+    if backend not in (DATABASE, ZOOKEEPER):
+        raise SettingsError(
+            f"{where}: store {register!r} is {backend}, which cannot be a register on its own. "
+            "Name a database or ZooKeeper store, or 'paxos' with acceptors."
+        )
+
+
+def _check_retention(settings: Settings) -> Settings:
+    """Check that RETENTION is at least OP_ID_TTL and ENVELOPE_TTL, and return the settings.
+
+    Otherwise raise SettingsError: a late message could arrive after its transaction was pruned.
+    """
+    retention_ms = settings.transactions.retention_ms
+    needs = (
+        (settings.op_id_ttl_ms, f"{_ROOT}['OP_ID_TTL']"),
+        (settings.envelope_ttl_ms, f"{_ROOT}['ENVELOPE_TTL']"),
+    )
+    for needed_ms, what in needs:
+        if retention_ms < needed_ms:
+            raise SettingsError(
+                f"{_ROOT}['TRANSACTIONS']['RETENTION'] ({retention_ms / 1000:g} s) is less than "
+                f"{what} ({needed_ms / 1000:g} s), so a late message could arrive after its "
+                "transaction was pruned. Increase RETENTION."
+            )
+    return settings
+
+
+def _mailbox(
+    table: Mapping[str, object], stores: Mapping[str, StoreSettings], default: str, where: str
+) -> str | None:
+    redis_stores = [alias for alias, store in stores.items() if store.backend == REDIS]
+    typed = optional(table, "MAILBOX", "")
+    if typed == "":
+        if default in redis_stores:
+            return default
+        return redis_stores[0] if redis_stores else None
+    if validators.is_none(typed) and typed not in redis_stores:
+        return None
+    return choice("Redis store", typed, redis_stores, f"{where}['MAILBOX']")
+
+
+def _participants(raw: object) -> tuple[tuple[str, str], ...]:
+    rows = list(raw.items()) if isinstance(raw, Mapping) else raw
+    return tuple(
+        (pattern, validators.node(node, where))
+        for where, (pattern, node) in validators.tuples(rows, f"{_ROOT}['PARTICIPANTS']", 2)
+    )
+
+
+def _peers(raw: object, own: str) -> Mapping[str, Mapping[str, str]]:
+    where = f"{_ROOT}['PEERS']"
+    peers = validators.by_node(raw, where, own=own)
+    return MappingProxyType(
+        {node: validators.keys(keys, f"{where}[{node!r}]") for node, keys in peers.items()}
+    )
+
+
+def _locks(table: Mapping[str, object]) -> LockSettings:
+    where = f"{_ROOT}['LOCKS']"
+    waits_forever = validators.is_none(optional(table, "WAIT", ""))
+    locks = LockSettings(
+        ttl_ms=duration(table, "TTL", 30, where),
+        wait_ms=None if waits_forever else duration(table, "WAIT", 10, where, zero=True),
+        max_hold_ms=duration(table, "MAX_HOLD", 3600, where),
+    )
+    if locks.ttl_ms > locks.max_hold_ms:
+        raise SettingsError(
+            f"{where}['TTL'] ({locks.ttl_ms / 1000:g} s) is longer than 'MAX_HOLD' "
+            f"({locks.max_hold_ms / 1000:g} s)."
+        )
+    return locks
+
+
+def _queues(table: Mapping[str, object]) -> QueueSettings:
+    where = f"{_ROOT}['QUEUES']"
+    queues = QueueSettings(
+        visibility_ms=duration(table, "VISIBILITY", 30, where),
+        max_attempts=count(table, "MAX_ATTEMPTS", 5, where),
+        backoff_ms=duration(table, "BACKOFF", 1, where),
+        backoff_max_ms=duration(table, "BACKOFF_MAX", 600, where),
+        dedup_window_ms=duration(table, "DEDUP_WINDOW", 300, where),
+        body_bytes_max=count(table, "BODY_BYTES_MAX", 256 * 1024, where),
+    )
+    if queues.backoff_ms > queues.backoff_max_ms:
+        raise SettingsError(
+            f"{where}['BACKOFF'] ({queues.backoff_ms / 1000:g} s) is longer than 'BACKOFF_MAX' "
+            f"({queues.backoff_max_ms / 1000:g} s)."
+        )
+    return queues
+
+
+def _consensus(
+    table: Mapping[str, object], stores: Mapping[str, StoreSettings]
+) -> ConsensusSettings:
+    where = f"{_ROOT}['CONSENSUS']"
+    aliases = tuple(
+        choice("store", typed, stores, f"{where}['ACCEPTORS']")
+        for typed in validators.texts(table.get("ACCEPTORS"), f"{where}['ACCEPTORS']")
+    )
+    alias_by_server: dict[str, str] = {}
+    for alias in aliases:
+        if stores[alias].backend == RABBITMQ:
+            raise SettingsError(
+                f"{where}['ACCEPTORS']: RabbitMQ store {alias!r} cannot be an acceptor."
+            )
+        # Two acceptors on one server would fail together, but count as two votes.
+        for server in _servers(stores[alias]):
+            if other := alias_by_server.get(server):
+                raise SettingsError(
+                    f"{where}['ACCEPTORS']: {other!r} and {alias!r} are the same server."
+                )
+            alias_by_server[server] = alias
+    if aliases and (len(aliases) < 3 or len(aliases) % 2 == 0):
+        raise SettingsError(
+            f"{where}['ACCEPTORS'] must be 3, 5, 7… stores, not {len(aliases)}. An even number "
+            "tolerates no more failures than the odd number below it."
+        )
+    if aliases and "paxos" in stores:
+        raise SettingsError(
+            f"{_ROOT}['STORES']['paxos']: the name 'paxos' is reserved for the quorum of "
+            "acceptors. Give the store another alias."
+        )
+    deadline_ms = duration(table, "DEADLINE", 2, where)
+    return ConsensusSettings(acceptors=aliases, deadline_ms=deadline_ms)
+
+
+def _servers(store: StoreSettings) -> set[str]:
+    """Return a store's server addresses, to detect Paxos acceptors that share a server.
+
+    For a database store, only its alias is returned. A system check compares the actual databases.
+    """
+    if store.backend == DATABASE:
+        return {f"database {store.using}"}
+    servers = store.location.rpartition("@")[2].partition("://")[2] or store.location
+    if store.location.startswith("unix:"):
+        return {servers.partition("?")[0]}
+    return {host.strip() for host in servers.partition("/")[0].split(",")}

@@ -1,0 +1,236 @@
+"""Frozen dataclasses that hold the parsed COORDINATION setting.
+
+`parser.parse_settings` builds them, and ``coordination.conf`` reads Django's settings.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from fnmatch import fnmatchcase
+from types import MappingProxyType
+
+REDIS, DATABASE, ZOOKEEPER, RABBITMQ = "redis", "database", "zookeeper", "rabbitmq"
+REDIS_SCHEMES = ("redis://", "rediss://", "unix://", "redis+sentinel://", "rediss+sentinel://")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoreSettings:
+    """One configured store."""
+
+    alias: str
+    backend: str
+    """``redis``, ``database``, ``zookeeper``, ``rabbitmq`` or the dotted path of a class."""
+    location: str = field(default="", repr=False)
+    """The store's URL or hosts; empty for ``database``."""
+    using: str = ""
+    """The database alias of a ``database`` store."""
+    cache: str = ""
+    """The alias in CACHES from which a ``redis`` store takes its server and credentials."""
+    options: Mapping[str, object] = field(default_factory=lambda: MappingProxyType({}))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TransactionSettings:
+    """The values of COORDINATION["TRANSACTIONS"]."""
+
+    using: str = "default"
+    """The alias of the PostgreSQL database that holds the coordinator's tables."""
+    register: str = DATABASE
+    """Where outcomes are recorded: ``database``, ``paxos`` or a store's alias."""
+    mailbox: str | None = None
+    """The alias of the Redis store that notifies waiting callers and the dashboard's feed when a
+    transaction is decided. If None, they poll.
+    """
+    deadline_ms: int = 10_000
+    """The default time within which a transaction must be decided."""
+    resend_after_ms: int = 2_000
+    """The PATIENCE setting: how long the sweeper waits before it resends a branch's message."""
+    poll_ms: int = 1_000
+    """How often a waiter polls the transaction's row, in case the notification is lost."""
+    arguments_bytes_max: int = 64 * 1024
+    """The size limit for one branch's arguments, in bytes of JSON."""
+    branches_per_message: int = 64
+    """The maximum number of branches that are sent to a node in one Celery message.
+
+    One worker runs the branches of a message in sequence. With a limit of 1, branches run in
+    parallel, but each needs its own prepare, vote and finish messages.
+    """
+    stuck_ms: int = 30_000
+    """How long after its decision an unfinished transaction counts as stuck."""
+    retention_ms: int = 604_800_000
+    """How long a finished transaction, and its rows in the participants' databases, are kept. It
+    must be longer than any message for the transaction can be delayed.
+    """
+
+    @property
+    def resend_after_s(self) -> float:
+        """``resend_after_ms`` in seconds."""
+        return self.resend_after_ms / 1000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LockSettings:
+    """The values of COORDINATION["LOCKS"]: defaults for all locks."""
+
+    ttl_ms: int = 30_000
+    wait_ms: int | None = 10_000
+    """None means no limit."""
+    max_hold_ms: int = 3_600_000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueueSettings:
+    """The values of COORDINATION["QUEUES"]: defaults for all queues."""
+
+    visibility_ms: int = 30_000
+    max_attempts: int = 5
+    backoff_ms: int = 1_000
+    """The delay after the first failed attempt. It doubles with each further one."""
+    backoff_max_ms: int = 600_000
+    dedup_window_ms: int = 300_000
+    """How long messages with the same `dedup_id` count as duplicates."""
+    body_bytes_max: int = 256 * 1024
+    """The size limit for one message body, in bytes of JSON."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ConsensusSettings:
+    """The values of COORDINATION["CONSENSUS"]: the stores that form the Paxos quorum."""
+
+    acceptors: tuple[str, ...] = ()
+    """The aliases of an odd number of stores, at least three. Empty if there is no quorum."""
+    deadline_ms: int = 2_000
+    """The default deadline of a call, including its retries."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoreRoute:
+    """One entry of ROUTES: objects of type `primitive` whose names match `pattern` use `store`."""
+
+    primitive: str
+    pattern: str
+    store: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HttpService:
+    """A remote service that implements a participant over HTTP."""
+
+    url: str
+    keys: Mapping[str, str]
+    """The secrets shared with the service, by key id. The first is used for signing."""
+    timeout_ms: int
+    """The deadline for one whole request and its response."""
+    ca: str | None
+    """A file of trusted CA certificates, or None for the system's."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HttpCaller:
+    """A remote service that may call this node's participants over HTTP."""
+
+    keys: Mapping[str, str]
+    participants: tuple[str, ...]
+    """Patterns of the participant names that the service may call."""
+
+    def may_call(self, name: str) -> bool:
+        """Return whether the service may call this participant."""
+        return any(fnmatchcase(name, pattern) for pattern in self.participants)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WebhookSettings:
+    """The endpoint that receives alerts."""
+
+    url: str = field(repr=False)
+    """Chat services put a secret in the path."""
+    keys: tuple[bytes, ...] = field(repr=False)
+    """The decoded secrets. A request carries one signature for each."""
+    ca: str | None
+    """A file of trusted CA certificates, or None for the system's."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EmailSettings:
+    """The addresses of alert e-mails."""
+
+    recipients: tuple[str, ...]
+    sender: str | None
+    """None means Django's SERVER_EMAIL."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AlertSettings:
+    """The values of COORDINATION["ALERTS"]. A channel that is None is off."""
+
+    webhook: WebhookSettings | None
+    email: EmailSettings | None
+    dashboard_url: str | None
+    """The address of the dashboard's overview, with a trailing slash."""
+    timeout_ms: int
+    """The deadline for one webhook request, and for each reply of the mail server."""
+    max_attempts: int
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Settings:
+    """The whole COORDINATION setting, validated and with all defaults filled in."""
+
+    node: str
+    stores: Mapping[str, StoreSettings]
+    routes: tuple[StoreRoute, ...]
+    default: str
+    transactions: TransactionSettings
+    participants: tuple[tuple[str, str], ...]
+    """Pairs of a name pattern and the node that runs those participants. The first match wins."""
+    locks: LockSettings
+    queues: QueueSettings
+    consensus: ConsensusSettings
+    op_id_ttl_ms: int
+    history_ms: int
+    """How long the history of locks, counters and queues is kept."""
+    peers: Mapping[str, Mapping[str, str]]
+    """The secrets that sign messages exchanged with other projects, by node name and then key id.
+
+    Each node's first secret is used for signing.
+    """
+    envelope_ttl_ms: int
+    """How long a signed message is valid."""
+    http_participants: tuple[tuple[str, HttpService], ...]
+    """Pairs of a name pattern and the service for those participants. The first match wins."""
+    http_callers: Mapping[str, HttpCaller]
+    """The services that may call this node, by node name."""
+    continuations: tuple[str, ...]
+    failpoints: bool
+    metrics_token: str | None
+    """The bearer token for reading the metrics. If None, reading them requires a user who may view
+    Concord's records.
+    """
+    alerts: AlertSettings
+    given: frozenset[str] = field(default=frozenset(), compare=False)
+    """The top-level keys that the project has set."""
+
+    @property
+    def history_days(self) -> float:
+        """``history_ms`` in days."""
+        return self.history_ms / 86_400_000
+
+    def node_of_participant(self, name: str) -> str | None:
+        """Return the node whose workers run the participant, or None if it runs in this process."""
+        for pattern, node in self.participants:
+            if fnmatchcase(name, pattern):
+                return node
+        return None
+
+    def http_service(self, name: str) -> HttpService | None:
+        """Return the HTTP service that implements the participant, or None."""
+        for pattern, service in self.http_participants:
+            if fnmatchcase(name, pattern):
+                return service
+        return None
+
+    def store_of(self, primitive: str, name: str) -> str:
+        """Return the alias of the store to which this name of this primitive is routed."""
+        for route in self.routes:
+            if route.primitive == primitive and fnmatchcase(name, route.pattern):
+                return route.store
+        return self.default

@@ -1,0 +1,113 @@
+"""The global ids (gids) of transactions and of their branches.
+
+- A gid is ``<node>-<8 hex: seconds>-<16 hex: random>``, or ``<node>-key-<32 hex>`` for a
+  transaction with an idempotency key.
+- A branch gid, the branch's name in ``pg_prepared_xacts``, is ``cc:<gid>:<seq>``. If a quorum
+  decides, it is ``cc:<gid>:<seq>:<branches>:<period>``, so that recovery can find the deciding
+  registers without the coordinator's rows.
+"""
+
+import hashlib
+import re
+from dataclasses import dataclass
+from functools import lru_cache
+
+from coordination.exceptions import InvalidArgument
+from coordination.kernel.names import NODE_PATTERN
+from coordination.kernel.reprs import short_repr
+
+GID_PATTERN = re.compile(
+    rf"{NODE_PATTERN.pattern}-(?:[0-9a-f]{{8}}-[0-9a-f]{{16}}|key-[0-9a-f]{{32}})"
+)
+BRANCH_GID_PATTERN = re.compile(
+    rf"cc:({GID_PATTERN.pattern}):([1-9][0-9]{{0,4}})(?::([0-9]{{1,5}}):([0-9]{{1,7}}))?"
+)
+GID_RANDOM_BYTES = 8
+SEQ_MAX = 32_767
+
+
+@dataclass(frozen=True, slots=True)
+class QuorumSpec:
+    """Identifies the Paxos registers (write-once values) that record a transaction's outcome."""
+
+    branches: int
+    """The number of branches that each store their vote in a register, or 0 if a single register
+    holds the outcome.
+    """
+    period: int
+    """The day on which the transaction began, in days since 1970.
+
+    Old Paxos registers are deleted by this number.
+    """
+
+
+def make_gid(node: str, seconds: int, random_bytes: bytes) -> str:
+    """Return a new gid from a node, the Unix time and 8 random bytes.
+
+    The time comes first so that gids of one node sort, and index, by age (until 2106).
+    """
+    _require_node(node)
+    if len(random_bytes) != GID_RANDOM_BYTES:
+        raise InvalidArgument(f"a gid takes {GID_RANDOM_BYTES} random bytes, not {random_bytes!r}.")
+    return f"{node}-{seconds & 0xFFFFFFFF:08x}-{random_bytes.hex()}"
+
+
+def keyed_gid(node: str, name: str, key: str) -> str:
+    """Return a deterministic transaction id (gid) for a node, transaction name and
+    idempotency key.
+    """
+    _require_node(node)
+    # Prefix each part with its length, so that ("ab", "c") and ("a", "bc") get different gids.
+    parts = (part.encode() for part in (node, name, key))
+    joined = b"".join(len(part).to_bytes(4, "big") + part for part in parts)
+    return f"{node}-key-{hashlib.sha256(joined).hexdigest()[:32]}"
+
+
+def is_gid(text: object) -> bool:
+    """Return whether ``text`` has the form of a gid."""
+    return isinstance(text, str) and GID_PATTERN.fullmatch(text) is not None
+
+
+def node_of(gid: str) -> str:
+    """Return the node that began the transaction."""
+    if not is_gid(gid):
+        raise InvalidArgument(f"{short_repr(gid)} is not a gid.")
+    return gid.rsplit("-", 2)[0]
+
+
+@lru_cache(maxsize=1_024)
+def branch_gid(gid: str, seq: int, quorum: QuorumSpec | None = None) -> str:
+    """Return the id of one branch, which is passed to ``PREPARE TRANSACTION``."""
+    if not is_gid(gid) or not 1 <= seq <= SEQ_MAX:
+        raise InvalidArgument(
+            f"Cannot make a branch gid from gid {short_repr(gid)} and seq {seq!r}."
+        )
+    if quorum is None:
+        return f"cc:{gid}:{seq}"
+    return f"cc:{gid}:{seq}:{quorum.branches}:{quorum.period}"
+
+
+def parse_branch_gid(text: str) -> tuple[str, int] | None:
+    """Split a prepared transaction's name into the transaction id and the branch number.
+
+    Return None if Concord did not create the name.
+    """
+    match = BRANCH_GID_PATTERN.fullmatch(text)
+    if match is None or int(match[2]) > SEQ_MAX:
+        return None
+    return match[1], int(match[2])
+
+
+def quorum_spec_of(branch_gid: str) -> QuorumSpec | None:
+    """Return the `QuorumSpec` encoded in a branch's id, or None if its transaction uses no
+    quorum.
+    """
+    match = BRANCH_GID_PATTERN.fullmatch(branch_gid)
+    if match is None or match[3] is None:
+        return None
+    return QuorumSpec(branches=int(match[3]), period=int(match[4]))
+
+
+def _require_node(node: str) -> None:
+    if NODE_PATTERN.fullmatch(node) is None:
+        raise InvalidArgument(f"{short_repr(node)} is not a node name ({NODE_PATTERN.pattern}).")

@@ -1,0 +1,34 @@
+"""The violation that a checker reports when a recorded history breaks a guarantee."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Any
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Finding:
+    """One violated rule and its evidence."""
+
+    key: str
+    """The key of the object that was checked."""
+    ordinal: int
+    """The number of this violation among those of the same object, starting at 1."""
+    kind: StrEnum
+    sentence: str
+    """A one-line summary of the violation.
+
+    The field name `sentence` is also used as a database column and a JSON key.
+    """
+    evidence: Mapping[str, Any]
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the finding as JSON values for display, without the ordinal."""
+        return {
+            "key": self.key,
+            "kind": self.kind.value,
+            "sentence": self.sentence,
+            "evidence": dict(self.evidence),
+        }

@@ -1,0 +1,155 @@
+"""The background thread that detects deadlocks involving this process's waiters.
+
+Every process reads all wait queues of the stores in use and reaches the same result, so the
+victim's own process aborts it and no message between processes is needed. Reading several stores is
+not atomic, so a cycle counts only if two consecutive scans show it. Waiters do nothing else while
+they wait, so the whole cycle existed between the two scans.
+"""
+
+import logging
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field, replace
+from datetime import timedelta
+
+from coordination import runtime
+from coordination.exceptions import CoordinationError
+from coordination.locks.client import grant
+from coordination.locks.core.deadlocks import DeadlockCycle, collect_waits, find_deadlocks
+from coordination.locks.core.types import Claimant, LockInfo, LockRequest
+from coordination.locks.stores.backends import aliases_in_use, lock_store
+from coordination.runtime import clock
+from coordination.runtime.process_identity import identity
+from coordination.runtime.wakeup import Wakeup
+
+logger = logging.getLogger(__name__)
+
+MIN_WAIT_AGE_S = 1.0
+"""A cycle counts as a deadlock only if all of its requests have waited at least this long."""
+SCAN_INTERVAL_S = 1.0
+SKIP_STORE_S = 10.0
+"""How long to skip a store after it failed to respond."""
+
+
+@dataclass(slots=True, eq=False)
+class MonitoredWaiter:
+    """A waiting lock request of this process, which the detector can abort."""
+
+    wakeup: Wakeup
+    since: float = field(default_factory=clock.monotonic)
+    deadlocked: DeadlockCycle | None = None
+    """Set when this waiter is chosen as the victim of a deadlock."""
+
+
+class DeadlockDetector:
+    """Scans for deadlocks while a waiter of this process has waited longer than
+    `MIN_WAIT_AGE_S`.
+    """
+
+    def __init__(self) -> None:
+        self._reset()
+        runtime.register(reset=self._reset, pause=self._pause)
+
+    def _reset(self) -> None:
+        # Always enter the mutex, never the condition. If a signal handler raises while a condition
+        # is being entered, the condition stays locked and every later wait would hang.
+        self._mutex = threading.Lock()
+        self._changed = threading.Condition(self._mutex)
+        self._waiters: dict[str, MonitoredWaiter] = {}
+        self._thread: threading.Thread | None = None
+        self._skip_until: dict[str, float] = {}
+
+    def _pause(self) -> None:
+        with self._mutex:
+            self._changed.notify()
+
+    @contextmanager
+    def monitor(self, request: LockRequest, wakeup: Wakeup) -> Iterator[MonitoredWaiter]:
+        """Check a waiting lock request for deadlocks during the block.
+
+        If the request is chosen as the victim to abort, its thread or task is woken through
+        `wakeup`.
+        """
+        runtime.check_fork()
+        waiter = MonitoredWaiter(wakeup)
+        with self._mutex:
+            if self._thread is None:
+                self._thread = runtime.start_thread(self._run, "concord-deadlocks")
+            self._waiters[request.id] = waiter
+        try:
+            yield waiter
+        finally:
+            with self._mutex:
+                self._waiters.pop(request.id, None)
+
+    def _run(self) -> None:
+        while self._await_old_waiter():
+            try:
+                self._abort_victims(self._confirmed_cycles())
+            except Exception:
+                logger.exception("The scan for deadlocks failed; will retry.")
+
+    def _await_old_waiter(self) -> bool:
+        """Block until a request has waited for `MIN_WAIT_AGE_S`. Return False when the thread
+        should exit.
+        """
+        idle = 0
+        with self._mutex:
+            while idle < 5 and (self._waiters or not runtime.pausing()):
+                self._changed.wait(SCAN_INTERVAL_S)
+                oldest = min((each.since for each in self._waiters.values()), default=None)
+                if oldest is not None and clock.monotonic() - oldest >= MIN_WAIT_AGE_S:
+                    return True
+                idle = 0 if self._waiters else idle + 1
+            self._thread = None
+            return False
+
+    def _confirmed_cycles(self) -> list[DeadlockCycle]:
+        first = self._scan()
+        if not first:
+            return []
+        before = {each.ids for each in first}
+        return [each for each in self._scan() if each.ids in before]
+
+    def _scan(self) -> list[DeadlockCycle]:
+        infos: list[LockInfo] = []
+        for alias in sorted(aliases_in_use()):
+            if self._skip_until.get(alias, 0) > clock.monotonic():
+                continue
+            try:
+                infos += lock_store(alias).contended()
+            except CoordinationError as error:
+                self._skip_until[alias] = clock.monotonic() + SKIP_STORE_S
+                logger.debug("Skipping store %r in the scan for deadlocks: %s", alias, error)
+        return find_deadlocks(
+            collect_waits(map(self._without_abandoned, infos)),
+            older_than=timedelta(seconds=MIN_WAIT_AGE_S),
+        )
+
+    def _without_abandoned(self, info: LockInfo) -> LockInfo:
+        """Return `info` without the holders and waiters that this process has abandoned.
+
+        Those entries expire by themselves, so they cannot cause a deadlock.
+        """
+        active_ids = grant.held_request_ids() | self._waiters.keys()
+        local_prefixes = tuple(f"{each}:{identity()}:" for each in ("thread", "async"))
+
+        def is_active(each: Claimant) -> bool:
+            return each.id in active_ids or not each.context.startswith(local_prefixes)
+
+        return replace(
+            info,
+            holders=tuple(filter(is_active, info.holders)),
+            waiters=tuple(filter(is_active, info.waiters)),
+        )
+
+    def _abort_victims(self, cycles: list[DeadlockCycle]) -> None:
+        for each in cycles:
+            logger.warning("Deadlock detected: %s. Aborting the newest wait.", each.describe())
+            if (victim := self._waiters.get(each.victim.id)) is not None:
+                victim.deadlocked = each
+                victim.wakeup.notify()
+
+
+deadlock_detector = DeadlockDetector()

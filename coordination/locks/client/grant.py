@@ -1,0 +1,399 @@
+"""Grant: a held lease and its fencing token, as seen by the process that holds it.
+
+The store expires the lease by its own clock. This process stops trusting the lease slightly
+earlier: it measures the lease on its monotonic clock, starting from before the request was sent.
+"""
+
+import logging
+import math
+import os
+import threading
+import weakref
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from datetime import datetime
+from typing import Protocol
+
+from coordination import runtime
+from coordination.connections.thread_pools import require_no_event_loop
+from coordination.exceptions import CoordinationError, LockLost, NotOwner
+from coordination.kernel.timestamps import from_us
+from coordination.locks.client import thread_pool
+from coordination.locks.core.types import (
+    AcquiredLease,
+    Granted,
+    LockRequest,
+    ReleaseResult,
+    Resource,
+)
+from coordination.locks.stores.protocol import LockStore
+from coordination.locks.stores.session_loss import on_session_lost
+from coordination.runtime import clock
+from coordination.runtime.retry import retry_if_unknown
+
+logger = logging.getLogger(__name__)
+
+CLOCK_DRIFT, SAFETY_MARGIN_S = 0.01, 0.002
+"""How much earlier than the store this process treats a lease as expired.
+
+`CLOCK_DRIFT` is a fraction of the lease that allows for clock drift. `SAFETY_MARGIN_S` is a fixed
+number of seconds on top.
+"""
+RENEWALS_PER_LEASE = 3
+"""A lease is renewed after a third of it has passed, which leaves time for two failed attempts."""
+CONFIRMATION_WAIT_S = 0.25
+"""How long a release waits for the reply to this grant's pending confirmation call.
+
+A waiter makes that call to accept a lock that the store passed to it from the previous holder.
+"""
+
+
+class GrantRenewer(Protocol):
+    """The part of `LeaseRenewer` that a grant uses."""
+
+    def start_renewing(self, grant: "Grant") -> None:
+        """Start renewing the grant."""
+
+    def stop_renewing(self, grant: "Grant") -> None:
+        """Stop renewing the grant."""
+
+
+class Grant:
+    """A held lock. Its attributes reflect the store's most recent response."""
+
+    def __init__(
+        self,
+        request: LockRequest,
+        acquired: AcquiredLease,
+        *,
+        store: LockStore,
+        waited: float,
+        max_hold_ms: int | None,
+        renewals: GrantRenewer | None,
+    ) -> None:
+        self.request = request
+        self.waited = waited
+        """Seconds that the caller waited for the lock."""
+        self._store = store
+        self._renewals = renewals
+        self._mutex = threading.Lock()
+        self._lost_reason: str | None = None
+        self._lost_callbacks: list[Callable[[str], None]] = []
+        self._loss_confirmed = False
+        """Whether the store confirmed that the lock was lost. If so, there is nothing left to
+        release.
+        """
+        self._pid = os.getpid()
+        self._released = False
+        held, sent_at, self._confirmation = acquired
+        self._hold_until = _hold_deadline(max_hold_ms, since=sent_at)
+        self._extend(held, sent_at)
+        _grants.add(self)
+        if _session_losses:
+            lost_at, reason = _session_losses.get(store, (-math.inf, ""))
+            if sent_at <= lost_at:  # the session was lost after the store granted the lock
+                self.mark_lost(reason)
+
+    @property
+    def resource(self) -> Resource:
+        return self.request.resource
+
+    @property
+    def name(self) -> str:
+        return self.request.name
+
+    @property
+    def owner(self) -> str:
+        return self.request.owner
+
+    @property
+    def store(self) -> str:
+        """The alias of the store that granted the lock."""
+        return self._store.alias
+
+    @property
+    def token(self) -> int:
+        """The fencing token. It is greater than the token of every earlier grant of this name."""
+        return self._lease.token
+
+    @property
+    def acquired_at(self) -> datetime:
+        """When the lock was granted. Like all times of a grant, this uses the store's clock."""
+        return from_us(self._lease.since_us)
+
+    @property
+    def expires_at(self) -> datetime:
+        """When the lease expires unless it is renewed."""
+        return from_us(self._lease.until_us)
+
+    @property
+    def revoked_at(self) -> datetime | None:
+        """The time after which the lease cannot be renewed, because an operator revoked the lock.
+
+        None unless this grant has learned of a `request_revoke()` call.
+        """
+        revoked_us = self._lease.revoked_at_us
+        return None if revoked_us is None else from_us(revoked_us)
+
+    @property
+    def released(self) -> bool:
+        """Whether the store has confirmed the release."""
+        return self._released
+
+    @property
+    def lost(self) -> str | None:
+        """The reason why the lock was lost, or None. Reading this does not contact the store."""
+        runtime.check_fork()
+        if (
+            self._lost_reason is None
+            and not self._released
+            and clock.monotonic() >= self.trusted_until
+        ):
+            self.read_confirmation(timeout_s=0)
+            if clock.monotonic() >= self.trusted_until:
+                self.mark_lost("the lease expired before it was renewed")
+        return self._lost_reason
+
+    def ensure_held(self) -> None:
+        """Raise LockLost unless the lock is still held. This does not contact the store."""
+        if self._released:
+            raise LockLost(
+                f"{self.resource} was already released.", name=self.name, store=self.store
+            )
+        if (reason := self.lost) is not None:
+            raise self._lost_error(reason)
+
+    def renew(self) -> None:
+        """Restart the lease.
+
+        Raises LockLost if the lock is no longer held. Raises StoreUnavailable or OutcomeUnknown if
+        the store does not respond; the lock may then still be held until `expires_at`.
+        """
+        require_no_event_loop("renew", "arenew")
+        self._renew()
+
+    def _renew(self) -> None:
+        self.ensure_held()
+        sent_at = clock.monotonic()
+        (held,) = self._store.renew([self.request])
+        if isinstance(held, CoordinationError):
+            raise held
+        if held is None:
+            self.mark_removed()
+            raise self._lost_error(str(self._lost_reason))
+        self.update_lease(held, sent_at=sent_at)
+
+    def extend_for_reentry(
+        self, *, ttl_ms: int, max_hold_ms: int | None, renewals: GrantRenewer | None
+    ) -> None:
+        """Extend this grant for reuse by another `with` block in the same transaction.
+
+        The grant then lasts at least as long as a new grant with these options would. Raises the
+        same errors as `renew()` if the store has to be contacted.
+        """
+        until = _hold_deadline(max_hold_ms, since=clock.monotonic())
+        self._hold_until = max(self._hold_until, until)
+        # Background renewal already keeps the lease alive, so only a longer TTL needs a call.
+        auto_renewed = self._renewals is not None and renewals is not None
+        if auto_renewed and ttl_ms <= self.request.ttl_ms:
+            return
+        self.request = replace(self.request, ttl_ms=max(ttl_ms, self.request.ttl_ms))
+        self._renew()
+        if self._renewals is None and renewals is not None:
+            renewals.start_renewing(self)
+            self._renewals = renewals
+
+    def release(self) -> None:
+        """Release the lock.
+
+        Raises NotOwner if the lock is no longer held. Raises StoreUnavailable or OutcomeUnknown if
+        the store does not respond; it is then safe to call this again.
+        """
+        require_no_event_loop("release", "arelease")
+        self._release()
+
+    def _release(self, *, deadline_ms: int | None = None) -> None:
+        if self._released:
+            raise self._not_owner_error("was already released")
+        if self._pid != os.getpid():
+            raise self._not_owner_error("is held by the parent of this forked process")
+        if self._loss_confirmed:
+            raise self._not_owner_error(f"is no longer held: {self._lost_reason}")
+        if self._renewals is not None:
+            self._renewals.stop_renewing(self)
+        # Release is idempotent: a retry gets the result of the first call.
+        result = retry_if_unknown(
+            lambda deadline_ms: self._store.release(self.request, deadline_ms=deadline_ms),
+            deadline_ms=deadline_ms or self._store.deadline_ms,
+        )
+        # Reading a pending confirmation frees the connection that it uses.
+        self.read_confirmation(timeout_s=CONFIRMATION_WAIT_S)
+        if result is ReleaseResult.RELEASED:
+            self._released = True
+            return
+        self.mark_removed()
+        raise self._not_owner_error(f"is no longer held: {self._lost_reason}")
+
+    async def arenew(self) -> None:
+        """Async version of `renew()`."""
+        await thread_pool.in_thread(self._renew, store=self._store)
+
+    async def arelease(self) -> None:
+        """Async version of `release()`."""
+        await thread_pool.in_thread(self._release, store=self._store)
+
+    def when_lost(self, call: Callable[[str], None]) -> None:
+        """Register a callback that receives the reason as soon as the lock is known to be lost.
+
+        If the lock is already lost, the callback runs immediately. It runs in the thread that
+        notices the loss, so it must return quickly. Its exceptions are logged.
+        """
+        with self._mutex:
+            self._lost_callbacks.append(call)
+            lost_reason = self._lost_reason
+        if lost_reason is not None:
+            self._run_callbacks([call], lost_reason)
+
+    # Methods for the renewal thread
+
+    def update_lease(self, held: Granted, *, sent_at: float) -> None:
+        """Store the lease that a renewal returned."""
+        with self._mutex:
+            self._extend(held, sent_at)
+
+    def _extend(self, held: Granted, sent_at: float) -> None:
+        lease_s = (held.until_us - held.now_us) / 1_000_000
+        self._lease = held
+        self.trusted_until = sent_at + lease_s * (1 - CLOCK_DRIFT) - SAFETY_MARGIN_S
+        # A revoked lease stops growing, so pace renewals by the TTL and not by the time that is
+        # left.
+        self.lease_s = lease_s if held.revoked_at_us is None else self.request.ttl_ms / 1000
+        self.due_at = sent_at + self.lease_s / RENEWALS_PER_LEASE
+
+    def read_confirmation(self, *, timeout_s: float) -> bool:
+        """Read the store's reply to this grant's pending confirmation call, if there is one.
+
+        When the store passes a released lock to a waiter, the lease is short until the waiter
+        confirms it. The reply extends the lease to its full length. Return whether that happened
+        within `timeout_s`.
+        """
+        with self._mutex:
+            confirmation = self._confirmation
+            if confirmation is None:
+                return False
+            try:
+                acquired = confirmation.read(timeout_s=timeout_s)
+                if acquired is not None:
+                    self._extend(acquired.granted, acquired.sent_at)
+            finally:
+                # Clear this last: a thread that sees no pending confirmation must see the new
+                # expiry.
+                self._confirmation = None
+        return acquired is not None
+
+    def mark_lost(self, reason: str) -> None:
+        """Mark the grant as lost and run the callbacks. Only the first reason is kept."""
+        with self._mutex:
+            if self._lost_reason is not None:
+                return
+            self._lost_reason = reason
+            listeners = list(self._lost_callbacks)
+        self._run_callbacks(listeners, reason)
+
+    def _run_callbacks(self, listeners: Iterable[Callable[[str], None]], reason: str) -> None:
+        for call in listeners:
+            try:
+                call(reason)
+            except Exception:
+                logger.exception("A when_lost() callback of %r raised an exception.", self)
+
+    def mark_removed(self) -> None:
+        """Record that the store no longer has this grant, so that there is nothing to release."""
+        self._loss_confirmed = True
+        self.mark_lost("the store no longer has this grant")
+
+    @property
+    def may_be_renewed(self) -> bool:
+        """Whether the lock is still held and `max_hold` has not passed."""
+        return self.lost is None and clock.monotonic() < self._hold_until
+
+    # Aliases for the names in the first release
+
+    given_back = released
+    outlast = extend_for_reentry
+    extended = update_lease
+    lose = mark_lost
+    gone = mark_removed
+
+    def hear(self, *, patience_s: float) -> bool:
+        """Alias of `read_confirmation()`."""
+        return self.read_confirmation(timeout_s=patience_s)
+
+    def _not_owner_error(self, problem: str) -> NotOwner:
+        return NotOwner(f"{self.resource} {problem}.", name=self.name, store=self.store)
+
+    def _lost_error(self, reason: str) -> LockLost:
+        return LockLost(
+            f"{self.resource} was lost: {reason}.",
+            name=self.name,
+            store=self.store,
+            reason=reason,
+        )
+
+    def __repr__(self) -> str:
+        return f"<Grant {self.name} token {self.token} on {self.store}>"
+
+
+def _hold_deadline(max_hold_ms: int | None, *, since: float) -> float:
+    return math.inf if max_hold_ms is None else since + max_hold_ms / 1000
+
+
+_grants: "weakref.WeakSet[Grant]" = weakref.WeakSet()
+_session_losses: "weakref.WeakKeyDictionary[LockStore, tuple[float, str]]" = (
+    weakref.WeakKeyDictionary()
+)
+"""For each store, the monotonic time and the reason of its most recent session loss."""
+
+
+def _mark_all_lost(store: LockStore, reason: str) -> None:
+    """Mark every grant requested from this store so far as lost."""
+    _session_losses[store] = (clock.monotonic(), reason)
+    for grant in _all_grants():
+        if grant._store is store:
+            grant.mark_lost(reason)
+
+
+def held_request_ids() -> set[str]:
+    """Return the request ids of the grants that this process believes it holds."""
+    return {each.request.id for each in _all_grants() if each.lost is None and not each.released}
+
+
+def unreleased_tokens() -> frozenset[int]:
+    """Return the tokens of the grants that this process has not released, lost ones included."""
+    return frozenset(each.token for each in _all_grants() if not each.released)
+
+
+def _all_grants() -> "list[Grant]":
+    while True:
+        try:
+            return list(_grants)
+        except RuntimeError:  # another thread added a grant during the iteration
+            continue
+
+
+def _disown_after_fork() -> None:
+    _replace_mutexes()
+    for grant in _all_grants():
+        grant._renewals = grant._confirmation = None
+        grant.mark_lost("the grant belongs to the parent of this forked process")
+
+
+def _replace_mutexes() -> None:
+    for grant in _all_grants():
+        grant._mutex = threading.Lock()
+
+
+runtime.register(
+    after_fork=_disown_after_fork, after_patch=_replace_mutexes, holds_leases=held_request_ids
+)
+on_session_lost(_mark_all_lost)

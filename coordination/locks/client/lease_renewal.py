@@ -1,0 +1,232 @@
+"""The background thread that renews this process's leases, in one round trip per store.
+
+Errors never stop the thread, and it never renews a lease past its `max_hold`. A lease that cannot
+be renewed in time is marked as lost.
+"""
+
+import logging
+import sys
+import threading
+from collections.abc import Iterable
+from weakref import WeakKeyDictionary
+
+from coordination import runtime
+from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
+from coordination.locks.client.grant import RENEWALS_PER_LEASE, Grant
+from coordination.locks.stores.protocol import LockStore
+from coordination.runtime import clock
+
+logger = logging.getLogger(__name__)
+
+RETRY_S_MAX = 1.0
+DEADLINE_MS_MIN = 100
+RELEASE_DEADLINE_MS = 250
+"""The deadline for a release that the renewal thread makes.
+
+It is short because the thread cannot renew other leases in the meantime.
+"""
+RELEASE_RETRY_S = 0.25
+"""The delay before a background release is retried. It must be shorter than deadlock detection, or
+a former holder that requests the lock again would be reported as waiting for itself.
+"""
+IDLE_S = 5.0
+"""How long the thread keeps running after the last lease has ended."""
+
+
+class LeaseRenewer:
+    """Renews grants when they are due, and retries releases that failed."""
+
+    def __init__(self) -> None:
+        self._reset()
+        runtime.register(
+            after_fork=self._reset,
+            after_patch=self._replace_mutex,
+            pause=self._pause,
+            resume=self._resume,
+        )
+
+    def _reset(self) -> None:
+        self._replace_mutex()
+        # Weak keys: a grant that was garbage-collected can never be released, so let it expire.
+        self._due: WeakKeyDictionary[Grant, float] = WeakKeyDictionary()
+        self._to_release: set[Grant] = set()
+        """Grants that the thread must release on behalf of their former holders."""
+        self._thread: threading.Thread | None = None
+        self._sleeps_until = 0.0
+
+    def _replace_mutex(self) -> None:
+        # Reentrant, because the garbage collector can release a grant at any point.
+        self._mutex = threading.RLock()
+        self._changed = threading.Condition(self._mutex)
+
+    def _pause(self) -> None:
+        with self._mutex:
+            self._changed.notify()
+
+    def _resume(self) -> None:
+        with self._mutex:
+            if self._due:
+                self._wake(min(list(self._due.values()), default=0.0))
+
+    def start_renewing(self, grant: Grant) -> None:
+        """Start renewing the grant."""
+        if sys.is_finalizing():
+            return  # the thread was stopped abruptly and may still hold the mutex
+        runtime.check_fork()
+        with self._mutex:
+            self._due[grant] = due = grant.due_at
+            self._wake(due)
+
+    def release_later(self, grant: Grant) -> None:
+        """Release the grant in the background, retrying until the store responds or the lease
+        expires.
+        """
+        if sys.is_finalizing():
+            return
+        runtime.check_fork()
+        with self._mutex:
+            self._to_release.add(grant)
+            self._due[grant] = due = clock.monotonic()
+            self._wake(due)
+
+    def stop_renewing(self, grant: Grant) -> None:
+        """Stop renewing the grant."""
+        if sys.is_finalizing():
+            return
+        with self._mutex:
+            self._due.pop(grant, None)
+            self._to_release.discard(grant)
+
+    def _wake(self, due: float) -> None:
+        if self._thread is None:
+            self._thread = runtime.start_thread(self._run, "concord-renewals")
+        # Most locks are released before they need renewal, so wake the thread only if it must run
+        # sooner.
+        if due < self._sleeps_until:
+            self._sleeps_until = due
+            self._changed.notify()
+
+    def _run(self) -> None:
+        while self._run_once():
+            pass
+
+    def _run_once(self) -> bool:
+        """Wait for leases to become due and renew them. Return False when the thread should
+        exit.
+        """
+        try:
+            due = self._await_due()
+            self._renew(due or ())
+        except Exception:
+            logger.exception("Could not renew lock leases; will retry.")
+            return True
+        return due is not None
+
+    def _await_due(self) -> list[Grant] | None:
+        """Block until grants are due for renewal and return them.
+
+        Return None if the renewal thread should exit, for example after an idle period without
+        grants.
+        """
+        idle = False
+        with self._mutex:
+            while not runtime.pausing():
+                now = clock.monotonic()
+                due = [grant for grant, at in list(self._due.items()) if at <= now]
+                if due:
+                    for grant in due:
+                        # Schedule the retry now, in case the renewal fails.
+                        self._due[grant] = now + min(
+                            RETRY_S_MAX, grant.lease_s / (3 * RENEWALS_PER_LEASE)
+                        )
+                    return due
+                # Keep the planned wake-up time even if that lease has been released. Otherwise
+                # every new lease would have to wake the thread again.
+                if now >= self._sleeps_until:
+                    self._sleeps_until = min(list(self._due.values()), default=now + IDLE_S)
+                    idle = not self._due
+                if self._changed.wait(self._sleeps_until - now):
+                    idle = False
+                elif idle and not self._due:
+                    break
+            self._thread = None
+            return None
+
+    def _renew(self, due: Iterable[Grant]) -> None:
+        by_store: dict[int, tuple[LockStore, list[Grant]]] = {}
+        unreachable: set[int] = set()
+        for grant in due:
+            if grant in self._to_release:
+                # Try an unreachable store only once per round, so that other stores' leases are
+                # renewed in time.
+                if id(grant._store) in unreachable:
+                    self._retry_release_soon(grant)
+                elif not self._try_release(grant):
+                    unreachable.add(id(grant._store))
+            elif grant.read_confirmation(timeout_s=0):
+                self._reschedule(grant)
+            elif grant.may_be_renewed:
+                by_store.setdefault(id(grant._store), (grant._store, []))[1].append(grant)
+            else:
+                self.stop_renewing(grant)
+        for store, grants in by_store.values():
+            self._renew_on_store(store, grants)
+
+    def _renew_on_store(self, store: LockStore, grants: list[Grant]) -> None:
+        sent_at = clock.monotonic()
+        # An unresponsive server must not delay the renewals on other stores for long.
+        with self._mutex:
+            shortest_s = min(grant.lease_s for grant in [*self._due, *grants])
+        share_ms = int(shortest_s * 1000) // (2 * RENEWALS_PER_LEASE)
+        deadline_ms = min(store.deadline_ms, max(DEADLINE_MS_MIN, share_ms))
+        try:
+            results = store.renew([grant.request for grant in grants], deadline_ms=deadline_ms)
+        except CoordinationError as error:
+            logger.warning(
+                "Could not renew %d leases on store %s; will retry: %s",
+                len(grants),
+                store.alias,
+                error,
+            )
+            return
+        for grant, held in zip(grants, results, strict=True):
+            if isinstance(held, CoordinationError):
+                logger.warning("Could not renew %r; will retry: %s", grant, held)
+                continue
+            if held is None:
+                grant.mark_removed()
+                self.stop_renewing(grant)
+                continue
+            grant.update_lease(held, sent_at=sent_at)
+            self._reschedule(grant)
+
+    def _reschedule(self, grant: Grant) -> None:
+        """Schedule the next renewal of a grant that was just renewed."""
+        with self._mutex:
+            if grant in self._due:
+                self._due[grant] = grant.due_at
+
+    def _try_release(self, grant: Grant) -> bool:
+        """Try to release the grant. Return whether the store responded."""
+        self.stop_renewing(grant)
+        if grant.released:  # a call that had timed out completed after all
+            return True
+        try:
+            grant._release(deadline_ms=RELEASE_DEADLINE_MS)
+        except (StoreUnavailable, OutcomeUnknown) as error:
+            if grant.lost is None:
+                self._retry_release_soon(grant)
+            else:
+                logger.warning("Could not release %r: %s", grant, error)
+            return False
+        except CoordinationError as error:
+            logger.warning("Could not release %r: %s", grant, error)
+        return True
+
+    def _retry_release_soon(self, grant: Grant) -> None:
+        with self._mutex:
+            self._to_release.add(grant)
+            self._due[grant] = clock.monotonic() + RELEASE_RETRY_S
+
+
+lease_renewer = LeaseRenewer()

@@ -1,0 +1,38 @@
+"""Sends the Celery messages for tasks that were waiting for a lock (continuations).
+
+A duplicate of any of these messages is harmless.
+"""
+
+from coordination.celery_support import routing
+from coordination.kernel import typed_values
+from coordination.locks.continuations import repository
+from coordination.locks.continuations.runner import run_granted
+from coordination.locks.continuations.tables import Continuation
+from coordination.locks.continuations.types import ContinuationState
+
+
+def mark_granted(row: Continuation, token: int) -> None:
+    """Record that the lock was granted, and send the message that starts the task."""
+    if repository.transition(row, ContinuationState.GRANTED, token=token):
+        send(row)
+
+
+def mark_timed_out(row: Continuation) -> None:
+    """Record that the wait timed out, and send the `on_timeout` task."""
+    if repository.transition(row, ContinuationState.TIMED_OUT):
+        send(row)
+
+
+def send(row: Continuation) -> None:
+    """Send the Celery message for a continuation whose wait has ended, and mark it as sent.
+
+    If the lock was granted, the message starts the task. Otherwise it starts the `on_timeout` task,
+    if there is one.
+    """
+    if row.state == ContinuationState.GRANTED:
+        # Use the task object, not its name: Celery applies the task's serializer and
+        # CELERY_TASK_ALWAYS_EAGER only in a process that has imported the task.
+        run_granted.apply_async((row.id, row.attempt), ignore_result=True)
+    elif row.on_timeout is not None:
+        routing.send_signature(typed_values.unwrap(row.on_timeout), task_id=f"{row.id}-timeout")
+    repository.mark_sent(row)

@@ -1,0 +1,123 @@
+"""Queues a Celery task to run once it is granted a lock (a continuation).
+
+The task is saved as a row, and its request then joins the lock's wait queue.
+"""
+
+import json
+import logging
+from datetime import timedelta
+from typing import Any
+
+from celery import Signature
+from celery.exceptions import OperationalError
+from django.db.models.functions import Now
+
+from coordination import conf
+from coordination.celery_support import routing
+from coordination.connections.django_db.deadlines import translate_connection_errors
+from coordination.exceptions import CoordinationError, InvalidArgument
+from coordination.kernel import typed_values
+from coordination.kernel.reprs import short_repr
+from coordination.locks.client.options import LockOptions
+from coordination.locks.continuations import dispatch, repository
+from coordination.locks.continuations.runner import RUN_TASK_NAME
+from coordination.locks.continuations.tables import Continuation
+from coordination.locks.continuations.types import ContinuationForm, ContinuationState
+from coordination.locks.core.types import Granted
+from coordination.locks.stores.backends import lock_store
+
+logger = logging.getLogger(__name__)
+
+WAITER_TTL_MS = 15_000
+"""How long the store keeps a continuation's queue position between two polls of a scheduler."""
+
+
+def enqueue(
+    id_: str,
+    name: str,
+    *,
+    store: str,
+    options: LockOptions,
+    context: str,
+    form: ContinuationForm,
+    signature: "Signature[Any]",
+    on_timeout: "Signature[Any] | None",
+) -> Continuation:
+    """Create the continuation and return its row. The call is idempotent for `id_`.
+
+    Raises InvalidArgument if `id_` was already used with different arguments, and StoreUnavailable
+    (not queued) or OutcomeUnknown if the coordinator's database does not respond. If the lock store
+    is unreachable, a scheduler retries later.
+    """
+    _require_routable(form, signature, on_timeout)
+    wait = None if options.wait_s is None else timedelta(seconds=options.wait_s)
+    values = {
+        "form": form,
+        "store": store,
+        "name": name,
+        "mode": options.mode,
+        "ttl_ms": options.ttl_ms,
+        "owner": options.owner or f"{context:.100}",
+        "context": context,
+        "metadata": options.metadata,
+        "signature": _to_json(signature),
+        "on_timeout": None if on_timeout is None else _to_json(on_timeout),
+    }
+    with translate_connection_errors(conf.current().transactions.using):
+        row, created = repository.all_rows().get_or_create(
+            id=id_,
+            defaults={
+                **values,
+                "state": ContinuationState.WAITING,
+                "deadline_at": None if wait is None else Now() + wait,
+            },
+        )
+        if not created:
+            _check_same_arguments(row, values)
+            return row
+        row.refresh_from_db(using=row._state.db)
+        _request_lock(row)
+    return row
+
+
+def _require_routable(
+    form: ContinuationForm, signature: "Signature[Any]", on_timeout: "Signature[Any] | None"
+) -> None:
+    """Check that the continuation's tasks can be routed to a Celery queue.
+
+    This runs at enqueue time, because when the lock is granted no caller can receive the error.
+    """
+    routing.require_routable({"task": RUN_TASK_NAME}, what="The continuation")
+    if form == ContinuationForm.THEN:
+        routing.require_routable(signature, what="then")
+    if on_timeout is not None:
+        routing.require_routable(on_timeout, what="on_timeout")
+
+
+def _request_lock(row: Continuation) -> None:
+    request = row.request()
+    try:
+        result = lock_store(row.store).acquire(request, waiter_ttl_ms=WAITER_TTL_MS)
+    except CoordinationError:
+        return  # a scheduler retries with the same request id
+    if isinstance(result, Granted):
+        try:
+            dispatch.mark_granted(row, result.token)
+        except (OperationalError, OSError) as error:
+            logger.warning(
+                "Could not start continuation %s; `concord sweep` will retry: %s", row.id, error
+            )
+
+
+def _check_same_arguments(row: Continuation, values: dict[str, Any]) -> None:
+    for field, value in values.items():
+        if getattr(row, field) != value:
+            raise InvalidArgument(
+                "This op_id was already used to schedule a task under a lock with a different "
+                f"{field}: {short_repr(getattr(row, field))}, not {short_repr(value)}. Use a new "
+                "op_id."
+            )
+
+
+def _to_json(signature: "Signature[Any]") -> Any:
+    return json.loads(json.dumps(typed_values.wrap(dict(signature))))

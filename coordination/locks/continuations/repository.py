@@ -1,0 +1,141 @@
+"""Database access for Celery tasks that wait for a lock (continuations).
+
+Each state change is a compare-and-set on one row.
+"""
+
+from collections.abc import Sequence
+from datetime import timedelta
+from typing import Any
+
+from django.db import connections, models
+from django.db.models import F, Q
+from django.db.models.functions import Now
+
+from coordination import conf
+from coordination.connections.django_db.orm_isolation import read_committed, retry_read_committed
+from coordination.exceptions import NotSupportedByStore
+from coordination.locks.continuations.tables import Continuation
+from coordination.locks.continuations.types import ContinuationState
+
+ATTEMPTS_MAX = 5
+CLAIM_TTL_S = 5.0
+"""How long a row stays assigned to one scheduler process, unless that scheduler calls `claim()`
+again.
+"""
+RESEND_S = 10.0
+"""How long to wait before resending a message that is not marked as sent."""
+RETENTION_DAYS = 7
+"""How many days a finished continuation is kept."""
+
+
+def all_rows() -> "models.QuerySet[Continuation]":
+    """Return a queryset of all continuations in the coordinator's database."""
+    using = conf.current().transactions.using
+    if connections[using].vendor != "postgresql":
+        raise NotSupportedByStore(
+            f"A Celery task that waits for a lock is recorded in the database {using!r}, which is "
+            f"{connections[using].vendor}. Set COORDINATION['TRANSACTIONS']['USING'] to a "
+            "PostgreSQL alias, or use `with lock(...)` inside the task.",
+            store=using,
+        )
+    return Continuation.objects.using(using)
+
+
+def transition(row: Continuation, state: ContinuationState, **changes: Any) -> bool:
+    """Move a continuation to `state`, and save the other field `changes` with it.
+
+    Return False, and change nothing, if another process changed the row after it was read.
+    """
+    count = _update(_unchanged(row), state=state, changed_at=Now(), **{"told": False, **changes})
+    if count:
+        row.state = state
+        for field, value in changes.items():
+            if not isinstance(value, F):
+                setattr(row, field, value)
+    return bool(count)
+
+
+def mark_sent(row: Continuation) -> None:
+    """Record that the Celery message that starts the task, or its `on_timeout` task, was sent."""
+    _update(_unchanged(row), told=True)
+
+
+def mark_unsent(row: Continuation) -> None:
+    """Mark the continuation's Celery message as unsent, so that it is sent again."""
+    _update(_unchanged(row), told=False)
+
+
+def requeue(row: Continuation, reason: str) -> bool:
+    """Put a continuation back into the WAITING state, so that it queues for its lock again.
+
+    After the last attempt, mark it FAILED instead. Return False if another process changed the row
+    first.
+    """
+    if row.attempt >= ATTEMPTS_MAX:
+        return transition(row, ContinuationState.FAILED, error=reason)
+    # The lock was granted in time once, so the retry has no deadline.
+    changes = {"attempt": row.attempt + 1, "token": None, "deadline_at": None, "error": reason}
+    return transition(row, ContinuationState.WAITING, **changes)
+
+
+def claim(scheduler: str, *, limit: int = 2_000) -> list[Continuation]:
+    """Assign waiting and granted continuations to a scheduler process, for `CLAIM_TTL_S`.
+
+    This covers the scheduler's own rows and those that no live scheduler has. Return them oldest
+    first.
+    """
+    using = conf.current().transactions.using
+    with read_committed(using):
+        open_rows = all_rows().filter(
+            state__in=[ContinuationState.WAITING, ContinuationState.GRANTED]
+        )
+        claimed = list(
+            open_rows.filter(Q(keeper=scheduler) | Q(keeper_until__lt=Now()))
+            .select_for_update(skip_locked=True)
+            .order_by("created_at")[:limit]
+        )
+        ids = [row.id for row in claimed]
+        until = Now() + timedelta(seconds=CLAIM_TTL_S)
+        all_rows().filter(id__in=ids).update(keeper=scheduler, keeper_until=until)
+    return claimed
+
+
+def release_claims(scheduler: str) -> None:
+    """Unassign a scheduler's continuations, so that other schedulers can take them over."""
+    _update(all_rows().filter(keeper=scheduler), keeper="", keeper_until=Now())
+
+
+def unsent(*, limit: int) -> Sequence[Continuation]:
+    """Return continuations whose message may not have been sent, because the sender died."""
+    states = [ContinuationState.GRANTED, ContinuationState.TIMED_OUT]
+    late = Now() - timedelta(seconds=RESEND_S)
+    return list(all_rows().filter(told=False, state__in=states, changed_at__lt=late)[:limit])
+
+
+def possibly_dead(*, limit: int) -> Sequence[Continuation]:
+    """Return continuations that have run for longer than one lease. Their worker may have died."""
+    lease = models.ExpressionWrapper(
+        F("changed_at") + F("ttl_ms") * timedelta(milliseconds=1),
+        output_field=models.DateTimeField(),
+    )
+    queryset = (
+        all_rows().filter(state=ContinuationState.RUNNING).annotate(due=lease).filter(due__lt=Now())
+    )
+    # Sample at random, so that many long-running tasks cannot hide a dead one.
+    return list(queryset.order_by("?")[:limit])
+
+
+def prune() -> int:
+    """Delete continuations that finished more than `RETENTION_DAYS` ago and return how many."""
+    long_ago = Now() - timedelta(days=RETENTION_DAYS)
+    finished = [ContinuationState.DONE, ContinuationState.FAILED, ContinuationState.TIMED_OUT]
+    old = all_rows().filter(state__in=finished, changed_at__lt=long_ago)
+    return retry_read_committed(old.delete, using=old.db)[0]
+
+
+def _unchanged(row: Continuation) -> "models.QuerySet[Continuation]":
+    return all_rows().filter(id=row.id, state=row.state, attempt=row.attempt)
+
+
+def _update(queryset: "models.QuerySet[Continuation]", **changes: Any) -> int:
+    return retry_read_committed(lambda: queryset.update(**changes), using=queryset.db)

@@ -1,0 +1,167 @@
+"""Runs a Celery task that was waiting for a lock (a continuation) once the lock is granted.
+
+The task runs once, and the lock is then released.
+"""
+
+import logging
+import time
+from typing import Any
+
+from celery import Signature, current_app, shared_task
+from django.db import connections
+
+from coordination import conf
+from coordination.celery_support import routing
+from coordination.celery_support.json_tasks import DURABLE_TASK_OPTIONS
+from coordination.connections.django_db.deadlines import translate_connection_errors
+from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
+from coordination.kernel import typed_values
+from coordination.locks.client.grant import Grant
+from coordination.locks.client.lease_renewal import lease_renewer
+from coordination.locks.client.release import release_grant
+from coordination.locks.continuations import repository
+from coordination.locks.continuations.tables import Continuation
+from coordination.locks.continuations.types import ContinuationForm, ContinuationState
+from coordination.locks.core.types import AcquiredLease
+from coordination.locks.stores.backends import lock_store
+from coordination.runtime import clock
+from coordination.runtime.retry import pause_ms
+
+logger = logging.getLogger(__name__)
+
+RUN_TASK_NAME = "coordination.lock.run_granted"
+TOKEN_HEADER = "concord_token"  # noqa: S105
+"""The key in `self.request.headers` under which the task finds its fencing token."""
+
+RECORD_TIMEOUT_S = 60.0
+"""How long a worker keeps retrying to save that a continuation's task has finished.
+
+If that is never saved, the task runs again.
+"""
+
+
+@shared_task(name=RUN_TASK_NAME, ignore_result=True, **DURABLE_TASK_OPTIONS)
+def run_granted(continuation: str, attempt: int) -> str:
+    """Run a continuation that was granted its lock. A duplicate of this message does nothing."""
+    return run(continuation, attempt)
+
+
+def run(id_: str, attempt: int) -> str:
+    """Run the continuation unless a duplicate message already started it, and return a status text.
+
+    Exceptions from the task propagate.
+    """
+    row = (
+        repository.all_rows()
+        .filter(id=id_, attempt=attempt, state=ContinuationState.GRANTED)
+        .first()
+    )
+    if row is None:
+        return "begun before"
+    try:
+        grant = _renew_grant(row)
+    except CoordinationError as error:
+        logger.warning("Could not start continuation %s; will retry: %s", id_, error)
+        repository.mark_unsent(row)
+        return "later"
+    if grant is None:
+        repository.requeue(row, "the lease expired before a worker started the task")
+        return "lost"
+    if not repository.transition(row, ContinuationState.RUNNING):
+        lease_renewer.stop_renewing(grant)
+        return "begun before"
+    if row.form == ContinuationForm.THEN:
+        return _send_then_task(row, grant)
+    return _run_here(row, grant)
+
+
+def _renew_grant(row: Continuation) -> Grant | None:
+    """Renew the continuation's lease and return its grant, or None if the lease was lost."""
+    store, request = lock_store(row.store), row.request()
+    sent_at = clock.monotonic()
+    (held,) = store.renew([request])
+    if isinstance(held, CoordinationError):
+        raise held
+    if held is None:
+        return None
+    grant = Grant(
+        request,
+        AcquiredLease(held, sent_at),
+        store=store,
+        waited=0.0,
+        max_hold_ms=None,
+        renewals=lease_renewer,
+    )
+    lease_renewer.start_renewing(grant)
+    return grant
+
+
+def _send_then_task(row: Continuation, grant: Grant) -> str:
+    lease_renewer.stop_renewing(grant)
+    headers: Any = {TOKEN_HEADER: grant.token, "concord_grant": grant.request.id}
+    routing.send_signature(typed_values.unwrap(row.signature), task_id=row.id, headers=headers)
+    _record_result(row, ContinuationState.DONE, told=True)
+    return "sent"
+
+
+def _run_here(row: Continuation, grant: Grant) -> str:
+    signature = Signature.from_dict(typed_values.unwrap(row.signature))
+    try:
+        _call(signature, row, grant)
+    except BaseException as error:
+        _record_result(
+            row, ContinuationState.FAILED, error=f"{type(error).__name__}: {error}"[:500]
+        )
+        raise
+    else:
+        _record_result(row, ContinuationState.DONE, told=True)
+    finally:
+        # Release only after the result is recorded. A scheduler restarts any continuation that is
+        # marked as running but does not hold its lock.
+        _release(grant)
+    return "done"
+
+
+def _record_result(row: Continuation, state: ContinuationState, **changes: Any) -> None:
+    """Record the final state, with retries: the connection may have dropped while the task ran."""
+    using, failures = conf.current().transactions.using, 0
+    until = clock.monotonic() + RECORD_TIMEOUT_S
+    while True:
+        try:
+            with translate_connection_errors(using):
+                repository.transition(row, state, **changes)
+        except (StoreUnavailable, OutcomeUnknown) as error:
+            if clock.monotonic() >= until:
+                raise
+            failures += 1
+            logger.info(
+                "Could not record the result of continuation %s; will retry: %s", row.id, error
+            )
+            connections[using].close_if_unusable_or_obsolete()
+            time.sleep(pause_ms(failures, base_ms=50, cap_ms=2_000) / 1000)
+        else:
+            return
+
+
+def _call(signature: "Signature[Any]", row: Continuation, grant: Grant) -> None:
+    task: Any = current_app.tasks[str(signature.task)]
+    args, kwargs = list(signature.args or ()), dict(signature.kwargs or {})
+    task.push_request(
+        id=row.id,
+        args=args,
+        kwargs=kwargs,
+        headers={TOKEN_HEADER: grant.token},
+        called_directly=False,
+        retries=0,
+    )
+    try:
+        task.run(*args, **kwargs)
+    finally:
+        task.pop_request()
+
+
+def _release(grant: Grant) -> None:
+    try:
+        release_grant(grant)
+    except CoordinationError as error:
+        logger.warning("Could not release %r after its task finished: %s", grant, error)

@@ -1,0 +1,246 @@
+"""Waits for locks on behalf of continuations, and starts each continuation when it is granted.
+
+Any number of processes may run a scheduler. Each row is claimed by one scheduler at a time. If that
+scheduler stops renewing its claim for a few seconds, another takes over before the store drops the
+row's position in the wait queue.
+"""
+
+import asyncio
+import logging
+import secrets
+import threading
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from typing import Any, ParamSpec, TypeVar
+
+from django.db import DatabaseError, InterfaceError, connections
+
+from coordination import conf
+from coordination.connections.django_db.deadlines import statement_deadline
+from coordination.connections.django_db.lifecycle import (
+    close_old_connections,
+    return_pooled_connections,
+)
+from coordination.exceptions import CoordinationError
+from coordination.locks.client.acquisition import EXPIRY_MARGIN_S, POLL_INTERVAL_S
+from coordination.locks.client.thread_pool import in_thread
+from coordination.locks.continuations import dispatch, repository
+from coordination.locks.continuations.enqueue import WAITER_TTL_MS
+from coordination.locks.continuations.tables import Continuation
+from coordination.locks.continuations.types import ContinuationState
+from coordination.locks.core.types import Blocked, Granted, RequestFinished
+from coordination.locks.stores.backends import lock_store
+from coordination.locks.stores.protocol import LockStore
+from coordination.runtime import clock, timeouts
+from coordination.runtime.datetimes import seconds_until
+from coordination.runtime.process_identity import identity
+
+logger = logging.getLogger(__name__)
+
+CLAIM_INTERVAL_S = 0.5
+"""How often a scheduler looks for new continuations to take on.
+
+This must be well below the time in which a waiter must confirm a lock that was handed to it,
+because a new continuation may be handed its lock at once.
+"""
+START_TIMEOUT_S = 60.0
+"""How long a granted continuation keeps its lock while no worker picks up its message."""
+HOUSEKEEPING_S = 5.0
+PRUNE_S = 3_600.0
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class ContinuationScheduler:
+    """Waits for the locks of the continuations that this process has claimed."""
+
+    def __init__(self) -> None:
+        self._name = f"{identity()}:{secrets.token_hex(4)}"
+        self._tasks: dict[tuple[str, int], asyncio.Task[None]] = {}
+        self._housekeeping_due = 0.0
+        self._prune_due = 0.0
+
+    def run(self, stop: threading.Event) -> None:
+        """Wait for locks on behalf of continuations, and start their tasks, until `stop` is set.
+
+        On exit, the continuations keep their places in the locks' wait queues, so that another
+        scheduler can take over.
+        """
+        asyncio.run(self._run(stop))
+
+    async def _run(self, stop: threading.Event) -> None:
+        while not stop.is_set():
+            try:
+                await self._poll()
+            except (CoordinationError, DatabaseError, InterfaceError) as error:
+                logger.warning(
+                    "Could not schedule continuations; will retry: %s", str(error).strip()
+                )
+            except Exception:
+                # This is the top-level loop, so log any error and continue.
+                logger.exception("Could not schedule continuations; will retry.")
+            await asyncio.to_thread(stop.wait, CLAIM_INTERVAL_S)
+        for task in self._tasks.values():
+            task.cancel()
+        await asyncio.gather(*self._tasks.values(), return_exceptions=True)
+        await _in_database(repository.release_claims, self._name)
+        await asyncio.get_running_loop().run_in_executor(_DATABASE, connections.close_all)
+
+    async def _poll(self) -> None:
+        claimed = await _in_database(repository.claim, self._name)
+        self._tasks = {key: task for key, task in self._tasks.items() if not task.done()}
+        for row in claimed:
+            key = (row.id, row.attempt)
+            if key not in self._tasks:
+                handler = (
+                    _renew_until_started
+                    if row.state == ContinuationState.GRANTED
+                    else _wait_for_lock
+                )
+                self._tasks[key] = asyncio.create_task(_log_errors(handler, row))
+        if clock.monotonic() >= self._housekeeping_due:
+            self._housekeeping_due = clock.monotonic() + HOUSEKEEPING_S
+            await _in_database(_resend_messages)
+            await _requeue_dead()
+        if clock.monotonic() >= self._prune_due:
+            self._prune_due = clock.monotonic() + PRUNE_S
+            await _in_database(repository.prune)
+
+
+async def _wait_for_lock(row: Continuation) -> None:
+    """Wait until the continuation is granted its lock or times out. Each poll of the store also
+    keeps its position in the wait queue.
+    """
+    store, request = lock_store(row.store), row.request()
+    with store.wakeup(request) as wakeup:
+        while True:
+            if _seconds_to_deadline(row) <= 0:
+                await _time_out(row, store)
+                return
+            result = await in_thread(
+                lambda: store.acquire(request, waiter_ttl_ms=WAITER_TTL_MS), store=store
+            )
+            if isinstance(result, Granted):
+                await _in_database(dispatch.mark_granted, row, result.token)
+                await _renew_until_started(row)
+                return
+            if isinstance(result, RequestFinished):
+                await _in_database(
+                    repository.requeue,
+                    row,
+                    "the lease expired before the scheduler learned of the grant",
+                )
+                return
+            await wakeup.wait_async(_poll_delay_s(result, row))
+
+
+async def _renew_until_started(row: Continuation) -> None:
+    """Keep renewing a granted continuation's lease until a worker starts its task.
+
+    If the lease expires, or no worker starts the task within `START_TIMEOUT_S`, requeue the
+    continuation.
+    """
+    store, request = lock_store(row.store), row.request()
+    granted_at = clock.monotonic()
+    while await _in_database(_is_granted, row):
+        (held,) = await in_thread(lambda: store.renew([request]), store=store)
+        if held is None:
+            await _in_database(
+                repository.requeue, row, "the lease expired before a worker started the task"
+            )
+            return
+        if clock.monotonic() - granted_at > START_TIMEOUT_S:
+            reason = f"no worker picked up the task within {START_TIMEOUT_S:g} s"
+            if await _in_database(repository.requeue, row, reason):
+                await in_thread(lambda: store.release(request), store=store)
+            return
+        await timeouts.sleep(min(row.ttl_ms / 3000, 1.0))
+
+
+def _is_granted(row: Continuation) -> bool:
+    matching = repository.all_rows().filter(
+        id=row.id, attempt=row.attempt, state=ContinuationState.GRANTED
+    )
+    return matching.exists()
+
+
+async def _time_out(row: Continuation, store: LockStore) -> None:
+    # Leave the wait queue first, if the store is reachable: this request id is never used again.
+    details = {"reason": "wait timed out"}
+    with suppress(CoordinationError):
+        await in_thread(lambda: store.release(row.request(), details=details), store=store)
+    await _in_database(dispatch.mark_timed_out, row)
+
+
+def _resend_messages() -> None:
+    for row in repository.unsent(limit=100):
+        try:
+            dispatch.send(row)
+        except Exception:
+            # One message that cannot be sent must not block the others.
+            logger.exception("Could not send the Celery message of continuation %s.", row.id)
+
+
+async def _requeue_dead() -> None:
+    """Requeue running continuations that no longer hold their lock, because their worker died."""
+    unreachable: set[str] = set()
+    for row in await _in_database(repository.possibly_dead, limit=100):
+        if row.store in unreachable:
+            continue
+        store, request = lock_store(row.store), row.request()
+        try:
+            info = await in_thread(partial(store.info, request.resource), store=store)
+        except CoordinationError:
+            unreachable.add(row.store)
+            continue
+        if all(each.id != request.id for each in info.holders):
+            await _in_database(repository.requeue, row, "the worker died or lost its lease")
+
+
+def _seconds_to_deadline(row: Continuation) -> float:
+    if row.deadline_at is None:
+        return float("inf")
+    return seconds_until(row.deadline_at)
+
+
+def _poll_delay_s(result: Blocked, row: Continuation) -> float:
+    return max(
+        0.0,
+        min(
+            result.retry_after_ms / 1000 + EXPIRY_MARGIN_S,
+            POLL_INTERVAL_S,
+            _seconds_to_deadline(row),
+        ),
+    )
+
+
+async def _log_errors(handler: Callable[[Continuation], Any], row: Continuation) -> None:
+    try:
+        await handler(row)
+    except (CoordinationError, DatabaseError, InterfaceError) as error:
+        # The next poll claims the row again.
+        logger.warning(
+            "Could not process continuation %s; will retry: %s", row.id, str(error).strip()
+        )
+    except Exception:
+        logger.exception("Could not process continuation %s; will retry.", row.id)
+
+
+async def _in_database(call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    """Run `call` in the one thread that has a database connection."""
+
+    def with_connection() -> T:
+        close_old_connections()
+        try:
+            with statement_deadline(conf.current().transactions.using):
+                return call(*args, **kwargs)
+        finally:
+            return_pooled_connections()
+
+    return await asyncio.get_running_loop().run_in_executor(_DATABASE, with_connection)
+
+
+_DATABASE = ThreadPoolExecutor(1, thread_name_prefix="concord-continuations")

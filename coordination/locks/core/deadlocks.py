@@ -1,0 +1,144 @@
+"""Finds deadlocks in the holders and waiters that the stores report.
+
+The nodes of the graph are contexts (threads and tasks), because owners are only labels. A context
+blocks a waiter if it holds the resource, or if it is ahead in the queue, which is served in order.
+A lock waiter needs *all* of its blockers to finish. A semaphore waiter needs only *enough* of them.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+from coordination.locks.core import cycle_detection
+from coordination.locks.core.cycle_detection import Dependency
+from coordination.locks.core.types import Claimant, LockInfo, LockMode, Resource
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BlockedRequest:
+    """One waiting lock request, and the contexts (threads or tasks) that block it."""
+
+    id: str
+    context: str
+    owner: str
+    store: str
+    resource: Resource
+    since: datetime
+    waited: timedelta
+    """How long the request has waited, by the store's clock."""
+    dependency: Dependency
+    """The threads or tasks that must finish before this request can be granted."""
+
+
+@dataclass(frozen=True, slots=True)
+class DeadlockCycle:
+    """A cycle of waiting requests. Each is blocked by the thread or task that made the next one,
+    and the last by that of the first.
+    """
+
+    waits: tuple[BlockedRequest, ...]
+
+    @property
+    def victim(self) -> BlockedRequest:
+        """Return the waiting request to abort in order to break the deadlock.
+
+        The newest request is chosen, so that every process picks the same victim.
+        """
+        return min(self.waits, key=lambda wait: (wait.waited, wait.id))
+
+    @property
+    def ids(self) -> frozenset[str]:
+        """Return the ids of the requests in the cycle."""
+        return frozenset(wait.id for wait in self.waits)
+
+    def describe(self) -> str:
+        """Describe the cycle for an error or log message."""
+        others = (*self.waits[1:], self.waits[0])
+        return "; ".join(
+            f"{wait.context} waits for {wait.resource} on {wait.store}, blocked by {other.context}"
+            for wait, other in zip(self.waits, others, strict=True)
+        )
+
+    def as_json(self) -> list[dict[str, str]]:
+        """Return the cycle in the format that the history stores."""
+        others = (*self.waits[1:], self.waits[0])
+        return [
+            {
+                "context": wait.context,
+                "owner": wait.owner,
+                "waits_for": f"{wait.store} {wait.resource.kind} {wait.resource.name}",
+                "held_by": other.context,
+                "since": wait.since.isoformat(),
+            }
+            for wait, other in zip(self.waits, others, strict=True)
+        ]
+
+
+def collect_waits(infos: Iterable[LockInfo]) -> list[BlockedRequest]:
+    """Return a `BlockedRequest` for each waiter of the given resources."""
+    return [_blocked_request(info, index) for info in infos for index in range(len(info.waiters))]
+
+
+def find_deadlocks(
+    waits: Sequence[BlockedRequest], *, older_than: timedelta
+) -> list[DeadlockCycle]:
+    """Return the deadlocks: cycles of requests that can never be granted, and that have all waited
+    for at least `older_than`.
+    """
+    stuck = _blocked_forever(waits)
+    old = {context: wait for context, wait in stuck.items() if wait.waited >= older_than}
+    successors = {context: wait.dependency.nodes.intersection(old) for context, wait in old.items()}
+    return [
+        DeadlockCycle(tuple(old[each] for each in cycle))
+        for cycle in cycle_detection.find_cycles(successors)
+    ]
+
+
+def _blocked_request(info: LockInfo, index: int) -> BlockedRequest:
+    waiter = info.waiters[index]
+    ahead = {each.context for each in info.waiters[:index] if _conflicts(waiter, each)}
+    holders = [each for each in info.holders if each.id != waiter.id]
+    permits = waiter.mode is LockMode.PERMIT
+    return BlockedRequest(
+        id=waiter.id,
+        context=waiter.context,
+        owner=waiter.owner,
+        store=info.store,
+        resource=info.resource,
+        since=waiter.since,
+        waited=info.at - waiter.since,
+        dependency=Dependency(
+            all_of=frozenset(
+                ahead
+                if permits
+                else ahead.union(each.context for each in holders if _conflicts(waiter, each))
+            ),
+            some_of=tuple(each.context for each in holders) if permits else (),
+            enough=max(0, len(holders) - waiter.limit + 1) if permits else 0,
+        ),
+    )
+
+
+def _conflicts(one: Claimant, other: Claimant) -> bool:
+    """Return whether the two modes exclude each other."""
+    # A barrier waits for parties that have not arrived, so no known context blocks it.
+    if LockMode.PARTY in (one.mode, other.mode):
+        return False
+    return not (one.mode is LockMode.SHARED and other.mode is LockMode.SHARED)
+
+
+def _blocked_forever(waits: Sequence[BlockedRequest]) -> Mapping[str, BlockedRequest]:
+    """Map each thread or task that can never proceed to one of its blocked requests."""
+    by_context: dict[str, list[BlockedRequest]] = {}
+    for wait in waits:
+        by_context.setdefault(wait.context, []).append(wait)
+    blocked = cycle_detection.blocked_forever(
+        {
+            context: [wait.dependency for wait in context_waits]
+            for context, context_waits in by_context.items()
+        }
+    )
+    return {
+        context: next(wait for wait in by_context[context] if not wait.dependency.can_end(blocked))
+        for context in blocked
+    }

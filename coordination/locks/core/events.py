@@ -1,0 +1,48 @@
+"""The event that a lock store records for each state change."""
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from coordination.locks.core.types import Resource, ResourceKind
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LockEvent:
+    """One state change of one resource."""
+
+    what: str
+    """The event type: ``lock.granted``, ``lock.handed``, ``lock.waiting``, ``lock.renewed``,
+    ``lock.released``, ``lock.expired``, ``lock.gave_up``, ``lock.forced``, ``lock.revoke_asked`` or
+    ``lock.release_refused``. All kinds of resource use these. ``lock.tokens_raised`` applies to the
+    whole store and has the resource name ``*``.
+    """
+    resource: Resource
+    at_us: int
+    """The time of the change, by the store's clock."""
+    node: str
+    """The name of the service (`COORDINATION["NODE"]`) whose call caused the change."""
+    id: str
+    """The id of the affected request."""
+    token: int
+    """The request's fencing token, or 0 if it had none."""
+    data: Mapping[str, Any]
+
+
+def parse_packed(packed: str, *, stamp: int) -> LockEvent:
+    """Parse a lock event that `emit` in prelude.lua wrote to a Redis stream.
+
+    `stamp` comes from the stream entry's id. It is used as the fencing token if the event's token
+    field is empty, as it is for a grant.
+    """
+    what, kind, name, at, node, id_, token, data = packed.split("\n", 7)
+    return LockEvent(
+        what=what,
+        resource=Resource(ResourceKind(kind), name),
+        at_us=int(at),
+        node=node,
+        id=id_,
+        token=int(token) if token else stamp,
+        data=json.loads(data),
+    )

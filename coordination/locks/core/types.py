@@ -1,0 +1,237 @@
+"""Value types for locks: requests, store results and the state of a resource."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+from enum import StrEnum
+from types import MappingProxyType
+from typing import Any, NamedTuple, Protocol
+
+from coordination.exceptions import InvalidArgument
+
+BARRIER_PASS_TTL_MS = 10_000
+"""How long a caller that has passed a barrier stays listed as a holder, unless it releases
+sooner.
+"""
+RESULT_TTL_MS = 20_000
+"""How long a store remembers the result of a request without an op id. Retries end much sooner."""
+
+
+class ResourceKind(StrEnum):
+    """The kind of resource. Resources of different kinds are independent, even with the same
+    name.
+    """
+
+    LOCK = "lock"
+    SEMAPHORE = "semaphore"
+    ELECTION = "election"
+    BARRIER = "barrier"
+
+
+@dataclass(frozen=True, slots=True)
+class Resource:
+    """A lock, semaphore, election or barrier, identified by its kind and name."""
+
+    kind: ResourceKind
+    name: str
+
+    def __str__(self) -> str:
+        """Format the resource for error messages."""
+        return f"{self.kind} {self.name!r}"
+
+
+class LockMode(StrEnum):
+    """Decides which requests can hold a resource together. See `grant_rules`."""
+
+    EXCLUSIVE = "exclusive"
+    """A single holder."""
+    SHARED = "shared"
+    """Any number of holders in shared mode, such as readers."""
+    PERMIT = "permit"
+    """Up to `limit` holders: a semaphore."""
+    PARTY = "party"
+    """A barrier: once `limit` requests are waiting, all are granted, regardless of current
+    holders.
+    """
+
+
+class ClaimState(StrEnum):
+    """Whether a request is waiting for a resource, was just handed it, or holds it."""
+
+    WAITING = "waiting"
+    HANDED = "handed"
+    """The store has passed the released lock to this waiter, which has not yet confirmed it."""
+    HELD = "held"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LockRequest:
+    """One request for a lock. A retry with the same id gets the first result."""
+
+    resource: Resource
+    id: str
+    mode: LockMode
+    limit: int = 1
+    """The number of permits (PERMIT) or parties (PARTY)."""
+    ttl_ms: int
+    owner: str
+    context: str
+    metadata: str
+    """The caller's metadata, encoded as JSON."""
+    result_ttl_ms: int
+    """How long the store remembers the result of this request."""
+
+    @property
+    def name(self) -> str:
+        """The name of the resource."""
+        return self.resource.name
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Granted:
+    """The request holds the resource. Times are microseconds on the store's clock."""
+
+    token: int
+    since_us: int
+    until_us: int
+    now_us: int
+    revoked_at_us: int | None = None
+    """The time after which the lease cannot be renewed, if an operator has revoked the lock."""
+    index: int = 0
+    """For a barrier, the party's index from 0 within the group that passed together."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Blocked:
+    """The resource is busy. `position` counts from 1, and is None if the request was not queued."""
+
+    position: int | None
+    retry_after_ms: int
+    """The time until the current lease expires. The lock may then become free without any
+    notification, so the waiter must poll.
+    """
+    now_us: int = 0
+    """The store's current time in microseconds, or 0 if the store does not report it.
+
+    Only stores that put a timestamp in the notification that passes a lock to a waiter set this.
+    """
+
+
+@dataclass(frozen=True, slots=True)
+class RequestFinished:
+    """The store's reply to an acquire call whose request id has already been used up.
+
+    The earlier request with that id was cancelled, or its grant has ended.
+    """
+
+
+AcquireResult = Granted | Blocked | RequestFinished
+
+
+class ReleaseResult(StrEnum):
+    """The result of a release."""
+
+    RELEASED = "released"
+    LEFT = "left"
+    """The request was still waiting, and has left the queue."""
+    LOST = "lost"
+    """The request neither held the lock nor waited for it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Claimant:
+    """A holder or waiter of a resource."""
+
+    id: str
+    mode: LockMode
+    limit: int
+    state: ClaimState
+    owner: str
+    token: int | None
+    since: datetime
+    until: datetime
+    """When the lease expires. A waiter is dropped at this time unless it polls again."""
+    context: str
+    metadata: Mapping[str, Any] = field(default_factory=lambda: MappingProxyType({}))
+    revoked_at: datetime | None = None
+    node: str = ""
+    """The name of the service that sent the request, or empty if the store does not report it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LockInfo:
+    """A snapshot of a resource's holders and waiters at the time `at` on the store's clock."""
+
+    resource: Resource
+    store: str
+    at: datetime
+    holders: tuple[Claimant, ...]
+    waiters: tuple[Claimant, ...]
+    """The waiters in the order in which they will be granted the resource."""
+
+    @property
+    def name(self) -> str:
+        """The name of the resource."""
+        return self.resource.name
+
+    @property
+    def owner(self) -> str | None:
+        """The owner of the first holder, or None if the resource is free."""
+        return self.holders[0].owner if self.holders else None
+
+    @property
+    def token(self) -> int | None:
+        """The highest token among the holders, or None if the resource is free."""
+        return max((each.token or 0 for each in self.holders), default=None)
+
+    @property
+    def ttl_left(self) -> float:
+        """Seconds until the last lease expires, or 0 if the resource is free."""
+        last = max((each.until for each in self.holders), default=self.at)
+        return max(0.0, (last - self.at).total_seconds())
+
+
+class AcquiredLease(NamedTuple):
+    """A lease that the store has granted, before it is wrapped in a Grant."""
+
+    granted: Granted
+    sent_at: float
+    """A monotonic time that is no later than the start of the lease."""
+    confirmation: "PendingConfirmation | None" = None
+    """The pending call that confirms a lock that the store passed to this waiter.
+
+    None if no reply to such a call is outstanding.
+    """
+
+
+class LastPoll(NamedTuple):
+    """The store's most recent reply to a waiter, and the monotonic time just before that call."""
+
+    result: Blocked
+    sent_at: float
+
+
+class PendingConfirmation(Protocol):
+    """The call with which a waiter confirms a lock that was handed to it. The waiter starts its
+    work while this call is in flight.
+    """
+
+    def read(self, *, timeout_s: float) -> AcquiredLease | None:
+        """Wait for the store's reply to the confirmation, and return the lease at its full length.
+
+        Return None if the reply did not arrive within `timeout_s`. Call this only once.
+        """
+
+
+def check_party_count(request: LockRequest, *, expected: int | None, store: str) -> None:
+    """Raise InvalidArgument if a barrier's waiters passed a different number of parties.
+
+    The first waiter sets the number. `expected` is None if the barrier has no waiters.
+    """
+    if expected not in (None, request.limit):
+        raise InvalidArgument(
+            f"{request.resource}: the other callers are waiting for {expected} parties, not "
+            f"{request.limit}. All callers must pass the same number.",
+            name=request.name,
+            store=store,
+        )

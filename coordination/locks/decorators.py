@@ -1,0 +1,417 @@
+"""The `@locked` decorator: runs a function while holding a lock named after its arguments."""
+
+import asyncio
+import functools
+import inspect
+import random
+import string
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+from enum import StrEnum
+from typing import Any, Literal, Never, ParamSpec, Protocol, TypeVar, cast, overload
+
+from asgiref.sync import iscoroutinefunction
+from celery import Task, current_task
+from celery.exceptions import Reject, Retry
+from celery.local import Proxy
+
+from coordination.exceptions import InvalidArgument, InvalidName, LockTimeout
+from coordination.kernel.callables import layers, signature
+from coordination.kernel.names import Name, name_text
+from coordination.kernel.reprs import short_repr
+from coordination.kernel.suggestions import fold_choice
+from coordination.locks.api import Lock, lock
+from coordination.locks.client import deferred_results
+from coordination.locks.client.grant import Grant
+from coordination.locks.client.options import DEFAULT, Seconds, validate_options
+from coordination.locks.core.types import Resource, ResourceKind
+from coordination.transactions.participants.registry import registered
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+RETRY_DELAY_S = (1.0, 3.0)
+"""Range of the random delay before a task is retried. The jitter spreads out competing tasks."""
+# All functions that one of contextlib's decorators returns share a code object.
+_CONTEXT_MANAGERS: dict[object, deferred_results.Wrapper] = {
+    wrapper.__code__: wrapper for wrapper in (deferred_results.enter, deferred_results.aenter)
+}
+
+
+class OnBusy(StrEnum):
+    """What a decorated function does when its lock is busy."""
+
+    RAISE = "raise"
+    """Raise LockTimeout at once."""
+    SKIP = "skip"
+    """Return None at once."""
+    WAIT = "wait"
+    """Wait for up to `wait` seconds, then raise LockTimeout."""
+    RETRY = "retry"
+    """Have Celery retry the task shortly, with no limit on the number of retries."""
+
+
+class SkippingDecorator(Protocol):
+    """The decorator that `locked` returns when calls may be skipped, and so may return None."""
+
+    @overload
+    def __call__(
+        self, function: Callable[P, Coroutine[Any, Any, R]], /
+    ) -> Callable[P, Coroutine[Any, Any, R | None]]: ...
+    @overload
+    def __call__(self, function: Callable[P, R], /) -> Callable[P, R | None]: ...
+
+
+@overload
+def locked(
+    name: Name,
+    *,
+    on_busy: Literal["wait", "raise", "retry"] = ...,
+    pass_as: str | None = None,
+    ttl: Seconds | None = None,
+    wait: Seconds | None = DEFAULT,
+    shared: bool = False,
+    renew: bool = True,
+    max_hold: Seconds | None = DEFAULT,
+    using: str | None = None,
+    owner: Name | None = None,
+    metadata: Mapping[str, Any] | None = None,
+    **unknown: Never,
+) -> Callable[[Callable[P, R]], Callable[P, R]]: ...
+@overload
+def locked(
+    name: Name,
+    *,
+    on_busy: str,
+    pass_as: str | None = None,
+    ttl: Seconds | None = None,
+    wait: Seconds | None = DEFAULT,
+    shared: bool = False,
+    renew: bool = True,
+    max_hold: Seconds | None = DEFAULT,
+    using: str | None = None,
+    owner: Name | None = None,
+    metadata: Mapping[str, Any] | None = None,
+    **unknown: Never,
+) -> SkippingDecorator: ...
+def locked(  # noqa: PLR0913
+    name: Name,
+    *,
+    on_busy: str = OnBusy.WAIT,
+    pass_as: str | None = None,
+    ttl: Seconds | None = None,
+    wait: Seconds | None = DEFAULT,
+    shared: bool = False,
+    renew: bool = True,
+    max_hold: Seconds | None = DEFAULT,
+    using: str | None = None,
+    owner: Name | None = None,
+    metadata: Mapping[str, Any] | None = None,
+    **unknown: Never,
+) -> Callable[[Callable[P, Any]], Callable[P, Any]]:
+    """Decorate a function, sync or async, so that it runs only while it holds a lock.
+
+    If the function returns a coroutine, a generator, a `@contextmanager` or a streaming response,
+    the lock is held until that result is finished, closed or garbage-collected.
+
+    Args:
+        name: The lock name. `{fields}` are replaced with the arguments of each call, as in
+            `"order:{order_id}"` or `"doc:{self.pk}"`.
+        on_busy: What to do if the lock is busy: "wait" for up to `wait` seconds, "raise"
+            LockTimeout, "skip" the call and return None, or "retry" the Celery task later.
+        pass_as: The keyword argument through which the function receives its grant.
+
+    The other options are those of `lock()`. Decorating raises InvalidArgument for bad options. A
+    call raises InvalidName if its arguments make an invalid name, and the errors of `with lock(…)`.
+    """
+    template = name_text(name)
+    if template is None:  # a bare `@locked` passes the function here
+        raise InvalidArgument(
+            'locked takes the name of a lock, as in @locked("order:{order_id}"), not '
+            f"{short_repr(name)}."
+        )
+    choice = _parse_on_busy(on_busy)
+    options = {
+        "ttl": ttl,
+        "wait": wait,
+        "shared": shared,
+        "renew": renew,
+        "max_hold": max_hold,
+        "using": using,
+        "owner": owner,
+        "metadata": metadata,
+        **unknown,
+    }
+    validate_options(Resource(ResourceKind.LOCK, "checked"), options)
+
+    def decorate(function: Any) -> Any:
+        if isinstance(function, classmethod | staticmethod):
+            return type(function)(decorate(function.__func__))
+        return _LockedFunction(function, template, choice, pass_as, options).wrapper()
+
+    return decorate
+
+
+class _LockedFunction:
+    """A function and the lock that its calls acquire."""
+
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        name: str,
+        on_busy: OnBusy,
+        pass_as: str | None,
+        options: dict[str, Any],
+    ) -> None:
+        self._function_name = _check_lockable(function)
+        self._function, self._name, self._on_busy, self._pass_as = function, name, on_busy, pass_as
+        self._options = options if on_busy is OnBusy.WAIT else {**options, "wait": 0}
+        self._signature = signature(function)
+        self._name_arguments = _name_arguments(name, self._signature)
+        _check_pass_as(pass_as, self._signature)
+        self._expected_wrapper = _deferred_wrapper(function, decorators=True)
+        if on_busy is OnBusy.SKIP and self._expected_wrapper in (
+            deferred_results.enter,
+            deferred_results.aenter,
+        ):
+            raise InvalidArgument(
+                f"{self._function_name} is a context manager, and a `with` block cannot be "
+                'skipped. Use on_busy="raise" and catch LockTimeout.'
+            )
+
+    def wrapper(self) -> Callable[..., Any]:
+        """Return the function that replaces the decorated one."""
+        known_wrapper, wraps = (
+            _deferred_wrapper(self._function, decorators=False),
+            functools.wraps(self._function),
+        )
+
+        async def acall(*args: Any, **kwargs: Any) -> Any:
+            return await self._acall(args, kwargs)
+
+        def call(*args: Any, **kwargs: Any) -> Any:
+            return self._call(args, kwargs)
+
+        def enter(*args: Any, **kwargs: Any) -> Iterator[Any]:
+            with deferred_results.enter(self._scope(args, kwargs)) as value:
+                yield value
+
+        async def aenter(*args: Any, **kwargs: Any) -> AsyncIterator[Any]:
+            async with deferred_results.aenter(self._ascope(args, kwargs)) as value:
+                yield value
+
+        if known_wrapper is deferred_results.enter:
+            return wraps(contextmanager(enter))
+        if known_wrapper is deferred_results.aenter:
+            return wraps(asynccontextmanager(aenter))
+        return wraps(acall if known_wrapper is deferred_results.await_result else call)
+
+    def _call(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        # An event loop cannot wait for the lock here, so the async result acquires it when it runs.
+        if self._expected_wrapper is not None and asyncio._get_running_loop() is not None:
+            if self._expected_wrapper is deferred_results.await_result:
+                return self._acall(args, kwargs)
+            if self._expected_wrapper is not deferred_results.enter:
+                return self._expected_wrapper(self._ascope(args, kwargs))
+        held = self._lock(args, kwargs)
+        with ExitStack() as stack:
+            try:
+                grant = stack.enter_context(held)
+            except LockTimeout as busy:
+                _handle_busy(self._on_busy, busy)
+                return None
+            return _locked_result(self._run(args, kwargs, grant), held, stack)
+
+    async def _acall(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        held = self._lock(args, kwargs)
+        async with AsyncExitStack() as stack:
+            try:
+                grant = await stack.enter_async_context(held)
+            except LockTimeout as busy:
+                _handle_busy(self._on_busy, busy)
+                return None
+            result = self._run(args, kwargs, grant)
+            return _locked_result(
+                await result if inspect.isawaitable(result) else result, held, stack
+            )
+
+    @contextmanager
+    def _scope(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Iterator[Any]:
+        with ExitStack() as stack:
+            try:
+                grant = stack.enter_context(self._lock(args, kwargs))
+            except LockTimeout as busy:
+                _handle_busy(self._on_busy, busy)
+                raise
+            yield self._run(args, kwargs, grant)
+
+    @asynccontextmanager
+    async def _ascope(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> AsyncIterator[Any]:
+        async with AsyncExitStack() as stack:
+            grant = None
+            try:
+                grant = await stack.enter_async_context(self._lock(args, kwargs))
+            except LockTimeout as busy:
+                _handle_busy(self._on_busy, busy)
+            yield None if grant is None else self._run(args, kwargs, grant)
+
+    def _lock(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Lock:
+        bound = self._signature.bind_partial(*args, **kwargs)
+        bound.apply_defaults()
+        _require_arguments(self._name_arguments, bound, of=self._function_name)
+        try:
+            name = self._name.format(**bound.arguments)
+        except (RecursionError, ValueError) as error:
+            raise InvalidName(
+                f"The arguments of {self._function_name}() cannot be formatted into the lock name "
+                f"{short_repr(self._name)}: {error}. Name the lock after a short value, such as "
+                "an id."
+            ) from None
+        return lock(name, **self._options)
+
+    def _run(self, args: tuple[Any, ...], kwargs: dict[str, Any], grant: Grant) -> Any:
+        if self._pass_as is not None:
+            kwargs = {**kwargs, self._pass_as: grant}
+        return self._function(*args, **kwargs)
+
+
+def _locked_result(result: Any, held: Lock, stack: ExitStack | AsyncExitStack) -> Any:
+    """Return the result of a locked call.
+
+    A lazy result, such as a generator, is wrapped so that it releases the lock when it finishes.
+    `stack` then no longer releases the lock.
+    """
+    if (wrapper := deferred_results.wrapper_for(result)) is None:
+        return result
+    stack.pop_all()
+    return deferred_results.hand_over(held, result, wrapper)
+
+
+def _deferred_wrapper(
+    function: Callable[..., Any], *, decorators: bool
+) -> deferred_results.Wrapper | None:
+    """Predict from the function's definition whether it returns a coroutine, an async generator or
+    a context manager. Return the wrapper that holds the lock for that result, or None.
+    """
+    for layer in layers(function, decorators=decorators):
+        if iscoroutinefunction(layer):
+            return deferred_results.await_result
+        if inspect.isasyncgenfunction(layer):
+            return deferred_results.aiterate
+        if inspect.isfunction(layer) and layer.__code__ in _CONTEXT_MANAGERS:
+            return _CONTEXT_MANAGERS[layer.__code__]
+    return None
+
+
+def _check_lockable(function: Callable[..., Any]) -> str:
+    """Check that `@locked` can protect the function, and return the function's name.
+
+    Raises InvalidArgument if the function could run without the lock: it is a generator function,
+    or `@locked` is placed above a Celery task decorator or `@participant`. The same is raised for
+    an object that is not callable.
+    """
+    if not callable(function):
+        raise InvalidArgument(
+            f"locked decorates a function, not a {type(function).__name__}. Put @locked beneath "
+            "the other decorator, next to the function."
+        )
+    bodies = {id(each.body) for each in registered().values()}
+    for layer in layers(function, decorators=True):
+        if type(layer) is functools.partial:
+            break  # a new function for direct calls, not a stack of decorators
+        if isinstance(layer, Proxy | Task):
+            raise InvalidArgument(
+                "@locked is above the Celery task decorator, so workers would run the task "
+                "without the lock. Put @locked beneath it, next to the function."
+            )
+        if id(layer) in bodies:
+            raise InvalidArgument(
+                "@locked is above @participant, so transactions would run the function without "
+                "the lock. Put @locked beneath it, next to the function."
+            )
+    function_name: str = getattr(function, "__name__", type(function).__name__)
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise InvalidArgument(
+            f"{function_name} is a generator function, so its body would run after the lock is "
+            "released. Use `with lock(…)` inside it instead of @locked."
+        )
+    return function_name
+
+
+def _handle_busy(choice: OnBusy, busy: LockTimeout) -> None:
+    """Handle a busy lock: return if the call should be skipped, otherwise raise."""
+    if choice is OnBusy.SKIP:
+        return
+    task: Any = current_task
+    if choice is OnBusy.RETRY and task and not task.request.called_directly:
+        raise _retry_later(task, busy)
+    raise busy
+
+
+def _retry_later(task: Any, busy: LockTimeout) -> Exception:
+    """Resend the task with a short delay and return the exception that the caller must raise.
+
+    `task.retry()` is not used because it counts as a failure, and the task would be dropped after
+    `max_retries`.
+    """
+    request = task.request
+    pause_s: Any = random.uniform(*RETRY_DELAY_S)  # noqa: S311
+    if request.is_eager:
+        return cast("Exception", task.retry(exc=busy, countdown=pause_s, throw=False))
+    retry_signature = task.signature_from_request(
+        request, countdown=pause_s, retries=request.retries
+    )
+    try:
+        retry_signature.apply_async()
+    except Exception as error:  # noqa: BLE001  whatever the broker's client raises
+        return Reject(error, requeue=True)
+    return Retry(exc=busy, when=pause_s, sig=retry_signature)
+
+
+def _parse_on_busy(choice: str) -> OnBusy:
+    for each in OnBusy:
+        if fold_choice(choice) == each:
+            return each
+    known = ", ".join(repr(each.value) for each in OnBusy)
+    raise InvalidArgument(f"on_busy must be one of {known}, not {short_repr(choice, 40)}.")
+
+
+def _name_arguments(name: str, function_signature: inspect.Signature) -> list[str]:
+    """Return the arguments that the lock name refers to. Raises InvalidArgument for an
+    unknown one.
+    """
+    arguments: list[str] = []
+    for _, field, _, _ in string.Formatter().parse(name):
+        if field is None:
+            continue
+        argument = field.partition(".")[0].partition("[")[0]
+        if argument not in function_signature.parameters:
+            raise InvalidArgument(
+                f"The lock name {name!r} uses {{{field}}}, but the function has no argument "
+                f"{argument!r}."
+            )
+        arguments.append(argument)
+    return arguments
+
+
+def _check_pass_as(pass_as: str | None, function_signature: inspect.Signature) -> None:
+    accepts_any_keyword = any(
+        each.kind is each.VAR_KEYWORD for each in function_signature.parameters.values()
+    )
+    if (
+        pass_as is not None
+        and pass_as not in function_signature.parameters
+        and not accepts_any_keyword
+    ):
+        raise InvalidArgument(
+            f"pass_as={pass_as!r} is not an argument of the function. Add that argument to "
+            "receive the grant."
+        )
+
+
+def _require_arguments(arguments: list[str], bound: inspect.BoundArguments, *, of: str) -> None:
+    for argument in arguments:
+        if argument not in bound.arguments:
+            raise TypeError(
+                f"{of}() needs the argument {argument!r}, because the lock name uses it."
+            )

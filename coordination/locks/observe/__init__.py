@@ -1,0 +1,1 @@
+"""Turns lock events into read models, audits mutual exclusion and prunes old history."""

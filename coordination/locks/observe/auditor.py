@@ -1,0 +1,59 @@
+"""Audits mutual exclusion: checks each new lock event once and saves the verdict."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import asdict
+
+from coordination.connections.django_db.database import Statement
+from coordination.kernel.events import StoreEvent
+from coordination.kernel.violations import Finding
+from coordination.locks.observe.checker import LockAuditCounts, LockAuditState, check_event
+from coordination.locks.observe.projection import OBJECT
+from coordination.observing.audit.auditor import AuditPass, AuditSpec, HistoryAuditor, PassResult
+from coordination.observing.audit.checker_state import CheckerStateTable
+
+VERDICT = "mutual_exclusion"
+AUDIT = "lock-audit"
+STALE_WRITES_MAX = 100_000
+"""The auditor counts at most this many rejected stale writes, which keeps the query cheap."""
+COUNT_STALE_WRITES = f"""
+SELECT count(*) FROM
+    (SELECT FROM concord_lock_refusal WHERE what <> 'release' LIMIT {STALE_WRITES_MAX}) refused
+"""  # noqa: S608
+
+
+class LockAuditor(HistoryAuditor[LockAuditState]):
+    """Audits the lock events in one database."""
+
+    spec = AuditSpec(
+        object_type=OBJECT,
+        verdict=VERDICT,
+        cursor=AUDIT,
+        records_table="concord_lock_record",
+        failpoint="lock-audit.commit.before",
+        checked_count="grants",
+        activity="grant",
+    )
+    state_table = CheckerStateTable("concord_lock_watch", LockAuditState)
+    extra_statements = (Statement(COUNT_STALE_WRITES),)
+
+    def check(
+        self, audit_pass: AuditPass, events: Sequence[StoreEvent], states: dict[str, LockAuditState]
+    ) -> PassResult[LockAuditState]:
+        """Check the lock events in order for violations of mutual exclusion.
+
+        The result's evidence also has the number of writes that were rejected for a stale fencing
+        token.
+        """
+        counts, findings = LockAuditCounts(), list[Finding]()
+        for event in events:
+            findings += check_event(states[event.name], event, counts)
+        # This covers the writes that could be recorded and are still within retention.
+        (stale_writes,) = audit_pass.extra_results
+        return PassResult(
+            states=states,
+            counts=asdict(counts),
+            findings=findings,
+            evidence={"stale_writes_refused": stale_writes.rows[0][0]},
+        )

@@ -1,0 +1,349 @@
+"""Checks the event history of a resource for violations of mutual exclusion. It does no I/O.
+
+The checker reads the store's events in the store's order and keeps its own state, so it can find
+bugs in both the stores and the read models. A request counts as holding the lock (`effective`) from
+`lock.granted` until it is released, expired or forced, or until its lease ends. After a gap in the
+events, no violation is reported until the holders are known again. The exception is token order,
+which is always checked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from enum import StrEnum
+from typing import Any
+
+from coordination.kernel.events import StoreEvent
+from coordination.kernel.timestamps import from_us, to_us
+from coordination.kernel.violations import Finding
+from coordination.locks.core.types import LockMode
+
+ENDINGS = {"lock.released": "released", "lock.expired": "expired", "lock.forced": "forced"}
+
+
+class LockViolationKind(StrEnum):
+    """The rule that a finding violates."""
+
+    OVERLAP = "overlap"
+    """Two holders with conflicting modes held the resource at the same time."""
+    TOKEN_REPEATED = "token_repeated"  # noqa: S105
+    """The same token was issued twice."""
+    TOKEN_FELL = "token_fell"  # noqa: S105
+    """A later grant got a lower token, so the protected resource would reject the current
+    holder.
+    """
+    AFTER_LOSS = "after_loss"
+    """The store accepted a renewal or release from a holder whose grant had already ended."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AuditedHold:
+    """A lock holder, as the mutual exclusion checker tracks it.
+
+    `effective` is False if the store has passed the lock to a waiter that has not confirmed it yet.
+    Times use the store's clock. The field names are stored as JSON keys.
+    """
+
+    id: str
+    token: int
+    mode: str
+    limit: int
+    owner: str
+    since_us: int
+    until_us: int
+    effective: bool
+
+
+_COLUMNS = ("id", "token", "mode", "limit", "owner", "since_us", "until_us", "effective")
+
+
+@dataclass(slots=True, kw_only=True)
+class LockAuditCounts:
+    """Totals of the checked events. The field names are stored in the verdict's evidence."""
+
+    grants: int = 0
+    released: int = 0
+    expired: int = 0
+    forced: int = 0
+    releases_refused: int = 0
+    gaps: int = 0
+    unreadable: int = 0
+    last_grant_us: int = 0
+
+
+@dataclass(slots=True)
+class LockAuditState:
+    """The checker's knowledge of one resource. The field names are stored as JSON keys."""
+
+    key: str
+    version: int = 0
+    era: int = 0
+    token: int = 0
+    """The most recently issued token."""
+    floor: int = 0
+    """The value that the next fencing token must exceed.
+
+    This is normally the latest token. After events were lost, it stays at the latest token from
+    before the loss: a lost event may have passed the lock to a waiter, which can confirm it late
+    with an older token.
+    """
+    known: bool = True
+    """Whether `holds` is known to list every holder of the lock. False after events were lost."""
+    found: int = 0
+    """The number of violations found so far."""
+    holds: dict[str, AuditedHold] = field(default_factory=dict)
+
+    def drop(self, *, effective: bool) -> None:
+        """Remove the confirmed lock holders from `holds`.
+
+        With `effective=False`, instead remove the waiters that were passed the lock and have not
+        confirmed it.
+        """
+        values = {id_: each for id_, each in self.holds.items() if each.effective is not effective}
+        self.holds = values
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the state as JSON values, without the key and the version."""
+        return {
+            "era": self.era,
+            "token": self.token,
+            "floor": self.floor,
+            "known": self.known,
+            "found": self.found,
+            "holds": [
+                {column: getattr(hold, column) for column in _COLUMNS}
+                for hold in self.holds.values()
+            ],
+        }
+
+    @classmethod
+    def from_json(cls, key: str, version: int, data: Mapping[str, Any]) -> LockAuditState:
+        """Rebuild the state from the output of `as_json()`."""
+        holds = {each["id"]: AuditedHold(**each) for each in data["holds"]}
+        values = {name: data[name] for name in ("era", "token", "floor", "known", "found")}
+        return cls(key, version, holds=holds, **values)
+
+
+def check_event(state: LockAuditState, event: StoreEvent, counts: LockAuditCounts) -> list[Finding]:
+    """Apply the resource's next event to the state and the counts, and return any violations.
+
+    An event that was already checked is ignored. The first event of a history may have any version.
+    """
+    if event.version <= state.version:
+        return []
+    era = event.data.get("era", 0)
+    is_first = state.version == 0
+    if not is_first and (event.version > state.version + 1 or era != state.era):
+        counts.gaps += 1
+        state.known = False
+        state.drop(effective=True)
+    if is_first and (era or event.version > 1):
+        state.known = False  # Earlier events were pruned, or the shard lost them.
+    state.version, state.era = event.version, era
+    try:
+        violations = list(_RULES.get(event.kind, _ignore)(state, event, counts))
+    except (KeyError, TypeError, ValueError, OverflowError):
+        counts.unreadable += 1
+        state.known = False
+        return []
+    findings = []
+    for kind, summary, evidence in violations:
+        state.found += 1
+        findings.append(
+            Finding(
+                key=state.key,
+                ordinal=state.found,
+                kind=kind,
+                sentence=summary,
+                evidence={"version": event.version, "at": event.at.isoformat(), **evidence},
+            )
+        )
+    return findings
+
+
+_Violation = tuple[LockViolationKind, str, dict[str, Any]]
+
+
+def _ignore(
+    _state: LockAuditState, _event: StoreEvent, _counts: LockAuditCounts
+) -> Iterator[_Violation]:
+    return iter(())
+
+
+def _hold(event: StoreEvent, *, effective: bool) -> AuditedHold:
+    data = event.data
+    return AuditedHold(
+        id=data["id"],
+        token=int(data["token"]),
+        mode=data["mode"],
+        limit=int(data.get("limit", 1)),
+        owner=data.get("who", data)["owner"],
+        since_us=to_us(event.at),
+        until_us=int(data["until"]),
+        effective=effective,
+    )
+
+
+def _handed(
+    state: LockAuditState, event: StoreEvent, _counts: LockAuditCounts
+) -> Iterator[_Violation]:
+    claim = _hold(event, effective=False)
+    if claim.token:  # Some stores issue the token only when the handover is confirmed.
+        yield from _check_token(state, claim)
+    state.holds[claim.id] = claim
+
+
+def _granted(
+    state: LockAuditState, event: StoreEvent, counts: LockAuditCounts
+) -> Iterator[_Violation]:
+    hold = _hold(event, effective=True)
+    claim = state.holds.pop(hold.id, None)
+    if claim is None or claim.effective or claim.token != hold.token:
+        yield from _check_token(state, hold)
+    for other in list(state.holds.values()):
+        if other.until_us <= hold.since_us:
+            continue  # The lease had expired, even if the store recorded no event for that.
+        if other.effective and not _may_overlap(hold, other, state):
+            summary = (
+                f"{hold.owner} acquired the lock (token {hold.token}) at {_time(hold.since_us)} "
+                f"while {other.owner} held it (token {other.token})"
+            )
+            yield LockViolationKind.OVERLAP, summary, {"holds": [_interval(other), _interval(hold)]}
+            break
+    if hold.mode == LockMode.EXCLUSIVE and not state.known:
+        # An exclusive holder is the only holder, so the state is known again.
+        state.known, state.floor = True, state.token
+        state.drop(effective=False)
+    state.holds[hold.id] = hold
+    counts.grants += 1
+    counts.last_grant_us = max(counts.last_grant_us, hold.since_us)
+
+
+def _check_token(state: LockAuditState, hold: AuditedHold) -> Iterator[_Violation]:
+    before = state.floor
+    state.token = max(state.token, hold.token)
+    if state.known:
+        state.floor = state.token
+    evidence = {"holds": [_interval(hold)], "token": hold.token, "last": before}
+    if hold.token == before:
+        summary = f"token {hold.token} was issued a second time, to {hold.owner}"
+        yield LockViolationKind.TOKEN_REPEATED, summary, evidence
+    elif hold.token < before:
+        summary = (
+            f"{hold.owner} got token {hold.token} after the higher token {before} had been issued"
+        )
+        yield LockViolationKind.TOKEN_FELL, summary, evidence
+
+
+def _may_overlap(hold: AuditedHold, other: AuditedHold, state: LockAuditState) -> bool:
+    """Return whether the new holder `hold` may share the resource with the holder `other`."""
+    modes = {hold.mode, other.mode}
+    if LockMode.PARTY in modes:
+        return True  # A barrier does not exclude anyone.
+    if modes == {LockMode.SHARED}:
+        return True
+    if modes == {LockMode.PERMIT}:
+        active = [
+            each
+            for each in state.holds.values()
+            if each.effective and each.until_us > hold.since_us
+        ]
+        return len(active) < hold.limit
+    return False
+
+
+def _renewed(
+    state: LockAuditState, event: StoreEvent, _counts: LockAuditCounts
+) -> Iterator[_Violation]:
+    hold = state.holds.get(event.data["id"])
+    yield from _check_still_holder(state, event, hold, "renewed")
+    if hold is not None:
+        state.holds[hold.id] = replace(hold, until_us=int(event.data["until"]))
+
+
+def _grant_ended(
+    state: LockAuditState, event: StoreEvent, counts: LockAuditCounts
+) -> Iterator[_Violation]:
+    how = ENDINGS[event.kind]
+    hold = state.holds.pop(event.data["id"], None)
+    if how == "released":
+        yield from _check_still_holder(state, event, hold, "released")
+    if hold is not None and hold.effective:
+        setattr(counts, how, getattr(counts, how) + 1)
+
+
+def _check_still_holder(
+    state: LockAuditState, event: StoreEvent, hold: AuditedHold | None, action: str
+) -> Iterator[_Violation]:
+    """Report a violation if the request that renewed or released was not a current holder."""
+    if hold is not None and hold.until_us > to_us(event.at):
+        return
+    if not state.known and (hold is None or not hold.effective):
+        return  # The request may have acquired the lock during the gap.
+    who = f"a former holder (token {event.data.get('token', 0)})" if hold is None else hold.owner
+    why = "its grant had ended" if hold is None else f"its lease expired at {_time(hold.until_us)}"
+    yield (
+        LockViolationKind.AFTER_LOSS,
+        f"{action} at {_time(to_us(event.at))} by {who} although {why}",
+        {"holds": [] if hold is None else [_interval(hold)], "id": event.data.get("id")},
+    )
+
+
+def _release_rejected(
+    _state: LockAuditState, _event: StoreEvent, counts: LockAuditCounts
+) -> Iterator[_Violation]:
+    counts.releases_refused += 1
+    return iter(())
+
+
+def _resynced(
+    state: LockAuditState, event: StoreEvent, _counts: LockAuditCounts
+) -> Iterator[_Violation]:
+    holds = [_hold_from_snapshot(each) for each in event.data["holders"]]
+    state.holds = {each.id: each for each in holds}
+    tokens = [each.token for each in holds]
+    state.token = max([state.token, int(event.data.get("token") or 0), *tokens])
+    state.known, state.floor = True, state.token
+    return iter(())
+
+
+def _hold_from_snapshot(data: Mapping[str, Any]) -> AuditedHold:
+    return AuditedHold(
+        id=data["id"],
+        token=data["token"],
+        mode=data["mode"],
+        limit=data["limit"],
+        owner=data["owner"],
+        since_us=to_us(datetime.fromisoformat(data["since"])),
+        until_us=to_us(datetime.fromisoformat(data["until"])),
+        effective=data["state"] == "held",
+    )
+
+
+def _interval(hold: AuditedHold) -> dict[str, Any]:
+    return {
+        "owner": hold.owner,
+        "token": hold.token,
+        "mode": hold.mode,
+        "limit": hold.limit,
+        "since": from_us(hold.since_us).isoformat(),
+        "until": from_us(hold.until_us).isoformat(),
+    }
+
+
+def _time(us: int) -> str:
+    return from_us(us).strftime("%H:%M:%S.%f")
+
+
+_RULES: dict[str, Callable[[LockAuditState, StoreEvent, LockAuditCounts], Iterator[_Violation]]] = {
+    "lock.handed": _handed,
+    "lock.granted": _granted,
+    "lock.renewed": _renewed,
+    "lock.released": _grant_ended,
+    "lock.expired": _grant_ended,
+    "lock.forced": _grant_ended,
+    "lock.release_refused": _release_rejected,
+    "lock.resynced": _resynced,
+}

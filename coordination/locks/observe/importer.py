@@ -1,0 +1,169 @@
+"""Imports lock events from the stores' own streams into `concord_event`.
+
+If a stream has lost events, each resource of that shard is resynced from a snapshot of the store
+(`lock.resynced`). The snapshot is placed in the history at the position where it was taken.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any
+
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
+from coordination.kernel.timestamps import from_us
+from coordination.locks.core.events import LockEvent
+from coordination.locks.core.types import Claimant, Resource, ResourceKind
+from coordination.locks.observe.projection import OBJECT, RESYNCED, key_of
+from coordination.locks.observe.record_state import RecordedHolder, RecordedWaiter
+from coordination.locks.stores.event_source import LockEventSource, LockSnapshot
+from coordination.observing.event_import.importer import EventImporter
+from coordination.observing.event_import.repository import ImportRow, versioned_insert_sql
+from coordination.observing.event_import.resync import SnapshotResync
+from coordination.observing.event_import.streams import ImportedEvent, ShardBatch
+
+RECORDS_IN_USE = """
+SELECT kind, name FROM concord_lock_record
+WHERE store = %s AND (holding > 0 OR waiting > 0 OR gap)
+"""
+
+
+class LockResync(SnapshotResync[Resource, LockSnapshot]):
+    """Repairs the observer's lock records after a store has lost events.
+
+    It reads snapshots of the current holders and waiters from that store.
+    """
+
+    def __init__(self, using: str, source: LockEventSource) -> None:
+        super().__init__(source.alias)
+        self._using, self._source = using, source
+
+    def shard_of(self, name: Resource) -> int:
+        """Return the shard that holds the resource's events."""
+        return self._source.shard_of(name)
+
+    def recorded_names(self) -> list[Resource]:
+        """Return the locks whose `LockRecord` shows holders, waiters or missing events."""
+        rows = database.run(self._using, Statement(RECORDS_IN_USE, (self.alias,)))[0].rows
+        return [Resource(ResourceKind(kind), name) for kind, name in rows]
+
+    def live_names(self) -> Iterable[Resource]:
+        """Return the resources that have holders or waiters in the store."""
+        return self._source.live()
+
+    def take_snapshots(self, names: Sequence[Resource]) -> dict[Resource, LockSnapshot]:
+        """Read the current state of the resources, omitting those that cannot be read."""
+        return {each.info.resource: each for each in self._source.snapshots(names)}
+
+    def snapshot_rows(
+        self, batch: ShardBatch[Any], snapshots: Mapping[Resource, LockSnapshot]
+    ) -> tuple[Sequence[ImportRow], Collection[Resource]]:
+        """Convert snapshots of locks to `lock.resynced` events, which replace lost events.
+
+        Only the snapshots whose stream position lies within `batch` are converted. Return the event
+        rows and the resources that they cover.
+        """
+        in_batch = {
+            resource: snapshot
+            for resource, snapshot in snapshots.items()
+            if batch.start.position <= snapshot.position <= batch.end.position
+        }
+        rows = [_snapshot_row(self.alias, each, batch.end.generation) for each in in_batch.values()]
+        return rows, in_batch.keys()
+
+
+class LockImporter(EventImporter[LockEvent]):
+    """Imports the events of `sources` into the database alias `using`."""
+
+    object_type = OBJECT
+    insert_sql = versioned_insert_sql(OBJECT, "concord_lock_record")
+    before_commit_failpoint = "import.commit.before"
+    after_commit_failpoint = "import.commit.after"
+
+    def __init__(self, using: str, sources: Sequence[LockEventSource]) -> None:
+        self._resyncs = {source.alias: LockResync(using, source) for source in sources}
+        super().__init__(using, sources, self._resyncs)
+
+    def event_rows(self, batch: ShardBatch[LockEvent]) -> list[ImportRow]:
+        """Convert a batch of lock events from one stream shard to rows for the `concord_event`
+        table.
+        """
+        return [_event_row(batch.alias, each) for each in batch.events]
+
+    def resync(self, alias: str, resources: Iterable[Resource]) -> None:
+        """Schedule a fresh read of these locks from the store `alias`, to repair their `LockRecord`
+        rows.
+
+        Does nothing if this importer does not read that store's events.
+        """
+        if alias in self._resyncs:
+            self._resyncs[alias].request(resources)
+
+
+def _event_row(alias: str, imported: ImportedEvent[LockEvent]) -> ImportRow:
+    event = imported.event
+    details = event.data.get("said", event.data)
+    actor = details.get("actor") if isinstance(details, dict) else None
+    return ImportRow(
+        kind=event.what,
+        name=key_of(alias, event.resource.kind, event.resource.name),
+        at=from_us(event.at_us),
+        node=event.node,
+        actor=actor if isinstance(actor, str) else "",
+        position=imported.position,
+        data={
+            **event.data,
+            "id": event.id,
+            "token": event.token,
+            "position": imported.position,
+            **({"era": imported.generation} if imported.generation else {}),
+        },
+    )
+
+
+def _snapshot_row(alias: str, snapshot: LockSnapshot, generation: int) -> ImportRow:
+    info = snapshot.info
+    return ImportRow(
+        kind=RESYNCED,
+        name=key_of(alias, info.resource.kind, info.resource.name),
+        at=info.at,
+        node="",
+        actor="",
+        position=snapshot.position,
+        data={
+            "holders": [_holder(each).as_json() for each in info.holders],
+            "waiters": [_waiter(each).as_json() for each in info.waiters],
+            "position": snapshot.position,
+            **({"era": generation} if generation else {}),
+        },
+    )
+
+
+def _holder(claimant: Claimant) -> RecordedHolder:
+    return RecordedHolder(
+        id=claimant.id,
+        mode=claimant.mode.value,
+        limit=claimant.limit,
+        state=claimant.state.value,
+        owner=claimant.owner,
+        context=claimant.context,
+        node=claimant.node,
+        metadata=dict(claimant.metadata),
+        token=claimant.token or 0,
+        since=claimant.since,
+        until=claimant.until,
+        revoked_at=claimant.revoked_at,
+    )
+
+
+def _waiter(claimant: Claimant) -> RecordedWaiter:
+    return RecordedWaiter(
+        id=claimant.id,
+        mode=claimant.mode.value,
+        limit=claimant.limit,
+        owner=claimant.owner,
+        context=claimant.context,
+        node=claimant.node,
+        metadata=dict(claimant.metadata),
+        since=claimant.since,
+    )

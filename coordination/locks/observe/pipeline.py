@@ -1,0 +1,30 @@
+"""What `manage.py concord observe` runs for locks.
+
+The projection updates the lock records from events. Three loops import, audit and prune those
+events.
+"""
+
+from __future__ import annotations
+
+from coordination.locks.observe.auditor import LockAuditor
+from coordination.locks.observe.importer import LockImporter
+from coordination.locks.observe.pruner import LockPruner
+from coordination.locks.observe.reconciler import LockReconciler
+from coordination.locks.observe.writer import LockProjection
+from coordination.locks.stores.backends import event_sources
+from coordination.observing.pipeline import LoopRole, ObserverLoop, ObserverPipeline
+
+
+def _make_loops(using: str) -> list[ObserverLoop]:
+    sources = event_sources()
+    importer = LockImporter(using, sources)
+    auditor = LockAuditor(using, stores=[source.alias for source in sources])
+    reconciler = LockReconciler(using, importer)
+    return [
+        ObserverLoop("lock importer", LoopRole.IMPORTER, importer.step, reconciler.reconcile),
+        ObserverLoop("lock auditor", LoopRole.AUDITOR, auditor.step),
+        ObserverLoop("lock pruner", LoopRole.PRUNER, LockPruner(using).step),
+    ]
+
+
+PIPELINE = ObserverPipeline(make_projection=LockProjection, make_loops=_make_loops)

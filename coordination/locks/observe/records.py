@@ -1,0 +1,198 @@
+"""Read models for locks: one row per resource for the pages, and one row per grant for history.
+
+The observer writes them from events, so they can be dropped and rebuilt. No locking decision is
+based on them. Semaphores, elections and barriers use the same tables.
+"""
+
+from __future__ import annotations
+
+from django.db import models
+from django.db.models import Q
+from django.utils.translation import gettext_lazy as _
+
+from coordination.locks.core.types import ResourceKind
+
+
+class LockRecord(models.Model):
+    """The state of a resource according to its events.
+
+    Times use the store's clock. A lease ends at `until` even if no event says so.
+    """
+
+    key = models.TextField(primary_key=True)
+    """The store alias, resource kind and resource name, in the form `store kind name`. The
+    resource's events have the same text in their `name` column.
+    """
+    store = models.TextField()
+    kind = models.TextField(choices=[(kind.value, kind.value) for kind in ResourceKind])
+    name = models.TextField()
+    feed_seq = models.BigIntegerField()
+    version = models.IntegerField()
+    # Keys of each holder: id, mode, limit, state (held or handed), owner, context, node, metadata,
+    # token, since, until, renewed_at, renewals, waited_ms, revoked_at, revoke_reason.
+    holders = models.JSONField()
+    # In queue order. Keys of each waiter: id, mode, limit, owner, context, node, metadata, since.
+    waiters = models.JSONField()
+    holding = models.IntegerField()
+    waiting = models.IntegerField()
+    owner = models.TextField()
+    """The owner of the first holder, or empty if the resource is free."""
+    token = models.BigIntegerField()
+    """The most recently issued fencing token."""
+    until = models.DateTimeField(null=True)
+    """When the last lease expires, or null if the resource is free."""
+    waiting_since = models.DateTimeField(null=True)
+    """When the first waiter joined the queue."""
+    # Distinguishes a lock that was released from one whose lease expired.
+    last_end = models.TextField()
+    """How the last grant ended: released, expired, forced, or unseen (the event was lost). Empty if
+    no grant has ended yet.
+    """
+    changed_at = models.DateTimeField()
+    """When a holder or waiter was last added, removed or asked to release. Renewals do not
+    count.
+    """
+    hold_ms_p95 = models.IntegerField(null=True)
+    """The 95th percentile of recent hold times."""
+    disputed = models.TextField()
+    """The description of an unacknowledged violation that the auditor found, or empty."""
+    gap = models.BooleanField()
+    """Whether this row may be inaccurate, because the store lost events after the resource's state
+    was last fully known.
+    """
+    era = models.IntegerField(default=0)
+    """The generation of the store's event stream at the last event: a counter that increases
+    whenever the store loses events.
+    """
+    # Recent hold times in milliseconds.
+    held_ms = models.JSONField(default=list)
+    # Recently ended grants (id, token, owner), used to identify the sender of a rejected release.
+    former = models.JSONField(default=list)
+
+    class Meta:
+        db_table = "concord_lock_record"
+        verbose_name = _("lock record")
+        verbose_name_plural = _("lock records")
+        indexes = (
+            models.Index(fields=("kind", "name"), name="concord_lockrec_name"),
+            models.Index(
+                fields=("-waiting", "key"), condition=Q(waiting__gt=0), name="concord_lockrec_queue"
+            ),
+            models.Index(
+                fields=("until",), condition=Q(until__isnull=False), name="concord_lockrec_until"
+            ),
+            models.Index(fields=("owner",), name="concord_lockrec_owner"),
+            models.Index(fields=("-changed_at", "key"), name="concord_lockrec_changed"),
+            models.Index(fields=("key",), condition=Q(gap=True), name="concord_lockrec_gap"),
+            models.Index(
+                fields=("key",), condition=~Q(disputed=""), name="concord_lockrec_dispute"
+            ),
+        )
+
+    def __str__(self) -> str:
+        return self.key
+
+
+class LockGrant(models.Model):
+    """The history of one grant, from acquisition to its end."""
+
+    key = models.TextField()
+    """The key of the resource's LockRecord."""
+    request = models.TextField()
+    token = models.BigIntegerField()
+    mode = models.TextField()
+    owner = models.TextField()
+    context = models.TextField()
+    asked_at = models.DateTimeField(null=True)
+    granted_at = models.DateTimeField()
+    until = models.DateTimeField()
+    """When the lease expires or expired."""
+    renewals = models.IntegerField(default=0)
+    ended_at = models.DateTimeField(null=True)
+    ended = models.TextField(default="")
+    """How the grant ended: released, expired, forced, or unseen (the event was lost). Empty while
+    the lock is held.
+    """
+    actor = models.TextField(default="")
+    reason = models.TextField(default="")
+
+    class Meta:
+        db_table = "concord_lock_grant"
+        verbose_name = _("lock grant")
+        verbose_name_plural = _("lock grants")
+        constraints = (
+            models.UniqueConstraint(fields=("key", "token"), name="concord_lockgrant_token"),
+        )
+        indexes = (
+            models.Index(fields=("key", "-granted_at"), name="concord_lockgrant_key"),
+            models.Index(fields=("granted_at",), name="concord_lockgrant_at"),
+        )
+
+    def __str__(self) -> str:
+        return f"{self.key} {self.token}"
+
+
+class LockRefusal(models.Model):
+    """A release or write that was rejected because the caller no longer held the lock.
+
+    A write is rejected for its stale fencing token. Lock stores emit no event for that, so the
+    process that attempted the write inserts the row itself (see `stale_writes`). Rebuilding the
+    read models from events therefore leaves those rows in place.
+    """
+
+    key = models.TextField()
+    """The key of the resource, or empty if the write's token could not be matched to a lock."""
+    at = models.DateTimeField()
+    what = models.TextField()
+    """``release``, or the object that rejected a write, such as ``shop.Order 88197``."""
+    token = models.BigIntegerField()
+    newer = models.BigIntegerField(null=True)
+    """The newer token that had already been used."""
+    owner = models.TextField(default="")
+
+    class Meta:
+        db_table = "concord_lock_refusal"
+        indexes = (
+            models.Index(fields=("key", "-at"), name="concord_lockrefusal_key"),
+            models.Index(fields=("at",), name="concord_lockrefusal_at"),
+        )
+
+    def __str__(self) -> str:
+        return f"{self.key} {self.token}"
+
+
+class LockDeadlock(models.Model):
+    """A detected deadlock and how it was resolved."""
+
+    at = models.DateTimeField()
+    cycle = models.JSONField()
+    """One dict per waiting request, with the keys context (its thread or task), owner, waits_for (a
+    LockRecord key), held_by (the blocking thread or task) and since.
+    """
+    victim = models.TextField()
+    rule = models.TextField()
+
+    class Meta:
+        db_table = "concord_lock_deadlock"
+        indexes = (models.Index(fields=("-at",), name="concord_lockdeadlock_at"),)
+
+    def __str__(self) -> str:
+        return f"{self.victim} at {self.at}"
+
+
+class LockWatch(models.Model):
+    """The mutual exclusion checker's state for one resource, kept independently of LockRecord.
+
+    Rebuilding the records does not touch this table, so events are not checked twice.
+    """
+
+    key = models.TextField(primary_key=True)
+    version = models.IntegerField()
+    """The version of the last checked event."""
+    state = models.JSONField()
+
+    class Meta:
+        db_table = "concord_lock_watch"
+
+    def __str__(self) -> str:
+        return f"{self.key} v{self.version}"

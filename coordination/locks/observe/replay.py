@@ -1,0 +1,24 @@
+"""Replays the whole recorded lock history through the checker, without saving anything."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+
+from coordination.kernel.violations import Finding
+from coordination.locks.observe.checker import LockAuditCounts, LockAuditState, check_event
+from coordination.locks.observe.projection import OBJECT
+from coordination.observing.audit.replay import ReplayResult, replay_result, retained_events
+
+
+def replay_lock_history(using: str) -> ReplayResult:
+    """Run the mutual exclusion checker over the stored lock history, and return its findings.
+
+    This covers every lock event that the observer has processed and that has not been pruned.
+    """
+    counts, findings = LockAuditCounts(), list[Finding]()
+    state = LockAuditState("")
+    for event in retained_events(using, OBJECT):
+        if event.name != state.key:
+            state = LockAuditState(event.name)
+        findings += check_event(state, event, counts)
+    return replay_result(asdict(counts), findings, last="last_grant_us")

@@ -1,0 +1,198 @@
+"""Loads and saves the `LockRecord` rows that the observer derives from lock events.
+
+It also saves their history: grants, rejected releases and operators' actions.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from coordination import conf
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
+from coordination.kernel.events import StoreEvent
+from coordination.locks.observe import projection
+from coordination.locks.observe.history_rows import (
+    deadlock_rows,
+    grant_rows,
+    intervention_row,
+    refusal_rows,
+)
+from coordination.locks.observe.record_state import LockRecordState
+from coordination.observing import interventions
+from coordination.observing.projections import ProjectedEvent
+
+PRUNED_AT_ONCE = 5_000
+
+_COLUMNS: Mapping[str, str] = {
+    "key": "text",
+    "store": "text",
+    "kind": "text",
+    "name": "text",
+    "feed_seq": "bigint",
+    "version": "int",
+    "holders": "jsonb",
+    "waiters": "jsonb",
+    "holding": "int",
+    "waiting": "int",
+    "owner": "text",
+    "token": "bigint",
+    "until": "timestamptz",
+    "waiting_since": "timestamptz",
+    "last_end": "text",
+    "changed_at": "timestamptz",
+    "hold_ms_p95": "int",
+    "disputed": "text",
+    "gap": "boolean",
+    "era": "int",
+    "held_ms": "jsonb",
+    "former": "jsonb",
+}
+_JSON = tuple(column for column, type_ in _COLUMNS.items() if type_ == "jsonb")
+_NOT_UPDATED = (
+    "key",
+    "disputed",
+)  # The auditor sets `disputed`, so the observer must not overwrite it.
+
+
+def _recordset(columns: Mapping[str, str]) -> str:
+    listed = ", ".join(columns)
+    declared = ", ".join(f"{column} {type_}" for column, type_ in columns.items())
+    source = f"jsonb_to_recordset(%s::jsonb) AS x({declared})"
+    return f"({listed}) SELECT {listed} FROM {source}"  # noqa: S608
+
+
+LOAD = (
+    f"SELECT {', '.join(_COLUMNS)} FROM concord_lock_record"  # noqa: S608
+    " WHERE key = ANY(%s::text[])"
+)
+SAVE = (
+    f"INSERT INTO concord_lock_record {_recordset(_COLUMNS)} ON CONFLICT (key) DO UPDATE SET "
+    + ", ".join(
+        f"{column} = excluded.{column}" for column in _COLUMNS if column not in _NOT_UPDATED
+    )
+)
+
+_GRANT: Mapping[str, str] = {
+    "key": "text",
+    "request": "text",
+    "token": "bigint",
+    "mode": "text",
+    "owner": "text",
+    "context": "text",
+    "asked_at": "timestamptz",
+    "granted_at": "timestamptz",
+    "until": "timestamptz",
+    "renewals": "int",
+    "ended_at": "timestamptz",
+    "ended": "text",
+    "actor": "text",
+    "reason": "text",
+}
+SAVE_GRANTS = (
+    f"INSERT INTO concord_lock_grant {_recordset(_GRANT)}"
+    " ON CONFLICT (key, token) DO UPDATE SET "
+    + ", ".join(f"{column} = excluded.{column}" for column in _GRANT if column != "key")
+)
+SAVE_REFUSALS = "INSERT INTO concord_lock_refusal " + _recordset(
+    {
+        "key": "text",
+        "at": "timestamptz",
+        "what": "text",
+        "token": "bigint",
+        "newer": "bigint",
+        "owner": "text",
+    }
+)
+SAVE_DEADLOCKS = "INSERT INTO concord_lock_deadlock " + _recordset(
+    {"at": "timestamptz", "cycle": "jsonb", "victim": "text", "rule": "text"}
+)
+
+CLEAR = (
+    Statement("DELETE FROM concord_lock_record"),
+    Statement("DELETE FROM concord_lock_grant"),
+    Statement("DELETE FROM concord_lock_refusal WHERE what = 'release'"),
+    Statement("DELETE FROM concord_lock_deadlock"),
+    # Keep interventions whose event was pruned, because they cannot be rebuilt.
+    Statement("""
+        DELETE FROM concord_intervention i USING concord_event e
+        WHERE i.object = 'lock' AND e.id = i.event_id
+            AND e.kind IN ('lock.forced', 'lock.revoke_asked')
+    """),
+)
+_PRUNE = """
+DELETE FROM {table} WHERE id IN (SELECT id FROM {table}
+    WHERE at < now() - %s * interval '1 day' ORDER BY at LIMIT %s)
+"""
+
+
+class LockProjection:
+    """Turns events of locks, semaphores, elections and barriers into `LockRecord` and history rows.
+
+    The observer calls it through the `Projection` protocol.
+    """
+
+    object = projection.OBJECT
+    pruned = True
+
+    def load(self, using: str, names: Sequence[str]) -> Mapping[str, LockRecordState]:
+        """Return the existing records for the keys in `names`."""
+        rows = database.run(using, Statement(LOAD, (list(names),)))[0].rows
+        return {record.key: record for record in map(_record, rows)}
+
+    def version(self, record: LockRecordState) -> int:
+        """Return the version of the last event applied to the record."""
+        return record.version
+
+    def apply(self, record: LockRecordState | None, event: StoreEvent, seq: int) -> LockRecordState:
+        """Return the record after `event`, whose sequence number in the change feed is `seq`."""
+        return projection.apply(record, event, seq)
+
+    def row(self, record: LockRecordState) -> dict[str, Any]:
+        """Return the record as JSON values for the dashboard's change feed."""
+        return record.as_feed_row()
+
+    def save(self, steps: Sequence[ProjectedEvent]) -> list[Statement]:
+        """Return the SQL statements that save the records and history rows for these events."""
+        if not steps:
+            return []
+        last = {step.event.name: step.after for step in steps}
+        # Write in key order, so that two writers cannot deadlock.
+        records = [last[key].as_row() for key in sorted(last)]
+        changed = {(row["key"], row["token"]): row for step in steps for row in grant_rows(step)}
+        history = (
+            (SAVE_GRANTS, [changed[each] for each in sorted(changed)]),
+            (SAVE_REFUSALS, [row for step in steps for row in refusal_rows(step)]),
+            (SAVE_DEADLOCKS, [row for step in steps for row in deadlock_rows(step)]),
+        )
+        return [
+            Statement(SAVE, (json.dumps(records),)),
+            *(Statement(sql, (json.dumps(rows),)) for sql, rows in history if rows),
+            *interventions.save(
+                [row for step in steps if (row := intervention_row(step)) is not None]
+            ),
+        ]
+
+    def clear(self) -> list[Statement]:
+        """Return the statements that delete everything the observer wrote about locks."""
+        return list(CLEAR)
+
+    def prune(self) -> list[Statement]:
+        """Return SQL statements that delete a batch of old `LockRefusal` and `LockDeadlock` rows.
+
+        The `pruner` module deletes the rest of the lock history.
+        """
+        days = conf.current().history_days
+        return [
+            Statement(_PRUNE.format(table=table), (days, PRUNED_AT_ONCE))
+            for table in ("concord_lock_refusal", "concord_lock_deadlock")
+        ]
+
+
+def _record(row: Sequence[Any]) -> LockRecordState:
+    values = dict(zip(_COLUMNS, row, strict=True))
+    for column in _JSON:
+        values[column] = database.load_json(values[column])
+    return LockRecordState.from_row(values)

@@ -1,0 +1,1 @@
+"""The PostgreSQL lock store. Its SQL functions are installed by the migrations."""

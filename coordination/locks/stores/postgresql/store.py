@@ -1,0 +1,297 @@
+"""The PostgreSQL lock store. Each operation is one SQL function that also records its event.
+
+The store uses its own connections, never the caller's transaction. Otherwise a rollback would undo
+the grant, and other callers could not even join the queue until the commit. The server's clock
+decides when leases expire. A released lock is handed directly to the next waiter, whose process
+gets a NOTIFY.
+"""
+
+import json
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from itertools import groupby
+from types import MappingProxyType
+from typing import Any
+
+from coordination.connections.django_db.errors import StatementError
+from coordination.connections.postgresql.listener import PostgreSQLListener
+from coordination.connections.postgresql.pool import (
+    CONNECT_MS,
+    DEADLINE_MS,
+    PostgreSQLPool,
+    Row,
+    Value,
+)
+from coordination.exceptions import CoordinationError, OutcomeUnknown
+from coordination.kernel.settings.values import StoreSettings
+from coordination.kernel.text_sanitizer import storable_json
+from coordination.kernel.timestamps import from_us
+from coordination.locks.core.types import (
+    AcquiredLease,
+    AcquireResult,
+    Blocked,
+    Claimant,
+    ClaimState,
+    Granted,
+    LastPoll,
+    LockInfo,
+    LockMode,
+    LockRequest,
+    ReleaseResult,
+    RequestFinished,
+    Resource,
+    ResourceKind,
+    check_party_count,
+)
+from coordination.runtime.retry import retry_if_unknown
+from coordination.runtime.wakeup import Wakeup, WakeupRegistry
+
+REQUEST_FINISHED, DEADLINE_PASSED, PARTY_COUNT_MISMATCH = "CL001", "CL002", "CL003"
+"""The SQLSTATE codes that `concord_lock_acquire` raises."""
+NO_LEASE_RETRY_MS = 60_000
+"""How long a blocked caller is told to wait before retrying, if there is no lease whose expiry it
+could wait for.
+"""
+NO_LISTEN_POLL_MS = 500
+"""The polling interval while LISTEN is not delivering notifications."""
+
+ACQUIRE = "SELECT * FROM concord_lock_acquire($1,$2,$3,$4,$5,$6,$7,$8,$9,$10,$11,$12,$13)"
+RELEASE = "SELECT concord_lock_release($1,$2,$3,$4,$5,$6)"
+RENEW = "SELECT * FROM concord_lock_renew($1,$2)"
+FORCE = "SELECT unnest(concord_lock_force($1,$2,$3,$4,$5,$6,$7))"
+REVOKE = "SELECT concord_lock_revoke($1,$2,$3,$4,$5,$6)"
+RAISE = "SELECT concord_lock_raise($1)"
+HIGHEST = """
+SELECT greatest((SELECT max(token) FROM concord_lock), (SELECT max(token) FROM concord_lock_floor))
+"""
+_COLUMNS = """
+n.us, l.kind, l.name, c.call, c.mode, c.capacity, c.state, c.token, c.since_us, c.until_us,
+c.owner, c.context, c.metadata, c.revoked_at_us"""
+INFO = f"""
+SELECT {_COLUMNS} FROM (SELECT concord_now_us() AS us) n
+LEFT JOIN (concord_lock l JOIN concord_lock_claim c ON c.lock_id = l.id)
+    ON l.kind = $1 AND l.name = $2 AND c.until_us > n.us
+ORDER BY c.token, c.position"""  # noqa: S608
+CONTENDED = f"""
+SELECT {_COLUMNS} FROM (SELECT concord_now_us() AS us) n
+JOIN concord_lock_claim c ON c.until_us > n.us
+    AND c.lock_id IN (SELECT w.lock_id FROM concord_lock_claim w
+                      WHERE w.state = 'waiting' AND w.until_us > n.us)
+JOIN concord_lock l ON l.id = c.lock_id
+ORDER BY l.kind, l.name, c.token, c.position"""  # noqa: S608
+
+
+class PostgresLocks:
+    """Implements `LockStore` for a PostgreSQL database."""
+
+    def __init__(self, settings: StoreSettings, *, node: str) -> None:
+        limits: Mapping[str, Any] = settings.options
+        self.alias = settings.alias
+        self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
+        self._node = f"{self.alias} {node}"
+        self._wakeups = WakeupRegistry()
+        self._pool = PostgreSQLPool(
+            settings.using, store=self.alias, connect_ms=limits.get("connect_ms", CONNECT_MS)
+        )
+        self._listener = PostgreSQLListener(
+            self._pool,
+            on_notify=self._wakeups.notify,
+            on_missed=self._wakeups.notify_all,
+            waiter_count=self._wakeups.__len__,
+        )
+
+    def acquire(
+        self, request: LockRequest, *, waiter_ttl_ms: int, deadline_ms: int | None = None
+    ) -> AcquireResult:
+        """Acquire the lock if it is available, or else join its wait queue.
+
+        The request stays queued for `waiter_ttl_ms`. With 0, it does not join the queue.
+        """
+        try:
+            (row,) = self._run(
+                ACQUIRE,
+                *(*_kind_and_name(request.resource), request.id, request.mode, request.limit),
+                *(request.ttl_ms, waiter_ttl_ms, deadline_ms or self.deadline_ms, request.owner),
+                *(request.context, storable_json(request.metadata)),
+                *(self._listener.channel, self._node),
+                deadline_ms=deadline_ms,
+            )
+        except StatementError as error:
+            if error.sqlstate == REQUEST_FINISHED:
+                return RequestFinished()
+            if error.sqlstate == PARTY_COUNT_MISMATCH:
+                check_party_count(request, expected=int(str(error)), store=self.alias)
+            # The lock was not granted. The deadline has passed, so report this like any other
+            # timeout.
+            raise OutcomeUnknown(
+                f"{request.resource}: {error}.", name=request.name, store=self.alias
+            ) from error
+        status, *rest, position = row
+        if status == "held":
+            return _parse_lease((*rest, position))
+        _, _, until, now, _ = rest
+        retry_ms = NO_LEASE_RETRY_MS if until is None else -(-(int(until) - _int(now)) // 1_000)
+        if not self._listener.is_receiving:
+            # Poll often enough to confirm a handover before it expires.
+            retry_ms = min(retry_ms, NO_LISTEN_POLL_MS)
+        return Blocked(
+            position=_int(position) if status == "waiting" else None, retry_after_ms=retry_ms
+        )
+
+    def release(
+        self,
+        request: LockRequest,
+        *,
+        details: Mapping[str, Any] | None = None,
+        deadline_ms: int | None = None,
+    ) -> ReleaseResult:
+        """Release the lock, or remove the request from the wait queue if it is still waiting.
+
+        `details` are added to the event that the store records for this call.
+        """
+        ((status,),) = self._run(
+            *(RELEASE, *_kind_and_name(request.resource), request.id, request.result_ttl_ms),
+            *(json.dumps(details or {}), self._node),
+            deadline_ms=deadline_ms,
+        )
+        return ReleaseResult(str(status))
+
+    def renew(
+        self, requests: Sequence[LockRequest], *, deadline_ms: int | None = None
+    ) -> list[Granted | CoordinationError | None]:
+        """Restart several leases in one round trip. The result is None for a lost lease."""
+        renewals = [
+            {
+                "n": number,
+                "kind": each.resource.kind,
+                "name": each.name,
+                "call": each.id,
+                "ttl_ms": each.ttl_ms,
+            }
+            for number, each in enumerate(requests)
+        ]
+        rows = self._run(RENEW, json.dumps(renewals), self._node, deadline_ms=deadline_ms)
+        held = {_int(row[0]): _parse_lease(row[1:]) for row in rows}
+        return [held.get(number) for number in range(len(requests))]
+
+    def force_release(
+        self, resource: Resource, *, call: str, result_ttl_ms: int, actor: str, reason: str
+    ) -> list[int]:
+        """Remove all holders and return their tokens. Every later token is greater."""
+        statement = (
+            FORCE,
+            *_kind_and_name(resource),
+            call,
+            actor,
+            reason,
+            result_ttl_ms,
+            self._node,
+        )
+        rows = retry_if_unknown(
+            lambda deadline_ms: self._run(*statement, deadline_ms=deadline_ms),
+            deadline_ms=self.deadline_ms,
+        )
+        return [_int(token) for (token,) in rows]
+
+    def request_revoke(self, resource: Resource, *, grace_ms: int, actor: str, reason: str) -> int:
+        """Ask the holders to release, and return how many there are. Renewals stop after
+        `grace_ms`.
+        """
+        ((count,),) = self._run(
+            REVOKE, *_kind_and_name(resource), grace_ms, actor, reason, self._node
+        )
+        return _int(count)
+
+    def info(self, resource: Resource) -> LockInfo:
+        """Return the current holders, and the waiters in queue order."""
+        return self._info(resource, self._run(INFO, *_kind_and_name(resource)))
+
+    def contended(self) -> list[LockInfo]:
+        """Return the state of every resource that has waiters."""
+        rows = self._run(CONTENDED)
+        return [
+            self._info(Resource(ResourceKind(kind), str(name)), list(claims))
+            for (kind, name), claims in groupby(rows, key=lambda row: (row[1], row[2]))
+        ]
+
+    def highest_token(self) -> int:
+        """Return an upper bound for all tokens that this store has issued."""
+        ((token,),) = self._run(HIGHEST)
+        return int(token or 0)
+
+    def raise_tokens(self, above: int) -> None:
+        """Make every future token of this store, for any name, greater than `above`."""
+        self._run(RAISE, above)
+
+    def accept_handover(
+        self, _request: LockRequest, _message: bytes, _last_poll: LastPoll
+    ) -> AcquiredLease | None:
+        """Return None, so that a notified waiter calls `acquire()` to get its lease.
+
+        This store's notifications do not contain the lease.
+        """
+        return None
+
+    @contextmanager
+    def wakeup(self, request: LockRequest) -> Iterator[Wakeup]:
+        """Yield the `Wakeup` on which the waiting caller sleeps, and start listening for NOTIFY.
+
+        The `Wakeup` is notified when the lock may have been handed to this request.
+        """
+        with self._wakeups.register(request.id) as wakeup:
+            self._listener.start()
+            yield wakeup
+
+    def _run(self, sql: str, *params: Value, deadline_ms: int | None = None) -> list[Row]:
+        return self._pool.run(sql, params, deadline_ms=deadline_ms or self.deadline_ms)
+
+    def _info(self, resource: Resource, rows: Sequence[Row]) -> LockInfo:
+        claimants = list(_claimants(rows))
+        return LockInfo(
+            resource=resource,
+            store=self.alias,
+            at=from_us(_int(rows[0][0])),
+            holders=tuple(each for each in claimants if each.state is not ClaimState.WAITING),
+            waiters=tuple(each for each in claimants if each.state is ClaimState.WAITING),
+        )
+
+
+def _kind_and_name(resource: Resource) -> tuple[str, str]:
+    return resource.kind, resource.name
+
+
+def _int(value: str | None) -> int:
+    assert value is not None
+    return int(value)
+
+
+def _parse_lease(row: Sequence[str | None]) -> Granted:
+    token, since, until, now, revoked, position = row
+    return Granted(
+        token=_int(token),
+        since_us=_int(since),
+        until_us=_int(until),
+        now_us=_int(now),
+        revoked_at_us=None if revoked is None else int(revoked),
+        index=_int(position),
+    )
+
+
+def _claimants(rows: Iterable[Row]) -> Iterator[Claimant]:
+    for _now, kind, _name, call, mode, capacity, state, token, since, until, *rest in rows:
+        if kind is None:
+            continue  # there are no claims, and this row only carries the server's time
+        owner, context, metadata, revoked = rest
+        yield Claimant(
+            id=str(call),
+            mode=LockMode(str(mode)),
+            limit=_int(capacity),
+            state=ClaimState(str(state)),
+            owner=str(owner),
+            token=None if token is None else int(token),
+            since=from_us(_int(since)),
+            until=from_us(_int(until)),
+            context=str(context),
+            metadata=MappingProxyType(json.loads(str(metadata))),
+            revoked_at=None if revoked is None else from_us(int(revoked)),
+        )

@@ -1,0 +1,102 @@
+"""The protocol that every lock store implements."""
+
+from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
+from typing import Any, Protocol
+
+from coordination.exceptions import CoordinationError
+from coordination.locks.core.types import (
+    AcquiredLease,
+    AcquireResult,
+    Granted,
+    LastPoll,
+    LockInfo,
+    LockRequest,
+    ReleaseResult,
+    Resource,
+)
+from coordination.runtime.wakeup import Wakeup
+
+
+class LockStore(Protocol):
+    """The locks of one store alias.
+
+    Each operation is atomic, records its event in the same step, and is safe to retry with the same
+    request id. On failure it raises StoreUnavailable (not applied) or OutcomeUnknown within the
+    store's deadline. Wait queues follow `core.grant_rules`. A waiter that is handed the lock must
+    confirm it promptly, or the lock passes to the next waiter.
+    """
+
+    alias: str
+    deadline_ms: int
+    """The deadline of calls that do not pass their own."""
+
+    def acquire(
+        self, request: LockRequest, *, waiter_ttl_ms: int, deadline_ms: int | None = None
+    ) -> AcquireResult:
+        """Acquire the lock if it is available, or else join its wait queue.
+
+        The request stays queued for `waiter_ttl_ms`; with 0, it does not join the queue. A waiter
+        calls this again to keep its place in the queue, and to confirm a lock that the store has
+        handed to it.
+        """
+
+    def release(
+        self,
+        request: LockRequest,
+        *,
+        details: Mapping[str, Any] | None = None,
+        deadline_ms: int | None = None,
+    ) -> ReleaseResult:
+        """Release the lock, or remove the request from the wait queue if it is still waiting.
+
+        `details` are added to the event that the store records for this call.
+        """
+
+    def renew(
+        self, requests: Sequence[LockRequest], *, deadline_ms: int | None = None
+    ) -> list[Granted | CoordinationError | None]:
+        """Restart several leases in one round trip.
+
+        Each result is the new lease, None if the lease was lost, or the error that the store
+        returned for that request.
+        """
+
+    def force_release(
+        self, resource: Resource, *, call: str, result_ttl_ms: int, actor: str, reason: str
+    ) -> list[int]:
+        """Remove all holders and return their tokens. Every later token is greater.
+
+        A retry with the same `call` id within `result_ttl_ms` gets the first result and does not
+        affect the next holder.
+        """
+
+    def request_revoke(self, resource: Resource, *, grace_ms: int, actor: str, reason: str) -> int:
+        """Ask the holders to release, and return how many there are. Renewals stop after
+        `grace_ms`.
+        """
+
+    def info(self, resource: Resource) -> LockInfo:
+        """Return the current holders, and the waiters in queue order."""
+
+    def contended(self) -> list[LockInfo]:
+        """Return the state of every resource that has waiters."""
+
+    def highest_token(self) -> int:
+        """Return an upper bound for all tokens that this store has issued."""
+
+    def raise_tokens(self, above: int) -> None:
+        """Make every future token of this store, for any name, greater than `above`."""
+
+    def wakeup(self, request: LockRequest) -> AbstractContextManager[Wakeup]:
+        """Return a context manager for the `Wakeup` on which the waiting caller sleeps.
+
+        The `Wakeup` is notified when the lock may have been handed to this request.
+        """
+
+    def accept_handover(
+        self, request: LockRequest, message: bytes, last_poll: LastPoll, /
+    ) -> AcquiredLease | None:
+        """Return the lease contained in `message`, a notification that the lock was handed to this
+        waiter. Return None if the waiter must call `acquire()` to get the lease.
+        """

@@ -1,0 +1,1 @@
+"""The Redis lock store, its Lua scripts and its event reader."""

@@ -1,0 +1,108 @@
+"""Reads lock events from Redis, for the importer.
+
+Locks are spread over shards, each with one Redis stream. An event's position in its shard is the id
+of its stream entry.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+
+from coordination.connections.redis.store import RedisStore
+from coordination.exceptions import CoordinationError
+from coordination.kernel.timestamps import from_us
+from coordination.locks.core.events import LockEvent, parse_packed
+from coordination.locks.core.types import Resource, ResourceKind
+from coordination.locks.stores.event_source import LockEventPage, LockSnapshot, LockStreamEntry
+from coordination.locks.stores.redis.store import (
+    SHARDS,
+    STREAM_LENGTH,
+    keys_of,
+    parse_info,
+    script_source,
+    shard_of,
+    shard_prefix,
+)
+from coordination.observing.event_import.redis_streams import read_streams
+from coordination.observing.event_import.streams import entry_checksum
+
+TOKEN_MAX = 2**63 - 1
+STORE_WIDE_NAME = "*"
+"""The placeholder for the resource name in events that concern the whole store. No resource can
+have this name, and the importer skips these events.
+"""
+
+
+class RedisLockEvents:
+    """Implements `LockEventSource` for Redis."""
+
+    shards = SHARDS
+
+    def __init__(self, store: RedisStore) -> None:
+        self.alias = store.alias
+        self._store = store
+        self._info = store.script(script_source("info"))
+
+    def shard_of(self, resource: Resource) -> int:
+        """Return the shard, counted from 0, that holds the events of the resource."""
+        return shard_of(resource.name)
+
+    def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, LockEventPage]:
+        """Return a page of lock events from each shard's Redis stream, in one round trip.
+
+        `after` maps each shard to the stream position at which its page starts.
+        """
+        streams = {
+            shard: (f"{shard_prefix(shard)}events", f"{position}-0")
+            for shard, position in after.items()
+        }
+        return read_streams(self._store, streams, _stream_entry, limit=limit, kept=STREAM_LENGTH)
+
+    def live(self) -> Iterator[Resource]:
+        """Yield every resource that has a holder or a waiter."""
+        for page in self._store.keys("concord:{lock-*", of_type="hash"):
+            for key in page:
+                if (resource := _resource_of(key)) is not None:
+                    yield resource
+
+    def snapshots(self, resources: Sequence[Resource]) -> list[LockSnapshot]:
+        """Return the current state of the resources, in one round trip."""
+        calls = [(keys_of(each), (each.kind, each.name, "")) for each in resources]
+        return [
+            LockSnapshot(position=_position(reply[3]), info=parse_info(self.alias, resource, reply))
+            for resource, reply in zip(resources, self._info.many(calls), strict=True)
+            if not isinstance(reply, CoordinationError)
+        ]
+
+
+def _position(id_: bytes) -> int:
+    return int(id_.partition(b"-")[0])
+
+
+def _stream_entry(id_: bytes, packed: bytes) -> LockStreamEntry:
+    position = _position(id_)
+    event = _event(packed, position)
+    return LockStreamEntry(
+        position=position,
+        checksum=entry_checksum(packed),
+        event=event,
+        ignored=event is not None and event.resource.name == STORE_WIDE_NAME,
+    )
+
+
+def _event(packed: bytes, position: int) -> LockEvent | None:
+    try:
+        event = parse_packed(packed.decode(), stamp=position)
+        from_us(event.at_us)
+    except (ValueError, OverflowError):
+        return None
+    readable = isinstance(event.data, dict) and 0 <= event.token <= TOKEN_MAX
+    return event if readable else None
+
+
+def _resource_of(key: bytes) -> Resource | None:
+    """Return the resource for the key of a holders or waiters hash, or None for any other key."""
+    parts = key.decode(errors="replace").partition("}:")[2].split(":", 2)
+    if len(parts) < 3 or parts[0] not in ("held", "waiting") or parts[1] not in set(ResourceKind):
+        return None
+    return Resource(ResourceKind(parts[1]), parts[2])

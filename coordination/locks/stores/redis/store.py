@@ -1,0 +1,338 @@
+"""The Redis lock store. Each operation is one Lua script that also records its event.
+
+The server's clock decides when leases expire. The keys of one shard share a cluster hash slot.
+
+A fencing token is the server's time in microseconds, or the previous token plus one if that is
+greater. Tokens therefore increase even if Redis loses its latest writes. The token is also the id
+of the grant's event in the shard's stream, so no key has to store the previous token.
+
+A released lock is handed directly to the first waiter (FIFO), which must confirm it promptly.
+"""
+
+import json
+import zlib
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import replace
+from functools import cache, lru_cache
+from json.encoder import encode_basestring_ascii as quoted
+from pathlib import Path
+from types import MappingProxyType
+from typing import Any
+
+from coordination.connections.redis.notifier import RedisNotifier
+from coordination.connections.redis.store import Command, RedisStore
+from coordination.exceptions import CoordinationError
+from coordination.kernel.timestamps import from_us
+from coordination.locks.core.types import (
+    AcquiredLease,
+    AcquireResult,
+    Blocked,
+    Claimant,
+    ClaimState,
+    Granted,
+    LastPoll,
+    LockInfo,
+    LockMode,
+    LockRequest,
+    ReleaseResult,
+    RequestFinished,
+    Resource,
+    ResourceKind,
+    check_party_count,
+)
+from coordination.locks.stores.redis.handover import (
+    MIN_SECONDS_LEFT,
+    RedisConfirmation,
+    parse_handover,
+    parse_lease,
+    seconds_left,
+)
+from coordination.runtime import clock
+from coordination.runtime.retry import retry_if_unknown
+from coordination.runtime.wakeup import Wakeup
+
+SHARDS = 16
+STREAM_LENGTH = 10_000
+"""The minimum number of events that each shard keeps. Must match prelude.lua."""
+_HERE = Path(__file__).parent
+OPERATIONS = ("acquire", "release", "renew", "force", "revoke", "info")
+
+
+@cache
+def script_source(operation: str) -> str:
+    """Return the complete Lua source of an operation, including the shared files."""
+    included = (_HERE / "wait_queue.lua").read_text()
+    own = (_HERE / f"{operation}.lua").read_text()
+    return (_HERE / "prelude.lua").read_text() + own.replace(
+        "--#include wait_queue.lua\n", included
+    )
+
+
+class RedisLocks:
+    """Implements `LockStore` for Redis."""
+
+    def __init__(self, store: RedisStore, *, node: str) -> None:
+        self.alias = store.alias
+        self.deadline_ms = store.deadline_ms
+        self._store = store
+        self._node = node
+        self._scripts = {
+            operation: store.script(script_source(operation)) for operation in OPERATIONS
+        }
+        self._notifier = RedisNotifier(store, preload=self._scripts["renew"])
+        self._raise = store.script((_HERE / "raise_tokens.lua").read_text())
+
+    def acquire(
+        self, request: LockRequest, *, waiter_ttl_ms: int, deadline_ms: int | None = None
+    ) -> AcquireResult:
+        """Acquire the lock if it is available, or else join its wait queue.
+
+        The request stays queued for `waiter_ttl_ms`. With 0, it does not join the queue.
+        """
+        # Built by hand because the metadata is already JSON.
+        requester = (
+            f'{{"owner":{quoted(request.owner)},"context":{quoted(request.context)},'
+            f'"node":{quoted(self._node)},"metadata":{request.metadata}}}'
+        )
+        reply = self._run(
+            "acquire",
+            request.resource,
+            request.id,
+            *(
+                request.id,
+                request.mode,
+                request.limit,
+                request.ttl_ms,
+                waiter_ttl_ms,
+                request.result_ttl_ms,
+            ),
+            *(self._notifier.channel, requester),
+            deadline_ms=deadline_ms,
+        )
+        if (held := parse_lease(reply)) is not None:
+            return held
+        match reply[0]:
+            case b"waiting":
+                _, position, left, now = reply
+                return Blocked(position=position, retry_after_ms=_ms(left), now_us=int(now))
+            case b"busy":
+                return Blocked(position=None, retry_after_ms=_ms(reply[1]))
+            case b"parties":
+                check_party_count(request, expected=int(reply[1]), store=self.alias)
+        return RequestFinished()
+
+    def release(
+        self,
+        request: LockRequest,
+        *,
+        details: Mapping[str, Any] | None = None,
+        deadline_ms: int | None = None,
+    ) -> ReleaseResult:
+        """Release the lock, or remove the request from the wait queue if it is still waiting.
+
+        `details` are added to the event that the store records for this call.
+        """
+        reply: bytes = self._run(
+            *("release", request.resource, request.id, request.id, request.result_ttl_ms),
+            json.dumps(details) if details else "{}",
+            deadline_ms=deadline_ms,
+        )
+        return ReleaseResult(reply.decode())
+
+    def renew(
+        self, requests: Sequence[LockRequest], *, deadline_ms: int | None = None
+    ) -> list[Granted | CoordinationError | None]:
+        """Restart several leases in one round trip. The result is None for a lost lease."""
+        calls = [self._renewal(each) for each in requests]
+        replies = self._scripts["renew"].many(calls, deadline_ms=deadline_ms)
+        return [
+            reply if isinstance(reply, CoordinationError) else parse_lease(reply)
+            for reply in replies
+        ]
+
+    def force_release(
+        self, resource: Resource, *, call: str, result_ttl_ms: int, actor: str, reason: str
+    ) -> list[int]:
+        """Remove all holders and return their tokens. Every later token is greater."""
+        details = json.dumps({"actor": actor, "reason": reason})
+
+        def force(deadline_ms: int) -> Any:
+            return self._run(
+                "force", resource, call, details, result_ttl_ms, deadline_ms=deadline_ms
+            )
+
+        return [int(token) for token in retry_if_unknown(force, deadline_ms=self.deadline_ms)]
+
+    def request_revoke(self, resource: Resource, *, grace_ms: int, actor: str, reason: str) -> int:
+        """Ask the holders to release, and return how many there are. Renewals stop after
+        `grace_ms`.
+        """
+        details = json.dumps({"actor": actor, "reason": reason})
+        count: int = self._run("revoke", resource, "", grace_ms, details)
+        return count
+
+    def info(self, resource: Resource) -> LockInfo:
+        """Return the current holders, and the waiters in queue order."""
+        return self._info(resource, self._run("info", resource, ""))
+
+    def contended(self) -> list[LockInfo]:
+        """Return the state of every resource that has waiters."""
+        members = self._store.pipeline([("SMEMBERS", f"{each}contended") for each in _SHARDS])
+        resources = [_resource(member) for shard_members in members for member in shard_members]
+        if not resources:
+            return []
+        replies = self._scripts["info"].many([self._call(each, "") for each in resources])
+        infos = [
+            self._info(each, reply)
+            for each, reply in zip(resources, replies, strict=True)
+            if not isinstance(reply, CoordinationError)
+        ]
+        return [each for each in infos if each.waiters]
+
+    def highest_token(self) -> int:
+        """Return an upper bound for all tokens that this store has issued."""
+        last = [("XREVRANGE", f"{each}events", "+", "-", "COUNT", 1) for each in _SHARDS]
+        last_ids = [
+            int(entries[0][0].split(b"-")[0]) for entries in self._store.pipeline(last) if entries
+        ]
+        return max(last_ids, default=0)
+
+    def raise_tokens(self, above: int) -> None:
+        """Make every future token of this store, for any name, greater than `above`."""
+        for reply in self._raise.many([((f"{each}events",), (above,)) for each in _SHARDS]):
+            if isinstance(reply, CoordinationError):
+                raise reply
+
+    def wakeup(self, request: LockRequest) -> AbstractContextManager[Wakeup]:
+        """Provide the `Wakeup` on which the waiting caller sleeps.
+
+        The `Wakeup` is notified when the lock may have been handed to this request.
+        """
+        return self._notifier.register(request.id)
+
+    def accept_handover(
+        self, request: LockRequest, message: bytes, last_poll: LastPoll
+    ) -> AcquiredLease | None:
+        """Return the short lease in `message`, a notification that this waiter was handed the lock.
+
+        Also send the renewal that confirms the handover and extends the lease, without waiting for
+        its reply. Return None if the lease is unusable or the renewal cannot be sent; the waiter
+        must then call `acquire()`.
+        """
+        sent_at = clock.monotonic()
+        lease = parse_handover(message, last_poll, now=sent_at)
+        if lease is None:
+            return None
+        try:
+            spare_ms = max(1, int((seconds_left(lease, now=sent_at) - MIN_SECONDS_LEFT) * 1000))
+            pending_reply = self._scripts["renew"].begin(
+                *self._renewal(request), deadline_ms=spare_ms
+            )
+        except CoordinationError:
+            return None  # the caller now polls the store and gets the error from that call
+        if seconds_left(lease, now=clock.monotonic()) < MIN_SECONDS_LEFT:
+            pending_reply.drop()
+            return None
+        return lease._replace(confirmation=RedisConfirmation(pending_reply, sent_at=sent_at))
+
+    def _renewal(self, request: LockRequest) -> tuple[Command, Command]:
+        return self._call(
+            request.resource, request.id, request.id, request.ttl_ms, request.result_ttl_ms
+        )
+
+    def _run(
+        self,
+        operation: str,
+        resource: Resource,
+        call: str,
+        *arguments: Any,
+        deadline_ms: int | None = None,
+    ) -> Any:
+        keys, given = self._call(resource, call, *arguments)
+        return self._scripts[operation](keys, given, deadline_ms=deadline_ms)
+
+    def _call(self, resource: Resource, call: str, *arguments: Any) -> tuple[Command, Command]:
+        """Return the KEYS and ARGV for a lock's Lua script, in the order that `prelude.lua`
+        expects.
+        """
+        held, queue, waiting, result_prefix, *shared = keys_of(resource)
+        keys = (held, queue, waiting, result_prefix + call, *shared)
+        return keys, (resource.kind, resource.name, self._node, *arguments)
+
+    def _info(self, resource: Resource, reply: Any) -> LockInfo:
+        info = parse_info(self.alias, resource, reply)
+        return replace(
+            info,
+            holders=tuple(each for each in info.holders if each.until > info.at),
+            waiters=tuple(each for each in info.waiters if each.until > info.at),
+        )
+
+
+def shard_of(name: str) -> int:
+    """Return the number of the shard that holds this lock name's Redis keys and events."""
+    # CRC-32 only spreads names over the shards. It has no security role.
+    return zlib.crc32(name.encode()) % SHARDS
+
+
+def shard_prefix(number: int) -> str:
+    """Return the prefix of a shard's keys."""
+    return f"concord:{{lock-{number}}}:"
+
+
+_SHARDS = tuple(shard_prefix(number) for number in range(SHARDS))
+
+
+@lru_cache(maxsize=4096)
+def keys_of(resource: Resource) -> tuple[str, ...]:
+    """Return a resource's Redis keys in the order that `prelude.lua` expects.
+
+    The caller must append the request id to the fourth key, which stores that request's result.
+    """
+    shard = _SHARDS[shard_of(resource.name)]
+    name = f"{resource.kind}:{resource.name}"
+    own = (f"{shard}held:{name}", f"{shard}queue:{name}", f"{shard}waiting:{name}")
+    return (*own, f"{shard}answer:", f"{shard}events", f"{shard}contended")
+
+
+def _resource(member: bytes) -> Resource:
+    kind, _, name = member.decode().partition(" ")
+    return Resource(ResourceKind(kind), name)
+
+
+def _ms(microseconds: bytes) -> int:
+    return -(-int(microseconds) // 1_000)
+
+
+def parse_info(alias: str, resource: Resource, reply: Any) -> LockInfo:
+    """Parse the reply of `info.lua`, including expired entries that have not been removed yet."""
+    now, held, waiting, _stamp = reply
+    return LockInfo(
+        resource=resource,
+        store=alias,
+        at=from_us(int(now)),
+        holders=tuple(sorted(_claimants(held), key=lambda each: each.token or 0)),
+        waiters=tuple(_claimants(waiting)),
+    )
+
+
+def _claimants(flat: Sequence[bytes]) -> Iterator[Claimant]:
+    for name, packed in zip(flat[::2], flat[1::2], strict=True):
+        state, mode, limit, token, since, until, _ttl, revoke, _index, _channel, requester_json = (
+            packed.decode().split("\n", 10)
+        )
+        requester = json.loads(requester_json)
+        yield Claimant(
+            id=name.decode(),
+            mode=LockMode(mode),
+            limit=int(limit),
+            state=ClaimState(state),
+            owner=requester["owner"],
+            token=int(token) or None,
+            since=from_us(int(since)),
+            until=from_us(int(until)),
+            context=requester["context"],
+            node=requester.get("node", ""),
+            metadata=MappingProxyType(requester["metadata"]),
+            revoked_at=from_us(int(revoke)) if revoke else None,
+        )

@@ -1,0 +1,27 @@
+"""Lets a store report that all of this process's grants may be lost, without importing the client.
+
+ZooKeeper needs this, because its grants end with the session.
+"""
+
+from collections.abc import Callable
+
+from coordination.locks.stores.protocol import LockStore
+
+_callbacks: list[Callable[[LockStore, str], None]] = []
+
+
+def on_session_lost(callback: Callable[[LockStore, str], None]) -> None:
+    """Register `callback(store, reason)`, to be called when a store's session may be lost.
+
+    All locks that this process holds in that store may then be lost too.
+    """
+    _callbacks.append(callback)
+
+
+def report_session_lost(store: LockStore, reason: str) -> None:
+    """Notify the `on_session_lost` callbacks that this process may have lost its locks in `store`.
+
+    No grant that was requested from the store before this call can be relied on.
+    """
+    for callback in _callbacks:
+        callback(store, reason)

@@ -1,0 +1,1 @@
+"""The SQLite lock store, which keeps locks in a sidecar file, and its event reader."""

@@ -1,0 +1,109 @@
+"""The tables of the PostgreSQL lock store.
+
+Only the SQL functions of migration 0004 write to them. Times are microseconds on the server's
+clock.
+"""
+
+from django.db import models
+
+from coordination.locks.core.types import ClaimState, LockMode, ResourceKind
+
+
+class LockRow(models.Model):
+    """One resource. Every operation on the resource locks this row first.
+
+    Rows of unused resources are deleted. `LockFloor` keeps their tokens from being reused.
+    """
+
+    kind = models.TextField(choices=[(kind.value, kind.value) for kind in ResourceKind])
+    name = models.TextField()
+    token = models.BigIntegerField()
+    """The most recently issued token, or a lower bound for future tokens."""
+    version = models.BigIntegerField()
+    """The version of the resource's last event."""
+    sole = models.TextField(null=True)
+    """An optimization: the request id of the only holder if there are no waiters, empty if the
+    resource is free, or NULL if the LockClaim rows must be read.
+    """
+    ends_us = models.BigIntegerField()
+    """When the resource's last holder or waiter expires or expired."""
+
+    class Meta:
+        db_table = "concord_lock"
+        verbose_name = "lock"
+        constraints = [models.UniqueConstraint(fields=["kind", "name"], name="concord_lock_name")]
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.name}"
+
+
+class LockClaim(models.Model):
+    """One request that holds a lock or waits for it."""
+
+    pk = models.CompositePrimaryKey("lock_id", "call")
+    lock_id = models.BigIntegerField()
+    call = models.TextField()
+    position = models.BigIntegerField()
+    """The order of arrival in the wait queue."""
+    mode = models.TextField(choices=[(mode.value, mode.value) for mode in LockMode])
+    capacity = models.IntegerField()
+    """The number of permits of a semaphore, or of parties of a barrier."""
+    state = models.TextField(choices=[(state.value, state.value) for state in ClaimState])
+    token = models.BigIntegerField(null=True)
+    since_us = models.BigIntegerField()
+    until_us = models.BigIntegerField()
+    """When the lease expires. A waiter is dropped at this time unless it polls again."""
+    revoked_at_us = models.BigIntegerField(null=True)
+    place = models.IntegerField()
+    """For a barrier, the party's index from 0 within the group that passed together."""
+    owner = models.TextField()
+    context = models.TextField()
+    metadata = models.TextField()
+    channel = models.TextField()
+    """The NOTIFY channel on which the waiter's process listens for handovers."""
+
+    class Meta:
+        db_table = "concord_lock_claim"
+        verbose_name = "claim"
+
+    def __str__(self) -> str:
+        return f"{self.owner} {self.state}"
+
+
+class LockAnswer(models.Model):
+    """The saved result of a finished lock request.
+
+    A retry or a delayed duplicate of the request gets this result instead of running again.
+    """
+
+    pk = models.CompositePrimaryKey("lock_id", "call")
+    lock_id = models.BigIntegerField()
+    call = models.TextField()
+    said = models.TextField()
+    """The result: released, left or lost. For a forced release, the tokens that were removed."""
+    until_us = models.BigIntegerField()
+
+    class Meta:
+        db_table = "concord_lock_answer"
+        verbose_name = "answer"
+        indexes = [models.Index(fields=["until_us"], name="concord_lock_answer_until")]
+
+    def __str__(self) -> str:
+        return f"{self.call} {self.said}"
+
+
+class LockFloor(models.Model):
+    """A single row that keeps fencing tokens increasing after a lock's `LockRow` is deleted.
+
+    It holds the lower bound for the tokens of all resources that have no `LockRow`.
+    """
+
+    id = models.SmallIntegerField(primary_key=True)
+    token = models.BigIntegerField()
+
+    class Meta:
+        db_table = "concord_lock_floor"
+        verbose_name = "floor"
+
+    def __str__(self) -> str:
+        return str(self.token)

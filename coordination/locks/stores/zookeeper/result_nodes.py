@@ -1,0 +1,46 @@
+"""Nodes that store the result of a finished request, for retries and delayed duplicates."""
+
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+
+from coordination.connections.zookeeper.requests import Create
+
+
+class RequestOutcome(StrEnum):
+    """How a request finished."""
+
+    RELEASED = "released"
+    LEFT = "left"
+    """The request was never granted, or there was nothing to release."""
+    EXPIRED = "expired"
+    FORCED = "forced"
+    FORCE = "force"
+    """The request was an operator's forced release, not an acquire."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StoredLockResult:
+    """The contents of a result node."""
+
+    outcome: RequestOutcome
+    result_ttl_ms: int
+    """How long the result must be kept."""
+    tokens: Sequence[int] = ()
+    """The tokens that a forced release removed."""
+
+
+def create_result(
+    path: str, outcome: RequestOutcome, *, result_ttl_ms: int, tokens: Sequence[int] = ()
+) -> Create:
+    """Return the multi() step that stores a finished request's result for its retries."""
+    return Create(path=path, data=json.dumps([outcome, result_ttl_ms, list(tokens)]).encode())
+
+
+def parse_result(data: bytes) -> StoredLockResult:
+    """Parse the data of the node that stores a finished request's result for its retries."""
+    outcome, result_ttl_ms, tokens = json.loads(data)
+    return StoredLockResult(
+        outcome=RequestOutcome(outcome), result_ttl_ms=result_ttl_ms, tokens=tokens
+    )

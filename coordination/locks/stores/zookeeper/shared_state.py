@@ -1,0 +1,281 @@
+"""The state that all operations of one ZooKeeper store share.
+
+It includes a cache of this process's claims: the ephemeral nodes of its holders and waiters.
+"""
+
+import random
+import threading
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from coordination.connections.zookeeper.errors import ZooKeeperRefused
+from coordination.connections.zookeeper.requests import (
+    Delete,
+    GetChildren,
+    GetData,
+    Multi,
+    WatchEvent,
+)
+from coordination.connections.zookeeper.store import ZooKeeperStore
+from coordination.locks.core.types import Resource
+from coordination.locks.stores.zookeeper.background_jobs import BackgroundJobs
+from coordination.locks.stores.zookeeper.claim_nodes import ClaimNode
+from coordination.locks.stores.zookeeper.event_log import BATCH, LockEventLog
+from coordination.locks.stores.zookeeper.leader_clock import LeaderClock
+from coordination.locks.stores.zookeeper.paths import LockPaths
+from coordination.locks.stores.zookeeper.request_sender import ZooKeeperOperation
+from coordination.locks.stores.zookeeper.result_nodes import parse_result
+from coordination.runtime import clock
+from coordination.runtime.wakeup import WakeupRegistry
+
+RESULT_SAMPLE_SIZE = 100
+"""How many stored request results are checked for expiry each time the event log is rotated."""
+BUSY_S = 2.0
+"""After a lock was found busy, how long acquires read its queue first instead of assuming that the
+lock is free.
+"""
+
+
+@dataclass(slots=True)
+class OwnClaim:
+    """The cached node of one of this process's holders or waiters, as last written or read."""
+
+    resource: Resource
+    claim: ClaimNode
+    wakeups: WakeupRegistry
+    ends_at: float = 0.0
+    """When the lease or queue position expires, on the monotonic clock."""
+    reported: bool = False
+    """Whether the grant was returned to the caller."""
+
+    stale: bool = False
+    """Whether this cached copy is out of date: a write was rejected because another process had
+    changed the node.
+    """
+    watched: bool = False
+    """Whether a ZooKeeper watch is set on this waiter's own node, to notice when the lock is handed
+    to the waiter.
+    """
+    expects_own_event: bool = False
+    """Whether the next ZooKeeper watch event for this node comes from this process's own write."""
+
+    def on_watch_event(self, event: WatchEvent) -> None:
+        """Wake the waiter when one of its watches fires, unless its own write caused that."""
+        if event.path == self.claim.path:
+            self.watched = False
+        if self.expects_own_event and event.path in (self.claim.path, None):
+            self.expects_own_event = False
+            if event.path is not None:
+                return
+        self.wakeups.notify(self.claim.record.id)
+
+
+class SharedStoreState:
+    """The connection, event log, clock and cached nodes of one store. It is thread-safe."""
+
+    def __init__(self, store: ZooKeeperStore, *, node: str) -> None:
+        self.store = store
+        self.tree = LockPaths(store.root)
+        self.clock = LeaderClock()
+        self.wakeups = WakeupRegistry()
+        self.jobs = BackgroundJobs()
+        self.event_log = LockEventLog(self.tree, node=node, on_full=self._close_segment)
+        self.reset()
+
+    def reset(self) -> None:
+        """Drop all state that belongs to a session, as needed in a forked child."""
+        # Reentrant, because the garbage collector can release a grant at any point.
+        self._mutex = threading.RLock()
+        self._own_claims: dict[str, OwnClaim] = {}
+        self._in_doubt: set[str] = set()
+        self._busy: dict[Resource, float] = {}
+        self._result_expiries: list[tuple[float, str]] = []
+        self._overdue: dict[str, float] = {}
+        self.jobs.reset()
+        self.clock.invalidate()
+        self.event_log.invalidate()
+
+    def session_ended(self) -> list[OwnClaim]:
+        """Drop all cached state after the session ended, because the next connection may reach a
+        different ensemble. Return the holders and waiters that the session had.
+        """
+        self.jobs.clear()
+        with self._mutex:
+            claims = list(self._own_claims.values())
+            for each in (
+                self._own_claims,
+                self._in_doubt,
+                self._busy,
+                self._result_expiries,
+                self._overdue,
+            ):
+                each.clear()
+        self.clock.invalidate()
+        self.event_log.invalidate()
+        return claims
+
+    def start_operation(self, deadline_ms: int | None = None) -> ZooKeeperOperation:
+        """Return a new `ZooKeeperOperation`, which sends one operation's requests under one
+        deadline.
+        """
+        return ZooKeeperOperation(self.store, self.tree, self.clock, deadline_ms=deadline_ms)
+
+    def run_in_background(
+        self,
+        key: object,
+        job: Callable[[ZooKeeperOperation], float | None],
+        *,
+        delay_s: float = 0.0,
+    ) -> None:
+        """Run a job in the background, retrying until it succeeds or the session ends."""
+
+        def do() -> float | None:
+            if not self.store.opened:
+                return None
+            return job(ZooKeeperOperation(self.store, self.tree, self.clock, opens=False))
+
+        self.jobs.schedule(key, do, delay_s=delay_s)
+
+    # Claims of this process
+
+    def own_claim(self, id_: str) -> OwnClaim | None:
+        """Return the cached node of one of this process's requests, or None."""
+        return self._own_claims.get(id_)
+
+    def cache_claim(self, resource: Resource, claim: ClaimNode) -> OwnClaim:
+        """Cache the node of one of this process's requests after it was written or read."""
+        own_claim = self._own_claims.get(claim.record.id)
+        if own_claim is None or own_claim.claim.path != claim.path:
+            own_claim = OwnClaim(resource, claim, self.wakeups)
+        own_claim.claim, own_claim.stale = claim, False
+        own_claim.ends_at = clock.monotonic() + claim.record.lasts_ms / 1000
+        with self._mutex:
+            self._own_claims[claim.record.id] = own_claim
+        return own_claim
+
+    def drop_claim(self, id_: str) -> None:
+        """Remove a request's node from the cache."""
+        with self._mutex:
+            self._own_claims.pop(id_, None)
+            self._in_doubt.discard(id_)
+
+    def mark_in_doubt(self, id_: str) -> None:
+        """Remember that a call for the request `id_` failed with an unknown effect.
+
+        The call may have created a holder or waiter node in ZooKeeper that this process has not
+        cached.
+        """
+        with self._mutex:
+            if len(self._in_doubt) > 10_000:
+                self._in_doubt.clear()
+            self._in_doubt.add(id_)
+
+    def may_have_orphaned_claim(self, id_: str) -> bool:
+        """Return whether the request may have a node in ZooKeeper although its caller never
+        received a grant.
+        """
+        own_claim = self._own_claims.get(id_)
+        return id_ in self._in_doubt if own_claim is None else not own_claim.reported
+
+    def expired_claims(self) -> list[OwnClaim]:
+        """Return this process's cached holders and waiters that expired more than a second ago."""
+        late = clock.monotonic() - 1.0
+        with self._mutex:
+            return [
+                own_claim
+                for own_claim in list(self._own_claims.values())
+                if own_claim.ends_at < late
+            ]
+
+    @property
+    def needs_cleanup(self) -> bool:
+        """Whether this process has holder, waiter or result nodes that will need cleanup."""
+        return bool(self._own_claims or self._result_expiries)
+
+    def overdue(self, path: str, *, after_s: float) -> bool:
+        """Return whether a waiter has left an available lock untaken for at least `after_s`
+        seconds.
+
+        `path` is the waiter's node. The time counts from the first call of this method for that
+        path.
+        """
+        now = clock.monotonic()
+        with self._mutex:
+            if len(self._overdue) > 1_000:
+                self._overdue.clear()
+            return now - self._overdue.setdefault(path, now) >= after_s
+
+    # Contention hints for the fast path
+
+    def seems_free(self, resource: Resource) -> bool:
+        """Return True unless this process found the resource busy in the last `BUSY_S` seconds.
+
+        If True, an acquire tries to take the lock directly, without first reading its wait queue.
+        """
+        return self._busy.get(resource, 0.0) < clock.monotonic()
+
+    def note_busy(self, resource: Resource, *, busy: bool) -> None:
+        """Remember for `BUSY_S` seconds that the resource is busy, or forget that if `busy` is
+        False.
+
+        While a resource counts as busy, acquires read its wait queue first. See `seems_free`.
+        """
+        with self._mutex:
+            if busy:
+                if len(self._busy) > 10_000:
+                    self._busy.clear()
+                self._busy[resource] = clock.monotonic() + BUSY_S
+            else:
+                self._busy.pop(resource, None)
+
+    # Stored results
+
+    def expire_result_in(self, id_: str, result_ttl_ms: int) -> None:
+        """Schedule the deletion of a request's result node."""
+        with self._mutex:
+            self._result_expiries.append(
+                (clock.monotonic() + result_ttl_ms / 1000, self.tree.result(id_))
+            )
+
+    def delete_expired_results(self, op: ZooKeeperOperation) -> None:
+        """Delete this process's result nodes that have expired."""
+        now = clock.monotonic()
+        with self._mutex:
+            due = [path for at, path in self._result_expiries if at <= now]
+        self._remove(op, due)
+        with self._mutex:
+            self._result_expiries = [each for each in self._result_expiries if each[0] > now]
+
+    def _close_segment(self) -> None:
+        def close(op: ZooKeeperOperation) -> None:
+            self.event_log.close_segment(op)
+            self.event_log.trim(op)
+            self._delete_orphaned_results(op)
+
+        self.run_in_background("close an event segment", close)
+
+    def _delete_orphaned_results(self, op: ZooKeeperOperation) -> None:
+        """Check a random sample of the nodes that store request results, and delete the expired
+        ones.
+
+        A process normally deletes its own result nodes. This cleans up after processes that have
+        exited.
+        """
+        names, _ = op.send_one(GetChildren(self.tree.results))
+        sample = random.sample(names, min(RESULT_SAMPLE_SIZE, len(names)))
+        paths = [f"{self.tree.results}/{name}" for name in sample]
+        now_ms = op.now().at_least()
+        old = [
+            path
+            for path, node in zip(paths, op.send(*map(GetData, paths)), strict=True)
+            if not isinstance(node, ZooKeeperRefused)
+            and node[1].mtime_ms + parse_result(node[0]).result_ttl_ms < now_ms
+        ]
+        self._remove(op, old)
+
+    def _remove(self, op: ZooKeeperOperation, paths: Sequence[str]) -> None:
+        for at in range(0, len(paths), BATCH):
+            batch = paths[at : at + BATCH]
+            (reply,) = op.send(Multi(tuple(map(Delete, batch))))
+            if isinstance(reply, ZooKeeperRefused):  # one of the nodes was already deleted
+                op.send(*(Multi((Delete(path),)) for path in batch))

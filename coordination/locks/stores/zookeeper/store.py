@@ -1,0 +1,294 @@
+"""The ZooKeeper lock store. Each holder and waiter is an ephemeral sequential node.
+
+A dead holder's locks are freed when its session expires, and the leader's clock decides when leases
+expire. There is no server-side logic: holders and waiters advance the queue themselves. When the
+connection drops, all grants of the process are marked as lost at once, because the session may then
+expire without notice.
+"""
+
+import weakref
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Any
+
+from coordination import runtime
+from coordination.connections.zookeeper.store import SILENCE_CHECKS, SessionState, ZooKeeperStore
+from coordination.exceptions import CoordinationError, InvalidArgument
+from coordination.locks.core.types import (
+    AcquiredLease,
+    AcquireResult,
+    Blocked,
+    Granted,
+    LastPoll,
+    LockInfo,
+    LockMode,
+    LockRequest,
+    ReleaseResult,
+    Resource,
+)
+from coordination.locks.stores.session_loss import report_session_lost
+from coordination.locks.stores.zookeeper import lock_info, release, renewal, wait_queue
+from coordination.locks.stores.zookeeper.acquisition import AcquireOperation
+from coordination.locks.stores.zookeeper.event_log import RawEvent
+from coordination.locks.stores.zookeeper.event_nodes import LockLogEvent
+from coordination.locks.stores.zookeeper.release import ReleaseOperation
+from coordination.locks.stores.zookeeper.renewal import RenewOperation
+from coordination.locks.stores.zookeeper.request_sender import ZooKeeperOperation
+from coordination.locks.stores.zookeeper.session_reconciler import (
+    SessionReconciler,
+    record_session_end,
+)
+from coordination.locks.stores.zookeeper.shared_state import OwnClaim, SharedStoreState
+from coordination.runtime.retry import retry_if_unknown
+from coordination.runtime.wakeup import Wakeup
+
+TOKEN_MAX = 2**53 - 1
+EVENTS_MAX = 500
+"""The maximum number of events per read. Each event is a separate node."""
+BARRIER_TRY_MS = 1_000
+"""How long a barrier call with `wait=0` stays queued while it checks whether all have arrived."""
+TICK_S = 1.0
+"""How often this process checks its connection and cleans up its nodes."""
+
+
+class ZooKeeperLocks:
+    """Implements `LockStore` for ZooKeeper."""
+
+    def __init__(self, store: ZooKeeperStore, *, node: str) -> None:
+        self.alias = store.alias
+        self.deadline_ms = store.deadline_ms
+        self._shared = SharedStoreState(store, node=node)
+        self._reconciler = SessionReconciler(self._shared)
+        runtime.register(reset=self._shared.reset)
+        # A weak reference, so that the connection does not keep this store alive.
+        this = weakref.ref(self)
+
+        def on_session_change(session: SessionState) -> None:
+            if (locks := this()) is not None:
+                locks._on_session_change(session)
+
+        store.listen(on_session_change)
+
+    def acquire(
+        self, request: LockRequest, *, waiter_ttl_ms: int, deadline_ms: int | None = None
+    ) -> AcquireResult:
+        """Acquire the lock if it is available, or else join its wait queue.
+
+        The request stays queued for `waiter_ttl_ms`. With 0, it does not join the queue.
+        """
+        if request.mode is LockMode.PARTY and not waiter_ttl_ms:
+            return self._try_barrier(request, deadline_ms=deadline_ms)
+        op = self._shared.start_operation(deadline_ms)
+        try:
+            return AcquireOperation(self._shared, op, request, waiter_ttl_ms=waiter_ttl_ms).run()
+        except BaseException:
+            self._shared.mark_in_doubt(request.id)
+            raise
+        finally:
+            self._schedule_cleanup()
+
+    def _try_barrier(self, request: LockRequest, *, deadline_ms: int | None) -> AcquireResult:
+        """Pass a barrier only if all other parties have arrived. That requires joining the queue
+        briefly.
+        """
+        result = self.acquire(request, waiter_ttl_ms=BARRIER_TRY_MS, deadline_ms=deadline_ms)
+        if isinstance(result, Blocked):
+            # A handover between the two calls is harmless, because a barrier party blocks no one.
+            self.release(request, deadline_ms=deadline_ms)
+            return Blocked(position=None, retry_after_ms=result.retry_after_ms)
+        return result
+
+    def release(
+        self,
+        request: LockRequest,
+        *,
+        details: Mapping[str, Any] | None = None,
+        deadline_ms: int | None = None,
+    ) -> ReleaseResult:
+        """Release the lock, or remove the request from the wait queue if it is still waiting.
+
+        `details` are added to the event that the store records for this call.
+        """
+        try:
+            return ReleaseOperation(
+                self._shared, self._shared.start_operation(deadline_ms), request, details
+            ).run()
+        except CoordinationError:
+            if self._shared.may_have_orphaned_claim(request.id):
+                release.release_in_background(self._shared, request)
+            raise
+        finally:
+            self._schedule_cleanup()
+
+    def renew(
+        self, requests: Sequence[LockRequest], *, deadline_ms: int | None = None
+    ) -> list[Granted | CoordinationError | None]:
+        """Restart several leases in one round trip. The result is None for a lost lease."""
+        return RenewOperation(self._shared, self._shared.start_operation(deadline_ms)).renew(
+            requests
+        )
+
+    def force_release(
+        self, resource: Resource, *, call: str, result_ttl_ms: int, actor: str, reason: str
+    ) -> list[int]:
+        """Remove all holders and return their tokens. Every later token is greater."""
+        details = {"actor": actor, "reason": reason}
+        return retry_if_unknown(
+            lambda deadline_ms: release.force_release(
+                self._shared,
+                self._shared.start_operation(deadline_ms),
+                resource,
+                call,
+                details,
+                result_ttl_ms=result_ttl_ms,
+            ),
+            deadline_ms=self.deadline_ms,
+        )
+
+    def request_revoke(self, resource: Resource, *, grace_ms: int, actor: str, reason: str) -> int:
+        """Ask the holders to release, and return how many there are. Renewals stop after
+        `grace_ms`.
+        """
+        details = {"actor": actor, "reason": reason}
+        op = self._shared.start_operation()
+        return renewal.request_revoke(
+            self._shared, op, resource, grace_ms=grace_ms, details=details
+        )
+
+    def info(self, resource: Resource) -> LockInfo:
+        """Return the current holders, and the waiters in queue order."""
+        return lock_info.info(self._shared, self._shared.start_operation(), resource)
+
+    def contended(self) -> list[LockInfo]:
+        """Return the state of every resource that has waiters."""
+        return lock_info.contended(self._shared, self._shared.start_operation())
+
+    def highest_token(self) -> int:
+        """Return an upper bound for all tokens that this store has issued."""
+        return self._shared.event_log.highest_token(self._shared.start_operation())
+
+    def raise_tokens(self, above: int) -> None:
+        """Make every future token of this store, for any name, greater than `above`."""
+        if not 0 <= above < TOKEN_MAX:
+            raise InvalidArgument(
+                "Cannot raise the fencing tokens of this ZooKeeper store: `above` must be from 0 "
+                f"to 2^53 - 1, not {above}."
+            )
+        self._shared.event_log.raise_base(self._shared.start_operation(), above)
+
+    def accept_handover(
+        self, _request: LockRequest, _message: bytes, _last_poll: LastPoll
+    ) -> AcquiredLease | None:
+        """Return None, so that a notified waiter calls `acquire()` to get its lease.
+
+        This store's notifications do not contain the lease.
+        """
+        return None
+
+    @contextmanager
+    def wakeup(self, request: LockRequest) -> Iterator[Wakeup]:
+        """Yield the `Wakeup` on which the waiting caller sleeps.
+
+        The `Wakeup` is notified when the lock may have been handed to this request, and when the
+        ZooKeeper session changes.
+        """
+        with self._shared.wakeups.register(request.id) as wakeup:
+            # The first call set no watches, so make the waiter poll again immediately.
+            wakeup.notify()
+            yield wakeup
+
+    def events(self, *, after: int = -1, limit: int = EVENTS_MAX) -> list[LockLogEvent]:
+        """Return up to `limit` retained events after a position, in order.
+
+        A jump in the positions means that the events in between have been deleted.
+        """
+        op = self._shared.start_operation()
+        return self._shared.event_log.events(op, after=after, limit=limit)
+
+    def entries(self, *, after: int = -1, limit: int = EVENTS_MAX) -> list[RawEvent]:
+        """Return up to `limit` lock events after the log position `after`, without decoding them.
+
+        Each is a tuple of its position, its node's data and its node's Stat. `events()` returns the
+        same events decoded.
+        """
+        return self._shared.event_log.entries(
+            self._shared.start_operation(), after=after, limit=limit
+        )
+
+    def last_position(self) -> int:
+        """Return the position of the last event recorded before this call, or -1 if there is
+        none.
+        """
+        return self._shared.event_log.last(self._shared.start_operation())
+
+    def live_resources(self) -> list[Resource]:
+        """Return every resource that has a holder or a waiter."""
+        return lock_info.live_resources(self._shared, self._shared.start_operation())
+
+    def info_with_expired(self, resource: Resource) -> LockInfo:
+        """Like `info()`, but include expired holders and waiters that have no expiry event yet."""
+        return lock_info.info(
+            self._shared, self._shared.start_operation(), resource, include_expired=True
+        )
+
+    def reconcile(self) -> int:
+        """Record events for holders and waiters whose session expired. Return how many were new."""
+        return self._reconciler.reconcile()
+
+    def _on_session_change(self, session: SessionState) -> None:
+        """React to a change in the state of the ZooKeeper session, and wake all waiters.
+
+        Unless the session is connected, report this process's locks as lost. If the session has
+        ended, also schedule events for the holders and waiters that ended with it. This runs in the
+        connection's thread, so it must not send requests.
+        """
+        shared = self._shared
+        if session is not SessionState.CONNECTED:
+            report_session_lost(self, session.value)
+            shared.clock.invalidate()
+        if session is SessionState.LOST:
+            for own_claim in shared.session_ended():
+                self._record_session_end(own_claim)
+        shared.wakeups.notify_all()
+
+    def _record_session_end(self, own_claim: OwnClaim) -> None:
+        """Schedule a job to log that one of this process's holders or waiters ended with its
+        session.
+
+        The job runs once a new ZooKeeper session exists, and logs nothing if the request has a
+        node.
+        """
+
+        def record_end(op: ZooKeeperOperation) -> None:
+            record = own_claim.claim.record
+            if wait_queue.find_claim(self._shared, op, own_claim.resource, record.id) is None:
+                ended = (own_claim.resource, record.id, own_claim.claim.token, record.owner)
+                record_session_end(self._shared, op, *ended)
+
+        self._shared.run_in_background(
+            ("record the end of a claim", own_claim.claim.path), record_end
+        )
+
+    def _schedule_cleanup(self) -> None:
+        if self._shared.needs_cleanup:
+            self._shared.run_in_background("clean up claims", self._tick, delay_s=self._tick_s())
+
+    def _tick_s(self) -> float:
+        return min(TICK_S, self._shared.store.session_ms / 1000 / SILENCE_CHECKS)
+
+    def _tick(self, op: ZooKeeperOperation) -> float | None:
+        """Detect an unresponsive server, and delete this process's expired nodes."""
+        shared = self._shared
+        shared.store.check_silence()
+        for own_claim in shared.expired_claims():
+            id_ = own_claim.claim.record.id
+            claim = wait_queue.find_claim(shared, op, own_claim.resource, id_)
+            if claim is not None:
+                if claim.until_ms > op.now().at_least():
+                    shared.cache_claim(own_claim.resource, claim)
+                    continue
+                wait_queue.remove_expired(shared, op, own_claim.resource, claim)
+            shared.drop_claim(id_)
+            release.serve_soon(shared, own_claim.resource, claim.record.mode if claim else None)
+        shared.delete_expired_results(op)
+        return self._tick_s() if shared.needs_cleanup else None

@@ -1,0 +1,68 @@
+"""Hooks for the Django tools that work from models or tables instead of migrations.
+
+These are `dumpdata`, `loaddata`, `flush`, `serialized_rollback` and test databases that are created
+without migrations.
+"""
+
+import pkgutil
+from collections.abc import Iterator
+from importlib import import_module
+from typing import Any
+
+from django.apps import AppConfig, apps
+from django.db import connections, migrations
+from django.db.migrations.loader import MigrationLoader
+from django.db.migrations.state import ProjectState
+from django.db.models.signals import post_migrate
+
+from coordination.connections.django_db import patches, tenants
+from coordination.routers import vendor_supports
+
+LABEL = "coordination"
+
+
+def install(app_config: AppConfig) -> None:
+    """Register the hooks of this module. Call it when the app is ready."""
+    patches.restrict_allow_migrate(_may_have_table)
+    post_migrate.connect(_create_functions, sender=app_config)
+
+
+def _may_have_table(db: str, app_label: str, **hints: Any) -> bool:
+    """Return False if this is a Concord table that cannot exist in the database `db`.
+
+    That is the case if the database's vendor does not support the table, or a tenant's schema is
+    active. For all other tables, the project's routers decide.
+    """
+    model_name = hints.get("model_name")
+    if app_label == LABEL and model_name and not vendor_supports(db, model_name):
+        return False
+    # A copy in a tenant's schema would hide the table in the public schema.
+    return not (app_label == LABEL and db in tenants.current())
+
+
+def _create_functions(*, using: str, **kwargs: Any) -> None:
+    """Install Concord's SQL functions if `migrate` created the tables with migrations disabled."""
+    connection = connections[using]
+    # `flush` sends the signal too, without a plan.
+    if "plan" not in kwargs or connection.vendor != "postgresql":
+        return
+    if MigrationLoader.migrations_module(LABEL)[0] is not None:
+        return
+    if not any(table.startswith("concord_") for table in connection.introspection.table_names()):
+        return  # `migrate` without --run-syncdb, or a router keeps Concord out of this database
+    state = ProjectState.from_apps(apps)
+    with connection.schema_editor() as editor:
+        for operation in _sql_operations():
+            operation.database_forwards(LABEL, editor, state, state)
+
+
+def _sql_operations() -> Iterator[migrations.RunPython | migrations.RunSQL]:
+    """Yield the migrations' RunPython and RunSQL operations in order. All of them are
+    idempotent.
+    """
+    package = import_module(f"{LABEL}.migrations")
+    for name in sorted(module.name for module in pkgutil.iter_modules(package.__path__)):
+        if not name.startswith("_"):
+            for operation in import_module(f"{package.__name__}.{name}").Migration.operations:
+                if isinstance(operation, migrations.RunPython | migrations.RunSQL):
+                    yield operation

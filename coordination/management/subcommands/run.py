@@ -1,0 +1,227 @@
+"""Run every background process that the settings call for, and restart any that exits."""
+
+import math
+import os
+import secrets
+import sys
+from argparse import ArgumentParser, ArgumentTypeError
+from collections.abc import Mapping
+from contextlib import closing
+from typing import Any
+
+from django.conf import settings as django_settings
+from django.core.management.base import CommandError
+from django.db import connections
+
+from coordination import conf
+from coordination.celery_support import application
+from coordination.kernel.suggestions import unknown_message
+from coordination.management.subcommands.consume import parse_concurrency
+from coordination.management.subcommands.worker import parse_names
+from coordination.runtime.shutdown import POLL_S, stop_on_signal
+from coordination.supervisor import project, roles
+from coordination.supervisor.output import LogRelay
+from coordination.supervisor.roles import Role, RunPlan
+from coordination.supervisor.supervision import ProcessSupervisor, SupervisedProcess
+from coordination.workers import celery_worker
+
+DRAIN_S = 25.0
+"""The default time that child processes get to finish their work at shutdown.
+
+It is less than the 30 seconds after which Kubernetes and Heroku kill a process.
+"""
+
+
+def add_arguments(parser: ArgumentParser) -> None:
+    """Add the command's options."""
+    purposes = "; ".join(f"`{role}` {purpose}" for role, purpose in roles.PURPOSES.items())
+    sizes = ",".join(f"{role}={size}" for role, size in roles.CONCURRENCY.items())
+    parser.epilog = (
+        "Any number of copies may run at once. The exit status is 0 after a clean stop, 1 if a "
+        "process had to be killed, and 2 if the options leave nothing to run."
+    )
+    parser.add_argument(
+        "--only",
+        type=parse_roles,
+        action="extend",
+        metavar="ROLES",
+        help="Run only these roles, separated by commas (default: every role that the settings "
+        f"call for). {purposes}. The first three are Celery workers and need CELERY_BROKER_URL.",
+    )
+    parser.add_argument(
+        "--except",
+        type=parse_roles,
+        action="extend",
+        dest="excluded",
+        metavar="ROLES",
+        help="Do not run these roles, separated by commas.",
+    )
+    parser.add_argument(
+        "--concurrency",
+        type=parse_sizes,
+        action="extend",
+        metavar="[ROLE=]N",
+        help="Number of tasks that a role runs at once: one number for all, or a list such as "
+        f"`prepare=8,call=1` (default: {sizes}, or CELERY_WORKER_CONCURRENCY for Celery workers).",
+    )
+    parser.add_argument(
+        "--queues",
+        type=parse_names,
+        action="extend",
+        help="More Celery queues for the `call` worker, separated by commas. The project's own "
+        "tasks, such as `then=` callbacks, go to Celery's default queue, `celery`. `call` consumes "
+        "it unasked only if the project has Celery tasks but no Celery app. Otherwise run your own "
+        "worker, or pass `--queues celery`.",
+    )
+    parser.add_argument(
+        "--drain-timeout",
+        type=parse_seconds,
+        default=DRAIN_S,
+        metavar="SECONDS",
+        help="How long running work may take after SIGTERM or Ctrl-C before it is killed. A second "
+        f"signal kills it at once (default: {DRAIN_S:g}).",
+    )
+    parser.add_argument(
+        "--no-prefix",
+        action="store_true",
+        help="Do not put the role in front of each log line, for example to keep JSON logs valid.",
+    )
+    parser.add_argument(
+        "--dry-run",
+        action="store_true",
+        help="Print which roles would run and why the others would not, then exit.",
+    )
+
+
+def parse_roles(text: str) -> list[Role]:
+    """Parse the value of `--only` or `--except`."""
+    names, known = parse_names(text.lower()), [role.value for role in Role]
+    for name in names:
+        if name not in known:
+            raise ArgumentTypeError(unknown_message("role", name, known))
+    return [Role(name) for name in names]
+
+
+def parse_sizes(text: str) -> list[tuple[Role, int]]:
+    """Parse the value of `--concurrency` into (role, concurrency) pairs.
+
+    An item `role=number` overrides a bare number, which applies to every role that has a
+    concurrency.
+    """
+    sizes: list[tuple[Role, int]] = []
+    for item in sorted(parse_names(text), key=lambda item: "=" in item):
+        name, _, number = item.rpartition("=")
+        for role in parse_roles(name) if name else roles.CONCURRENCY:
+            if role not in roles.CONCURRENCY:
+                sized = ", ".join(roles.CONCURRENCY)
+                raise ArgumentTypeError(f"{role} has no concurrency; only {sized} do")
+            sizes.append((role, parse_concurrency(number)))
+    return sizes
+
+
+def parse_seconds(text: str) -> float:
+    """Parse the value of `--drain-timeout`."""
+    try:
+        seconds = float(text)
+    except ValueError:
+        seconds = math.nan
+    if not 0 <= seconds < math.inf:
+        raise ArgumentTypeError(f"must be a number of seconds, 0 or more, not {text!r}")
+    return seconds
+
+
+def handle(options: Mapping[str, Any]) -> int:
+    """Supervise until SIGTERM or SIGINT. Return 1 if a process had to be killed."""
+    plan = _plan(options)
+    if options["dry_run"]:
+        sys.stdout.write("".join(f"{line}\n" for line in plan.describe()))
+        return 0
+    command, environment = _child_command(options)
+    children = [
+        SupervisedProcess(
+            name=each.name,
+            command=[*command, *each.arguments],
+            stops_first=each.role in roles.STOPPED_FIRST,
+        )
+        for each in plan.processes
+    ]
+    names = [child.name for child in children]
+    with closing(LogRelay(names, prefix=not options["no_prefix"])) as logs:
+        for line in plan.describe():
+            logs.log(line)
+        if not _wait_for_tables(logs):
+            return 0
+        connections.close_all()
+        supervisor = ProcessSupervisor(children, environment, logs)
+        return 0 if supervisor.run(drain_s=options["drain_timeout"]) else 1
+
+
+def _wait_for_tables(logs: LogRelay) -> bool:
+    """Wait for the first `migrate`, before which every child would only log errors.
+
+    Return False if a signal arrived meanwhile.
+    """
+    using = conf.current().transactions.using
+    if not project.was_never_migrated(using):
+        return True
+    with stop_on_signal() as stop:
+        logs.log(f"waiting for Concord's tables: run manage.py migrate --database={using}")
+        while not stop.wait(POLL_S) and project.was_never_migrated(using):
+            pass
+        return not stop.is_set()
+
+
+def _plan(options: Mapping[str, Any]) -> RunPlan:
+    if application.has_broker() and not application.project_has_app():
+        celery_worker.import_tasks()
+    plan = roles.plan(
+        project.read_facts(),
+        instance=secrets.token_hex(3),
+        only=_parsed_roles(options["only"]),
+        excluded=_parsed_roles(options["excluded"]),
+        concurrency=dict(options["concurrency"] or ()),
+        extra_queues=options["queues"] or (),
+    )
+    if not plan.processes:
+        raise CommandError(
+            "\n  ".join(["There is nothing to run:", *plan.describe()]), returncode=2
+        )
+    if options["queues"] and Role.CALL in plan.skipped:
+        raise CommandError(
+            f"--queues is for the role call, which is not started: {plan.skipped[Role.CALL]}.",
+            returncode=2,
+        )
+    return plan
+
+
+def _parsed_roles(value: str | list[Role] | None) -> list[Role]:
+    """Return the value of `--only` or `--except` as a list of roles.
+
+    The value can still be a string, because keyword arguments of `call_command` bypass argparse.
+    """
+    return parse_roles(value) if isinstance(value, str) else value or []
+
+
+def _child_command(options: Mapping[str, Any]) -> tuple[list[str], dict[str, str]]:
+    """Return the command line prefix and the environment for starting child processes.
+
+    The caller appends the child's `concord` subcommand. Children are started the same way as this
+    process, because a project's manage.py may set up `sys.path` or the settings.
+    """
+    environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
+    if sys.argv[1:2] == ["concord"]:
+        launcher = sys.orig_argv[1 : len(sys.orig_argv) - len(sys.argv) + 1]
+        if launcher[-1] == sys.argv[0]:  # a script, which may have changed the directory
+            launcher[-1] = sys.modules["__main__"].__file__ or sys.argv[0]
+    else:  # `call_command`
+        launcher = ["-m", "django"]
+        environment["PYTHONPATH"] = os.pathsep.join(sys.path)
+        environment["DJANGO_SETTINGS_MODULE"] = django_settings.SETTINGS_MODULE or ""
+    passed_on = [
+        f"--{name}={options[name]}"
+        for name in ("settings", "pythonpath", "verbosity")
+        if options[name] not in (None, 1)
+    ]
+    if options["traceback"]:
+        passed_on.append("--traceback")
+    return [sys.executable, *launcher, "concord", "--skip-checks", *passed_on], environment

@@ -1,0 +1,70 @@
+"""Run the Django tasks (`TASKS`) that a QueueBackend enqueued, until stopped."""
+
+import sys
+from argparse import ArgumentParser
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from django.core.exceptions import ImproperlyConfigured
+from django.core.management.base import CommandError
+
+from coordination.management.subcommands.consume import parse_concurrency
+
+if TYPE_CHECKING:
+    from coordination.django_tasks.backend import QueueBackend
+
+
+def add_arguments(parser: ArgumentParser) -> None:
+    """Add the command's options."""
+    parser.add_argument(
+        "queues",
+        nargs="*",
+        help="The `queue_name` values to run tasks from (default: the backend's QUEUES).",
+    )
+    parser.add_argument(
+        "--backend", default="default", help="Alias of the backend in TASKS (default: 'default')."
+    )
+    parser.add_argument(
+        "--concurrency",
+        type=parse_concurrency,
+        default=4,
+        help="Number of tasks to run at once for each queue, in threads (default: 4).",
+    )
+
+
+def handle(options: Mapping[str, Any]) -> None:
+    """Run tasks until SIGTERM or SIGINT, then finish the tasks that are running."""
+    backend, concurrency = _load_backend(options["backend"]), options["concurrency"]
+    names = sorted({*options["queues"]} or backend.queues)
+    unknown = [name for name in names if backend.queues and name not in backend.queues]
+    if unknown:
+        raise CommandError(f"{unknown[0]!r} is not one of the backend's QUEUES: {backend.queues}.")
+    if not names:
+        raise CommandError(
+            "The backend's QUEUES is empty, which allows any queue. Pass the queue names as "
+            "arguments."
+        )
+    from coordination.django_tasks.worker import run_worker
+
+    sys.stdout.write(
+        f"running tasks from {', '.join(names)} on {backend.store!r}, "
+        f"concurrency {concurrency} per queue\n"
+    )
+    sys.stdout.flush()
+    run_worker(backend, names, concurrency=concurrency)
+
+
+def _load_backend(alias: str) -> "QueueBackend":
+    try:
+        from coordination.django_tasks.backend import QueueBackend
+        from coordination.django_tasks.framework import task_backends
+
+        backend = task_backends[alias]
+    except (ImportError, ImproperlyConfigured) as error:
+        raise CommandError(str(error)) from error
+    if not isinstance(backend, QueueBackend):
+        raise CommandError(
+            f"TASKS[{alias!r}] uses the backend {type(backend).__qualname__}. Set its BACKEND to "
+            "coordination.django_tasks.QueueBackend."
+        )
+    return backend

@@ -1,0 +1,1 @@
+"""Membership code that runs in the caller's process: the heartbeat thread."""

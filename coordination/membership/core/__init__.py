@@ -1,0 +1,1 @@
+"""Pure membership logic: value types and the assignment of slots to members."""

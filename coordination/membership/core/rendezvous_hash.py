@@ -1,0 +1,128 @@
+"""Assigns slots to members. Every process that knows the same members gets the same result.
+
+This is rendezvous hashing (Thaler and Ravishankar, 1998) with bounded load. Each member has its own
+preference order of the slots, derived from its name, and a slot goes to the member that ranks it
+highest. The order does not depend on other members, so a join or leave moves little more than that
+member's share. A member above the load limit hands over the slots that it ranks lowest.
+
+A preference order is a permutation, not an independent draw per slot, which halves the variance of
+the loads. It is derived from one shared permutation, which takes half a millisecond per member and
+avoids one hash per slot.
+"""
+
+import struct
+from collections import Counter, deque
+from collections.abc import Mapping, Sequence
+from functools import cache, lru_cache
+from hashlib import blake2b, shake_128
+from itertools import chain, cycle, islice
+from math import ceil
+
+SLOTS = 16_384
+LOAD_MAX = 1.07
+"""The maximum load of a member relative to its fair share. With a lower limit, full members would
+hand over more slots at each change.
+"""
+ROTATIONS = 3
+"""How many times the shared shuffle of the slots is rotated and applied to derive one member's
+preference order.
+
+With this value, two members get the same order with a probability of 1 in 4,000,000,000,000.
+"""
+
+
+@lru_cache(maxsize=8)
+def assign_slots(members: tuple[tuple[str, int], ...]) -> tuple[str, ...]:
+    """Return the name of the member that owns each hash slot, or () if there are no members.
+
+    `members` holds (name, weight) pairs, sorted by name.
+    """
+    if not members:
+        return ()
+    # A member of weight 3 claims slots like three members.
+    claimants = [(name, replica) for name, weight in members for replica in range(weight)]
+    # In rounds: every claimant's first choice, then every second choice, and so on.
+    claims = chain.from_iterable(
+        zip(*(preference_order(*claimant) for claimant in claimants), strict=True)
+    )
+    claiming = cycle([name for name, _ in claimants])
+    owners: dict[int, str] = {}
+    while len(owners) < SLOTS:
+        # The first claim of a slot wins. A zero-length `deque` is the fastest way to exhaust an
+        # iterator.
+        deque(map(owners.setdefault, islice(claims, SLOTS), claiming), maxlen=0)
+    _enforce_load_limit(owners, dict(members))
+    return tuple(map(owners.__getitem__, range(SLOTS)))
+
+
+def _enforce_load_limit(owners: dict[int, str], members: Mapping[str, int]) -> None:
+    """Move hash slots from members above the load limit to members with spare capacity.
+
+    An overloaded member loses the slots that were assigned to it last. `owners` is changed in
+    place.
+    """
+    total_weight = sum(members.values())
+    owned = Counter(owners.values())
+    spare = {
+        name: ceil(SLOTS * LOAD_MAX * weight / total_weight) - owned[name]
+        for name, weight in members.items()
+    }
+    excess = -sum(left for left in spare.values() if left < 0)
+    moved: list[int] = []
+    for slot, name in reversed(owners.items()):
+        if len(moved) == excess:
+            break
+        if spare[name] < 0:
+            spare[name] += 1
+            moved.append(slot)
+    for slot in moved:
+        candidates = (name for name, left in spare.items() if left > 0)
+        new_owner = min(candidates, key=lambda name: rank(name, members[name], slot))
+        owners[slot] = new_owner
+        spare[new_owner] -= 1
+
+
+@lru_cache(maxsize=256)
+def preference_order(name: str, replica: int) -> Sequence[int]:
+    """Return all hash slots in a member's order of preference.
+
+    A member has one such order per unit of weight, and `replica` selects one of them.
+    """
+    shuffled, _ = _shared_permutation()
+    first, *others = (
+        shuffled[rotation:] + shuffled[:rotation] for rotation in _rotations(name, replica)
+    )
+    for rotated in others:
+        first = list(map(rotated.__getitem__, first))
+    return first
+
+
+def rank(name: str, weight: int, slot: int) -> int:
+    """Return the slot's position in the member's preference order. Lower is better."""
+    return min(_rank(name, replica, slot) for replica in range(weight))
+
+
+def _rank(name: str, replica: int, slot: int) -> int:
+    _, positions = _shared_permutation()
+    for rotation in reversed(_rotations(name, replica)):
+        slot = (positions[slot] - rotation) % SLOTS
+    return slot
+
+
+@lru_cache(maxsize=4096)
+def _rotations(name: str, replica: int) -> tuple[int, ...]:
+    digest = blake2b(name.encode(), digest_size=2 * ROTATIONS, salt=replica.to_bytes(8, "little"))
+    return tuple(rotation % SLOTS for rotation in struct.unpack(f"<{ROTATIONS}H", digest.digest()))
+
+
+@cache
+def _shared_permutation() -> tuple[list[int], list[int]]:
+    """Return the fixed shuffle of the slots that all preference orders derive from, and its
+    inverse.
+    """
+    sort_keys = struct.unpack(f"<{SLOTS}Q", shake_128(b"concord ring").digest(8 * SLOTS))
+    shuffled = sorted(range(SLOTS), key=sort_keys.__getitem__)
+    positions = [0] * SLOTS
+    for position, slot in enumerate(shuffled):
+        positions[slot] = position
+    return shuffled, positions

@@ -1,0 +1,40 @@
+"""Value types that membership stores return."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Member:
+    """A member of a ring."""
+
+    name: str
+    weight: int
+    data: Mapping[str, object]
+    """The data that the member passed to `join`, such as its address."""
+    id: str
+    """An id that is unique to one join. Another process that later joins under the same name gets a
+    different id.
+    """
+
+
+@dataclass(frozen=True, slots=True)
+class MemberSnapshot:
+    """The members of a ring at one version (`epoch`). The same epoch always means the same
+    members.
+    """
+
+    epoch: int
+    members: tuple[Member, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HeartbeatReply:
+    """A store's reply to a heartbeat."""
+
+    is_member: bool
+    """Whether the caller is a member. False if another process holds its name."""
+    snapshot: MemberSnapshot | None
+    """The ring's current members, or None if they are unchanged since the version (`known_epoch`)
+    that the caller already has.
+    """

@@ -1,0 +1,48 @@
+"""The interface of a membership store. Every operation is idempotent by the member's id."""
+
+from typing import Protocol
+
+from coordination.membership.core.types import HeartbeatReply, Member
+
+
+class MemberStore(Protocol):
+    """The members of all rings in one store.
+
+    Every method can raise StoreUnavailable (nothing was changed) or OutcomeUnknown within the
+    deadline.
+    """
+
+    alias: str
+    deadline_ms: int
+    """The timeout of one call."""
+    disconnected_at: float
+    """When the connection was last lost, in monotonic seconds. Heartbeats sent before then no
+    longer prove membership.
+    """
+
+    @property
+    def lease_ms(self) -> int:
+        """The minimum time for which a member stays in the ring after its last heartbeat.
+
+        The value can change: for ZooKeeper it is the session timeout, which the server sets on each
+        connection.
+        """
+
+    def heartbeat(
+        self, ring: str, me: Member | None, *, known_epoch: int, deadline_ms: int
+    ) -> HeartbeatReply:
+        """Join or renew the lease of `me`, and return the members if they have changed.
+
+        If `me` is None, only read the members. `known_epoch` is the version of the member list that
+        the caller already has.
+        """
+
+    def leave(self, ring: str, me: Member, *, deadline_ms: int) -> None:
+        """Remove the member `me` from the ring, unless another process now holds the member's
+        name.
+        """
+
+    def ring_names(self, *, within_s: float) -> tuple[list[str], bool]:
+        """Return the sorted names of the rings that have or recently had members, and whether the
+        search was completed within `within_s` seconds.
+        """

@@ -1,0 +1,1 @@
+"""Ring members in Redis, as leases."""

@@ -1,0 +1,83 @@
+"""Ring members in Redis. Each has a lease on the server's clock, which one script renews and
+expires.
+"""
+
+import json
+import math
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+from coordination.connections.redis.store import RedisStore
+from coordination.membership.core.types import HeartbeatReply, Member, MemberSnapshot
+from coordination.runtime import clock
+
+LEASE_MS = 5_000
+
+
+@cache
+def _source() -> str:
+    return (Path(__file__).parent / "heartbeat.lua").read_text()
+
+
+class RedisMemberStore:
+    """The `MemberStore` for Redis."""
+
+    lease_ms = LEASE_MS
+    disconnected_at = -math.inf
+    """A Redis lease stays valid until it expires, even if the connection is lost."""
+
+    def __init__(self, store: RedisStore) -> None:
+        self.alias = store.alias
+        self.deadline_ms = store.deadline_ms
+        self._store = store
+        self._heartbeat = store.script(_source())
+
+    def heartbeat(
+        self, ring: str, me: Member | None, *, known_epoch: int, deadline_ms: int
+    ) -> HeartbeatReply:
+        """See `MemberStore.heartbeat`."""
+        if me is None:
+            return self._run("read", ring, known_epoch, deadline_ms=deadline_ms)
+        details = f"{me.weight} {json.dumps(dict(me.data), separators=(',', ':'))}"
+        return self._run(
+            "renew", ring, known_epoch, me.name, me.id, details, deadline_ms=deadline_ms
+        )
+
+    def leave(self, ring: str, me: Member, *, deadline_ms: int) -> None:
+        """See `MemberStore.leave`."""
+        self._run("leave", ring, 0, me.name, me.id, deadline_ms=deadline_ms)
+
+    def ring_names(self, *, within_s: float) -> tuple[list[str], bool]:
+        """See `MemberStore.ring_names`. This scans the whole Redis database."""
+        prefix, suffix = "concord:{ring-", "}:members"
+        deadline = clock.monotonic() + within_s
+        names: set[str] = set()
+        for page in self._store.keys(f"{prefix}*{suffix}", empty_pages=True):
+            names.update(key.decode().removeprefix(prefix).removesuffix(suffix) for key in page)
+            if clock.monotonic() > deadline:
+                return sorted(names), False
+        return sorted(names), True
+
+    def _run(
+        self, operation: str, ring: str, known_epoch: int, *member: str, deadline_ms: int
+    ) -> HeartbeatReply:
+        keys = [f"concord:{{ring-{ring}}}:{suffix}" for suffix in ("members", "epoch")]
+        arguments: list[str | int] = [operation, self.lease_ms * 1000, known_epoch, *member]
+        is_member, *changes = self._heartbeat(keys, arguments, deadline_ms=deadline_ms)
+        return HeartbeatReply(
+            is_member=is_member == 1, snapshot=_parse_snapshot(*changes) if changes else None
+        )
+
+
+def _parse_snapshot(epoch: bytes, *flat: bytes) -> MemberSnapshot:
+    pairs = zip(flat[::2], flat[1::2], strict=True)
+    return MemberSnapshot(
+        int(epoch), tuple(_parse_member(name.decode(), details) for name, details in pairs)
+    )
+
+
+def _parse_member(name: str, details: bytes) -> Member:
+    id_, weight, data = details.decode().split(" ", 2)
+    parsed: dict[str, Any] = json.loads(data)
+    return Member(name=name, weight=int(weight), data=parsed, id=id_)

@@ -1,0 +1,1 @@
+"""Ring members in ZooKeeper, as ephemeral nodes."""

@@ -1,0 +1,24 @@
+"""Quotes counter names with spaces in event names, where a shard number may follow the name."""
+
+from pathlib import Path
+
+from django.apps.registry import Apps
+from django.db import migrations
+from django.db.backends.base.schema import BaseDatabaseSchemaEditor
+
+SOURCE = Path(__file__).parent / "sql" / "0027_counter_event_names.sql"
+
+
+def create(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
+    connection = schema_editor.connection
+    if connection.vendor != "postgresql":
+        return
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT to_regproc('concord_counter_write') IS NOT NULL")
+        if cursor.fetchone()[0]:
+            cursor.execute(SOURCE.read_text())
+
+
+class Migration(migrations.Migration):
+    dependencies = [("coordination", "0026_task_table")]
+    operations = [migrations.RunPython(create, migrations.RunPython.noop, elidable=False)]

@@ -1,0 +1,24 @@
+"""Makes the reason of an abort name the participant that voted no, not one that was skipped."""
+
+from pathlib import Path
+
+from django.apps.registry import Apps
+from django.db import migrations
+from django.db.backends.base.schema import BaseDatabaseSchemaEditor
+
+SOURCE = Path(__file__).parent / "sql" / "0028_abort_reason.sql"
+
+
+def create(apps: Apps, schema_editor: BaseDatabaseSchemaEditor) -> None:
+    connection = schema_editor.connection
+    if connection.vendor != "postgresql":
+        return
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT to_regproc('concord_vote') IS NOT NULL")
+        if cursor.fetchone()[0]:
+            cursor.execute(SOURCE.read_text())
+
+
+class Migration(migrations.Migration):
+    dependencies = [("coordination", "0027_counter_event_names")]
+    operations = [migrations.RunPython(create, migrations.RunPython.noop, elidable=False)]

@@ -1,0 +1,1 @@
+"""What auditors share: a base class, the verdict queries, violation rows and history replay."""

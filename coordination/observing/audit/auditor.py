@@ -1,0 +1,297 @@
+"""The base class of auditors that check each event of the feed once and save a verdict.
+
+Any number of auditors may run, because each pass is one transaction that first moves the audit
+cursor. A verdict is HOLDS only with evidence. It is UNPROVEN if a store is not being imported, if
+events were lost in the last minute, or after an hour without activity. It also expires when the
+auditor stops: see `Verdict`.
+"""
+
+from __future__ import annotations
+
+import json
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from typing import Any, ClassVar, Generic
+
+from coordination import failpoints
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement, StatementResult
+from coordination.kernel.events import StoreEvent
+from coordination.kernel.timestamps import from_us
+from coordination.kernel.violations import Finding
+from coordination.observing.audit.checker_state import CheckerStateTable, StateT
+from coordination.observing.audit.queries import (
+    CREATE_CURSOR,
+    PERIOD_S,
+    READ_EVIDENCE,
+    READ_POSITIONS,
+    SAVE_VERDICT,
+    ImportStatus,
+    flag_violated_records,
+    import_status_query,
+    is_within,
+    oldest_unsequenced_query,
+    parse_import_status,
+)
+from coordination.observing.audit.violations import (
+    ViolationRow,
+    save_violations,
+    violation_from_finding,
+)
+from coordination.observing.cursors import move_cursor, run_if_cursor_unchanged
+from coordination.observing.event_log import (
+    EVENT_COLUMNS,
+    FEED_CURSOR,
+    event_from_row,
+    object_type_condition,
+)
+from coordination.observing.verdict_state import VerdictState
+
+PASS_EVENTS_MAX = 2_000
+"""The most events of the feed, of any object type, that one audit pass covers."""
+FINDINGS_MAX = 50
+"""The most violations that one pass saves. A corrupt store produces more than anyone can read."""
+LAG_MAX = timedelta(seconds=2 * PERIOD_S)
+UNIMPORTED_MAX = 2_000
+"""The largest backlog of events not yet imported from the stores that is normal. With more, the
+audit counts as lagging.
+"""
+GAP_REPORTED_FOR = timedelta(seconds=60)
+EVIDENCE_AGE_MAX = timedelta(hours=1)
+
+_READ_EVENTS = """
+SELECT {columns} FROM concord_event WHERE seq > %s AND seq <= %s AND {condition} ORDER BY seq
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AuditSpec:
+    """The names that one auditor uses in the database: object type, verdict, cursor and table."""
+
+    object_type: str
+    """The `object` column of the events, such as "lock"."""
+    verdict: str
+    cursor: str
+    records_table: str
+    """The table with one row per audited object, such as `concord_lock_record`. The auditor copies
+    the description of an object's unacknowledged violation to its `disputed` column.
+    """
+    failpoint: str
+    """The name of the fault injection point that is hit before an audit pass commits."""
+    checked_count: str
+    """The key of `PassResult.counts` that is added to `Verdict.checked`, such as "grants"."""
+    activity: str
+    """The kind of activity, "grant" or "change", without a recent instance of which the auditor
+    does not report that the guarantee holds.
+
+    The time of the latest instance is `last_<activity>_us` in `PassResult.counts`, and
+    `last_<activity>_at` in the verdict's evidence.
+    """
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AuditPass:
+    """The inputs for checking one batch of events (an audit pass).
+
+    The batch is the events whose sequence number in the ordered event feed is above `after` and at
+    most `until`. The other fields describe the previous verdict and the remaining backlog.
+    """
+
+    after: int
+    until: int
+    feed_seq: int
+    now: datetime
+    checked: int
+    evidence: Mapping[str, Any]
+    """The running totals and status details that were saved with the previous verdict."""
+    imports: ImportStatus
+    oldest_unsequenced_at: datetime | None
+    extra_results: Sequence[StatementResult]
+    """The results of `HistoryAuditor.extra_statements`."""
+
+    @property
+    def is_caught_up(self) -> bool:
+        """Whether every recorded event will have been checked after this pass."""
+        waiting = self.oldest_unsequenced_at is not None or self.imports.remaining
+        return not (waiting or self.until < self.feed_seq or self.imports.problems)
+
+
+@dataclass(slots=True, kw_only=True)
+class PassResult(Generic[StateT]):
+    """The results of one audit pass, which are saved in one transaction."""
+
+    states: dict[str, StateT]
+    counts: Mapping[str, int]
+    """The counts of this pass, which are added to the running totals saved with the verdict.
+
+    They must include `gaps`, which counts the places where events were lost.
+    """
+    findings: list[Finding]
+    evidence: dict[str, Any] = field(default_factory=dict)
+    """Extra entries for the verdict's evidence.
+
+    They replace the previous values instead of adding up.
+    """
+
+
+class HistoryAuditor(ABC, Generic[StateT]):
+    """Audits the events of one object type. A subclass supplies the checker."""
+
+    spec: ClassVar[AuditSpec]
+    state_table: CheckerStateTable[StateT]
+    extra_statements: ClassVar[Sequence[Statement]] = ()
+    """Additional SQL queries that a subclass needs before each batch of events is checked. They are
+    sent with the batch's first queries, and their results are in `AuditPass.extra_results`.
+    """
+
+    def __init__(self, using: str, *, stores: Sequence[str]) -> None:
+        """Audit the database `using`.
+
+        `stores` are the aliases whose events an importer copies. The verdict is UNPROVEN while one
+        of them is not being imported.
+        """
+        self.using, self._stores = using, stores
+
+    @abstractmethod
+    def check(
+        self, audit_pass: AuditPass, events: Sequence[StoreEvent], states: dict[str, StateT]
+    ) -> PassResult[StateT]:
+        """Check a batch of events in order for violations of the guarantee. A subclass implements
+        this.
+
+        `states` has the checker's state for each object (such as a lock) that the events concern.
+        """
+
+    def read_events(self, audit_pass: AuditPass) -> list[StoreEvent]:
+        """Return the audited object type's events in the range of `audit_pass`, by sequence
+        number.
+        """
+        sql = events_query(self.spec.object_type)
+        result = database.run(self.using, Statement(sql, (audit_pass.after, audit_pass.until)))[0]
+        return [event_from_row(row) for row in result.rows]
+
+    def violation_row(self, finding: Finding) -> ViolationRow:
+        """Convert a violation that the checker found to a row for the `concord_violation` table."""
+        return violation_from_finding(finding)
+
+    def step(self) -> int:
+        """Check the next batch of events and save the verdict.
+
+        Returns how many feed positions were covered, or 0 if the auditor has caught up. Raises
+        CursorMoved if another auditor committed first, and the errors of `database.run`.
+        """
+        audit_pass = self._begin_pass()
+        events = self.read_events(audit_pass)
+        states = self.state_table.load(self.using, {event.name for event in events})
+        result = self.check(audit_pass, events, states)
+        failpoints.hit(self.spec.failpoint)
+        self._save(audit_pass, result, last_event_at=events[-1].at if events else None)
+        database.run(self.using, flag_violated_records(self.spec.records_table, self.spec.verdict))
+        return audit_pass.until - audit_pass.after if audit_pass.until < audit_pass.feed_seq else 0
+
+    def _begin_pass(self) -> AuditPass:
+        spec = self.spec
+        cursor, verdict, imports, unsequenced, *extra_results = database.run(
+            self.using,
+            Statement(READ_POSITIONS, (FEED_CURSOR, spec.cursor)),
+            Statement(READ_EVIDENCE, (spec.verdict,)),
+            import_status_query(spec.object_type),
+            oldest_unsequenced_query(spec.object_type),
+            *self.extra_statements,
+        )
+        if not cursor.rows:
+            database.run(self.using, Statement(CREATE_CURSOR, (spec.cursor,)))
+            return self._begin_pass()
+        after, feed_seq, now = cursor.rows[0]
+        checked, evidence = verdict.rows[0] if verdict.rows else (0, {})
+        return AuditPass(
+            after=after,
+            until=max(after, min(after + PASS_EVENTS_MAX, feed_seq)),
+            feed_seq=feed_seq,
+            now=now,
+            checked=checked,
+            evidence=database.load_json(evidence),
+            imports=parse_import_status(imports, spec.object_type, self._stores),
+            oldest_unsequenced_at=unsequenced.rows[0][0] if unsequenced.rows else None,
+            extra_results=extra_results,
+        )
+
+    def _save(
+        self, audit_pass: AuditPass, result: PassResult[StateT], *, last_event_at: datetime | None
+    ) -> None:
+        spec, counts = self.spec, dict(result.counts)
+        active_us = counts.pop(f"last_{spec.activity}_us")
+        active_at = from_us(active_us) if active_us else None
+        evidence = _evidence(spec, audit_pass, counts, len(result.findings), active_at)
+        evidence |= result.evidence
+        state, reason = _verdict(spec, audit_pass, evidence, last_event_at)
+        checked = audit_pass.checked + counts[spec.checked_count]
+        verdict = (spec.verdict, state.value, reason, checked, active_at, PERIOD_S)
+        violations = [self.violation_row(finding) for finding in result.findings[:FINDINGS_MAX]]
+        run_if_cursor_unchanged(
+            self.using,
+            move_cursor(spec.cursor, before=audit_pass.after, after=audit_pass.until),
+            self.state_table.save(result.states),
+            *save_violations(spec.verdict, violations),
+            Statement(SAVE_VERDICT, (*verdict, json.dumps(evidence))),
+        )
+
+
+def events_query(object_type: str) -> str:
+    """Return the SQL that selects one object type's events between two feed positions."""
+    return _READ_EVENTS.format(columns=EVENT_COLUMNS, condition=object_type_condition(object_type))
+
+
+def _evidence(
+    spec: AuditSpec,
+    audit_pass: AuditPass,
+    counts: Mapping[str, int],
+    findings: int,
+    active_at: datetime | None,
+) -> dict[str, Any]:
+    """Return the verdict's new evidence: the previous totals plus this pass's counts and status."""
+    previous, last_activity = audit_pass.evidence, f"last_{spec.activity}_at"
+    has_gap = counts["gaps"] or audit_pass.imports.lost
+    return {
+        **{name: previous.get(name, 0) + count for name, count in counts.items()},
+        "findings_left_out": previous.get("findings_left_out", 0) + max(0, findings - FINDINGS_MAX),
+        last_activity: previous.get(last_activity) if active_at is None else active_at.isoformat(),
+        "last_gap_at": audit_pass.now.isoformat() if has_gap else previous.get("last_gap_at"),
+        "behind": audit_pass.feed_seq - audit_pass.until,
+        "unimported": audit_pass.imports.remaining,
+        "stores": dict(audit_pass.imports.problems),
+    }
+
+
+def _verdict(
+    spec: AuditSpec,
+    audit_pass: AuditPass,
+    evidence: Mapping[str, Any],
+    last_event_at: datetime | None,
+) -> tuple[VerdictState, str]:
+    """Decide whether the audit is complete enough to report that the guarantee holds.
+
+    Return HOLDS, or CHECKING or UNPROVEN with a reason. The `SAVE_VERDICT` statement overrides that
+    state if there are unacknowledged violations.
+    """
+    now, imports, oldest = audit_pass.now, audit_pass.imports, audit_pass.oldest_unsequenced_at
+    if imports.problems:
+        return VerdictState.UNPROVEN, "; ".join(sorted(imports.problems.values()))
+    observer_lags = oldest is not None and now - oldest > LAG_MAX
+    auditor_lags = (
+        last_event_at is not None
+        and now - last_event_at > LAG_MAX
+        and audit_pass.until < audit_pass.feed_seq
+    )
+    if observer_lags or auditor_lags or imports.remaining > UNIMPORTED_MAX:
+        return VerdictState.CHECKING, f"some {spec.object_type} events have not been checked yet"
+    if is_within(evidence["last_gap_at"], GAP_REPORTED_FOR, now):
+        return VerdictState.UNPROVEN, f"events were lost until {evidence['last_gap_at']}"
+    activity, last = f"{spec.object_type} {spec.activity}", evidence[f"last_{spec.activity}_at"]
+    if last is None:
+        return VerdictState.UNPROVEN, f"there has been no {activity} to check yet"
+    if not is_within(last, EVIDENCE_AGE_MAX, now):
+        return VerdictState.UNPROVEN, f"there has been no {activity} to check since {last}"
+    return VerdictState.HOLDS, ""

@@ -1,0 +1,76 @@
+"""Storage for what a checker remembers about each object between audit passes."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Mapping
+from typing import Any, Generic, Protocol, Self, TypeVar
+
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
+
+_SELECT = "SELECT key, version, state FROM {table} WHERE key = ANY(%s::text[])"
+_PAGE = "SELECT key, version, state FROM {table} WHERE key > %s ORDER BY key LIMIT %s"
+_SAVE = """
+INSERT INTO {table} (key, version, state)
+SELECT key, version, state FROM jsonb_to_recordset(%s::jsonb)
+    AS x(key text, version bigint, state jsonb) ORDER BY key
+ON CONFLICT (key) DO UPDATE SET version = excluded.version, state = excluded.state
+"""
+
+
+class CheckerState(Protocol):
+    """What an auditor remembers about one object, such as a lock, between batches of events."""
+
+    key: str
+    version: int
+    """The version of the last event that was checked."""
+
+    def __init__(self, key: str, /) -> None:
+        """Create the state of an object with no checked events."""
+
+    def as_json(self) -> Mapping[str, Any]:
+        """Return the state as JSON values, without `key` and `version`."""
+
+    @classmethod
+    def from_json(cls, key: str, version: int, data: Mapping[str, Any], /) -> Self:
+        """Rebuild the state from the result of `as_json`."""
+
+
+StateT = TypeVar("StateT", bound=CheckerState)
+
+
+class CheckerStateTable(Generic[StateT]):
+    """Stores one checker state per object, in a table with columns `key`, `version` and `state`.
+
+    Methods raise the errors of `database.run`.
+    """
+
+    def __init__(self, table: str, state_class: type[StateT]) -> None:
+        self._table, self._state_class = table, state_class
+
+    def load(self, using: str, keys: Collection[str]) -> dict[str, StateT]:
+        """Return the state of each key. Keys without a row get a new state."""
+        states = {key: self._state_class(key) for key in sorted(keys)}
+        if states:
+            states |= {state.key: state for state in self._read(using, _SELECT, list(states))}
+        return states
+
+    def page(self, using: str, after: str, *, limit: int) -> list[StateT]:
+        """Return up to `limit` saved checker states whose keys sort after `after`, in key order."""
+        return self._read(using, _PAGE, after, limit)
+
+    def save(self, states: Mapping[str, StateT]) -> Statement:
+        """Return the statement that upserts the states."""
+        rows = [
+            {"key": key, "version": state.version, "state": state.as_json()}
+            for key, state in sorted(states.items())
+        ]
+        return Statement(_SAVE.format(table=self._table), (json.dumps(rows),))
+
+    def _read(self, using: str, sql: str, *params: Any) -> list[StateT]:
+        rows = database.run(using, Statement(sql.format(table=self._table), params))[0].rows
+        return [
+            self._state_class.from_json(key, version, database.load_json(state))
+            for key, version, state in rows
+        ]

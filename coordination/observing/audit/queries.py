@@ -1,0 +1,130 @@
+"""SQL that all auditors share: read the audit cursor and the import status, save a verdict."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+from coordination.connections.django_db.database import Statement, StatementResult
+from coordination.observing.event_import.repository import cursor_name
+
+PERIOD_S = 7.5
+"""The longest normal time between an auditor's verdicts, in seconds.
+
+A verdict older than twice this is shown as UNPROVEN. Auditors run every second, and the margin
+keeps verdicts steady on a busy machine.
+"""
+IMPORT_OVERDUE_S = 2 * PERIOD_S
+"""If no importer has read a store's events for this many seconds, auditors treat the events as
+missing and cannot report that a guarantee holds.
+"""
+
+CREATE_CURSOR = (
+    "INSERT INTO concord_cursor (name, seq, epoch) VALUES (%s, 0, '') ON CONFLICT DO NOTHING"
+)
+READ_POSITIONS = """
+SELECT a.seq, coalesce(f.seq, 0), clock_timestamp()
+FROM concord_cursor a LEFT JOIN concord_cursor f ON f.name = %s WHERE a.name = %s
+"""
+READ_EVIDENCE = "SELECT checked, evidence FROM concord_verdict WHERE name = %s"
+READ_IMPORT_CURSORS = """
+SELECT name, seq, epoch, extract(epoch FROM clock_timestamp() - updated_at)::float8
+FROM concord_cursor WHERE name LIKE %s
+"""
+READ_OLDEST_UNSEQUENCED = """
+SELECT at FROM concord_event WHERE seq IS NULL AND object = %s ORDER BY id LIMIT 1
+"""
+# An unacknowledged violation makes the verdict VIOLATED, whatever state the auditor passes in.
+SAVE_VERDICT = """
+WITH given (name, state, reason, checked, since, period_s, evidence) AS (
+    VALUES (%s, %s, %s, %s::bigint, %s::timestamptz, %s::float8, %s::jsonb)
+), totals AS (
+    SELECT count(*) FILTER (WHERE acknowledged_at IS NULL) AS violations,
+        count(acknowledged_at) AS acknowledged
+    FROM concord_violation, given WHERE verdict = given.name
+)
+INSERT INTO concord_verdict AS v (name, state, reason, checked, violations, acknowledged,
+    window_start, checked_at, period_s, evidence)
+SELECT name, CASE WHEN violations > 0 THEN 'VIOLATED' ELSE state END, reason, checked, violations,
+    acknowledged, since, clock_timestamp(), period_s, evidence
+FROM given, totals
+ON CONFLICT (name) DO UPDATE SET
+    state = excluded.state, reason = excluded.reason, checked = excluded.checked,
+    violations = excluded.violations, acknowledged = excluded.acknowledged,
+    window_start = coalesce(v.window_start, excluded.window_start),
+    checked_at = excluded.checked_at, period_s = excluded.period_s, evidence = excluded.evidence
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ImportStatus:
+    """How far the importer has copied the events of the stores that keep their own streams."""
+
+    remaining: int
+    """The number of events that the importer has still to copy."""
+    problems: dict[str, str]
+    """By store alias: why the store's events are missing. Healthy stores are left out."""
+    lost: bool
+    """Whether a store lost events and has not been resynced yet."""
+
+
+def import_status_query(object_type: str) -> Statement:
+    """Return the query for the import cursors of one object type. See `parse_import_status`."""
+    return Statement(READ_IMPORT_CURSORS, (f"{object_type}:%",))
+
+
+def parse_import_status(
+    reply: StatementResult, object_type: str, stores: Iterable[str]
+) -> ImportStatus:
+    """Return the import status of `stores`, given the reply to `import_status_query`."""
+    rows = {name: (seq, epoch, age_s) for name, seq, epoch, age_s in reply.rows}
+    lost = {name.split(":")[1] for name, row in rows.items() if ":missing:" in row[1]}
+    remaining, problems = 0, dict[str, str]()
+    for alias in stores:
+        store_remaining, _, age_s = rows.get(cursor_name(object_type, alias), (0, "", None))
+        remaining += store_remaining
+        if age_s is None:
+            problems[alias] = f"the events of store {alias} have never been imported"
+        elif age_s > IMPORT_OVERDUE_S:
+            problems[alias] = f"the events of store {alias} were last imported {age_s:.0f} s ago"
+        elif alias in lost:
+            problems[alias] = f"store {alias} lost events and is being resynced"
+    return ImportStatus(remaining=remaining, problems=problems, lost=bool(lost))
+
+
+def oldest_unsequenced_query(object_type: str) -> Statement:
+    """Return a query for the time of the oldest `object_type` event that still awaits the
+    observer.
+    """
+    return Statement(READ_OLDEST_UNSEQUENCED, (object_type,))
+
+
+def flag_violated_records(records_table: str, verdict: str) -> Statement:
+    """Return SQL that updates the `disputed` column of the rows in `records_table`.
+
+    The column gets the description of the object's latest unacknowledged violation, or is cleared
+    if there is none. The statement locks rows in key order, as the observer does, so that the two
+    cannot deadlock.
+    """
+    return Statement(
+        f"""
+WITH open AS (
+    SELECT DISTINCT ON (gid) gid AS key, sentence FROM concord_violation
+    WHERE verdict = %s AND acknowledged_at IS NULL ORDER BY gid, found_at DESC, id DESC
+), wrong AS (
+    SELECT r.key, coalesce(o.sentence, '') AS sentence
+    FROM (SELECT key FROM {records_table} WHERE disputed <> '' UNION SELECT key FROM open) x
+    JOIN {records_table} r USING (key) LEFT JOIN open o USING (key)
+    WHERE r.disputed <> coalesce(o.sentence, '')
+    ORDER BY r.key FOR UPDATE OF r
+)
+UPDATE {records_table} r SET disputed = w.sentence FROM wrong w WHERE r.key = w.key
+""",  # noqa: S608 - the table name is a constant of the caller
+        (verdict,),
+    )
+
+
+def is_within(at: str | None, age: timedelta, now: datetime) -> bool:
+    """Return whether the ISO 8601 timestamp `at` is at most `age` before `now`."""
+    return at is not None and now - datetime.fromisoformat(at) <= age

@@ -1,0 +1,60 @@
+"""Checking a primitive's whole recorded history again, for `manage.py concord verify`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from coordination.kernel.events import StoreEvent
+from coordination.kernel.violations import Finding
+from coordination.observing.event_log import EventLog
+
+PAGE_SIZE = 2_000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ReplayResult:
+    """The result of checking all retained events, or the current state of the stores."""
+
+    counts: Mapping[str, int]
+    """How much was checked, by category."""
+    findings: Sequence[Mapping[str, Any]]
+    """The violations as JSON objects with `key`, `kind`, `sentence` and `evidence`."""
+    skipped: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    """What could not be checked, and why. Each key becomes a top-level key in the result of
+    `as_json()`.
+    """
+    unproven: bool
+    """Whether missing evidence may hide a violation."""
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the result as a JSON object."""
+        return {**self.counts, **self.skipped, "findings": self.findings}
+
+
+def retained_events(using: str, object_type: str) -> Iterator[StoreEvent]:
+    """Yield the stored events of one object type, ordered by object name and then version.
+
+    Events that the observer has not processed yet are left out.
+    """
+    event_log, after = EventLog(using), ("", 0)
+    while page := event_log.sequenced(object_type, after, limit=PAGE_SIZE):
+        for item in page:
+            yield item.event
+        after = page[-1].event.name, page[-1].event.version
+
+
+def replay_result(
+    counts: Mapping[str, int], findings: Sequence[Finding], *, last: str
+) -> ReplayResult:
+    """Build a `ReplayResult` from a checker's counts and the violations that it found.
+
+    `last` names the one entry of `counts` that is a timestamp instead of a count, such as
+    "last_grant_us". That entry is left out of the result.
+    """
+    return ReplayResult(
+        counts={name: count for name, count in counts.items() if name != last},
+        findings=[each.as_json() for each in findings],
+        unproven=counts["gaps"] > 0,
+    )

@@ -1,0 +1,46 @@
+"""Reading events from Redis, where each shard has one stream whose oldest entries are trimmed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import TypeVar
+
+from coordination.connections.redis.store import RedisStore
+from coordination.observing.event_import.streams import StreamEntry, StreamPage, TimestampedEvent
+
+EventT = TypeVar("EventT", bound=TimestampedEvent)
+
+
+def read_streams(
+    store: RedisStore,
+    streams: Mapping[int, tuple[str, str]],
+    parse_entry: Callable[[bytes, bytes], StreamEntry[EventT]],
+    *,
+    limit: int,
+    kept: int,
+) -> dict[int, StreamPage[EventT]]:
+    """Read one page per shard in one round trip. Raises StoreUnavailable or OutcomeUnknown.
+
+    Args:
+        store: the Redis that holds the streams.
+        streams: by shard, the key of its stream and the id of the first entry to read.
+        parse_entry: parses an entry's id and the value of its only field. The value is empty if
+            the entry was not written by Concord.
+        limit: the most entries to read after the first one.
+        kept: the length below which a stream is never trimmed.
+    """
+    commands: list[tuple[str | int, ...]] = []
+    for key, first in streams.values():
+        commands.append(("XLEN", key))
+        commands.append(("XRANGE", key, first, "+", "COUNT", limit + 1))
+    replies = store.pipeline(commands)
+    return {
+        shard: StreamPage(
+            entries=[
+                parse_entry(id_, fields[1] if len(fields) == 2 else b"") for id_, fields in entries
+            ],
+            untrimmed=length < kept,
+            has_more=len(entries) > limit,
+        )
+        for shard, length, entries in zip(streams, replies[::2], replies[1::2], strict=True)
+    }

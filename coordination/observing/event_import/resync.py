@@ -1,0 +1,183 @@
+"""What the importer does after a store has lost events: record the gap, or resync by snapshots."""
+
+from __future__ import annotations
+
+import logging
+from abc import ABC, abstractmethod
+from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
+from dataclasses import replace
+from typing import Any, Generic, TypeVar
+
+from coordination.observing.event_import.repository import ImportRow
+from coordination.observing.event_import.streams import ShardBatch, StreamCursor
+
+logger = logging.getLogger(__name__)
+
+SNAPSHOTS_MAX = 200
+"""The maximum number of objects whose current state is read from the store in one import batch, to
+repair the read models.
+"""
+
+NameT = TypeVar("NameT", bound=Hashable)
+SnapshotT = TypeVar("SnapshotT")
+
+
+class GapHandler:
+    """Handles lost events in one store's stream.
+
+    This base class continues without repairing anything.
+
+    The loss still shows in the higher stream generation of the next event. For each batch, the
+    importer calls `read_records`, `read_store`, `handle` once per shard, and then `after_commit` or
+    `reset`.
+    """
+
+    def read_records(self, cursors: Mapping[int, StreamCursor]) -> None:
+        """A hook to query the read models before a batch.
+
+        May raise the errors of `database.run`.
+        """
+
+    def read_store(self, *, is_behind: bool) -> None:
+        """A hook to query the store before a batch.
+
+        May raise StoreUnavailable or OutcomeUnknown.
+        """
+
+    def handle(self, batch: ShardBatch[Any]) -> tuple[StreamCursor, Sequence[ImportRow]]:
+        """Return the import cursor to save for the batch's shard, and any snapshot rows to insert.
+
+        This base class takes no snapshots. It clears the cursor's `missing` flag, so that the
+        import continues without repairing lost events.
+        """
+        return replace(batch.end, missing=False), ()
+
+    def after_commit(self) -> None:
+        """A hook that is called after the batch was committed."""
+
+    def reset(self) -> None:
+        """Discard the handler's state after a batch failed because another importer committed
+        first.
+        """
+
+
+class SnapshotResync(GapHandler, ABC, Generic[NameT, SnapshotT]):
+    """Repairs a gap by importing a snapshot of every object in the shard that lost events."""
+
+    def __init__(self, alias: str) -> None:
+        self.alias = alias
+        self._pending: dict[NameT, None] = {}
+        """The objects whose current state must still be read from the store, as an ordered set."""
+        self._listed: dict[int, int] = {}
+        """For each shard, the stream generation (a counter of event losses) for which its objects
+        were already queued for snapshots.
+        """
+        # The state of the current batch.
+        self._unlisted: dict[int, int] = {}
+        self._recorded: Iterable[NameT] = ()
+        self._snapshots: Mapping[NameT, SnapshotT] = {}
+        self._resynced: set[NameT] = set()
+
+    @abstractmethod
+    def shard_of(self, name: NameT) -> int:
+        """Return the shard that holds the object's events."""
+
+    @abstractmethod
+    def recorded_names(self) -> Iterable[NameT]:
+        """Return the names of this store's objects that have a row in the read models."""
+
+    @abstractmethod
+    def live_names(self) -> Iterable[NameT]:
+        """Return the names of the objects that currently exist in the store."""
+
+    @abstractmethod
+    def take_snapshots(self, names: Sequence[NameT]) -> Mapping[NameT, SnapshotT]:
+        """Read the objects' current state from the store. Leave out those that are unreadable."""
+
+    @abstractmethod
+    def snapshot_rows(
+        self, batch: ShardBatch[Any], snapshots: Mapping[NameT, SnapshotT]
+    ) -> tuple[Sequence[ImportRow], Collection[NameT]]:
+        """Convert snapshots of objects' current state to event rows to import with one shard's
+        batch.
+
+        Return the rows, and the names of the objects that need no further snapshot.
+        """
+
+    def request(self, names: Iterable[NameT]) -> None:
+        """Queue these objects for a snapshot, which repairs their read models from the store's
+        state.
+        """
+        self._pending |= dict.fromkeys(names)
+
+    def read_records(self, cursors: Mapping[int, StreamCursor]) -> None:
+        """Find the shards that have lost events and whose objects are not yet queued for snapshots.
+
+        If there are any, load the names of this store's objects from the read models, for
+        `read_store` to queue.
+        """
+        self._unlisted = {
+            shard: cursor.generation
+            for shard, cursor in cursors.items()
+            if cursor.missing and self._listed.get(shard) != cursor.generation
+        }
+        self._recorded = self.recorded_names() if self._unlisted else ()
+        self._snapshots, self._resynced = {}, set()
+
+    def read_store(self, *, is_behind: bool) -> None:
+        """Queue the objects of shards that lost events, and take the next batch of snapshots.
+
+        No snapshots are taken while the import has a backlog (`is_behind`).
+        """
+        if self._unlisted:
+            names = [*self.live_names(), *self._recorded]
+            self.request(name for name in names if self.shard_of(name) in self._unlisted)
+            self._listed |= self._unlisted
+        if is_behind or not self._pending:
+            return
+        names = list(self._pending)[:SNAPSHOTS_MAX]
+        self._snapshots = self.take_snapshots(names)
+        for name in names:
+            if name not in self._snapshots:
+                logger.warning("cannot resync %s: its state in %s is unreadable", name, self.alias)
+                del self._pending[name]
+
+    def handle(self, batch: ShardBatch[Any]) -> tuple[StreamCursor, Sequence[ImportRow]]:
+        """Return the import cursor to save for the batch's shard, and the snapshot rows to insert.
+
+        The snapshots repair the read models after lost events. The cursor's `missing` flag is
+        cleared once all of the shard's objects have been repaired.
+        """
+        if batch.lost_events:
+            # These snapshots predate the gap that was just found. The next batch queues the shard's
+            # objects again.
+            return batch.end, ()
+        snapshots = {
+            name: snapshot
+            for name, snapshot in self._snapshots.items()
+            if self.shard_of(name) == batch.shard
+        }
+        rows, resynced = self.snapshot_rows(batch, snapshots)
+        self._resynced.update(resynced)
+        if batch.end.missing and self._is_complete(batch):
+            return replace(batch.end, missing=False), rows
+        return batch.end, rows
+
+    def after_commit(self) -> None:
+        """Remove the objects that are now in sync from the snapshot queue."""
+        for name in self._resynced:
+            self._pending.pop(name, None)
+
+    def reset(self) -> None:
+        """Clear the snapshot queue, because another importer committed first.
+
+        Either that importer repairs the gap, or this one detects the gap again.
+        """
+        self._pending.clear()
+        self._listed.clear()
+
+    def _is_complete(self, batch: ShardBatch[Any]) -> bool:
+        if self._listed.get(batch.shard) != batch.end.generation:
+            return False
+        unfinished = (name for name in self._pending if name not in self._resynced)
+        return not any(self.shard_of(name) == batch.shard for name in unfinished)

@@ -1,0 +1,204 @@
+"""Reads a store's own event stream from a cursor, and detects lost events. Does no I/O.
+
+Each shard of a store numbers its events with increasing positions, in the order in which they
+happened. A shard may trim its oldest events, and after a failure it may lose its newest. It never
+loses events from the middle of the stream.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Generic, Protocol, TypeVar
+from zlib import crc32
+
+
+class TimestampedEvent(Protocol):
+    """Any event that has a timestamp."""
+
+    @property
+    def at_us(self) -> int:
+        """The event's time in microseconds, by the store's clock."""
+
+
+EventT = TypeVar("EventT", bound=TimestampedEvent)
+
+# No slots: Python 3.11 cannot instantiate a frozen generic dataclass with slots through an alias.
+
+
+@dataclass(frozen=True, kw_only=True)
+class StreamEntry(Generic[EventT]):
+    """One entry of a shard's stream."""
+
+    position: int
+    checksum: str
+    """A short hash of the entry. It shows whether a position was reused for another event."""
+    event: EventT | None
+    """None if the entry cannot be parsed."""
+    ignored: bool = False
+    """Whether the event concerns no named object, so that the importer skips it."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class StreamPage(Generic[EventT]):
+    """Consecutive entries of a shard, starting with the requested position if that still exists."""
+
+    entries: Sequence[StreamEntry[EventT]]
+    untrimmed: bool
+    """Whether the stream still starts with its very first event, so that none has been trimmed."""
+    has_more: bool
+    """Whether more entries follow this page."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class StreamCursor:
+    """How far the events of one shard have been imported."""
+
+    position: int = 0
+    generation: int = 0
+    """Increases each time events are lost. Stored events and records call it `era`."""
+    missing: bool = False
+    """Whether events were lost and the shard has not been resynced yet."""
+    checksum: str = ""
+    """The checksum of the entry at `position`, or empty if it is unknown."""
+    newest_us: int = 0
+    """The latest timestamp of any imported event."""
+    floor_us: int = 0
+    """Events up to this time have already been imported.
+
+    Used while a stream is read again from its start, after the store lost its newest events.
+    """
+
+    def text(self) -> str:
+        """Serialise all fields except `position` as one string.
+
+        The string is stored in the `epoch` column of the `Cursor` row, and `parse` reads it back.
+        """
+        status = "missing" if self.missing else "whole"
+        return f"{self.generation}:{status}:{self.checksum}:{self.newest_us}:{self.floor_us}"
+
+    @classmethod
+    def parse(cls, position: int, text: str) -> StreamCursor:
+        """Build a `StreamCursor` from a saved `Cursor` row.
+
+        `position` is the row's `seq` column. `text` is its `epoch` column, which holds the result
+        of `text()`.
+        """
+        generation, status, checksum, newest, floor = text.split(":")
+        return cls(
+            position=position,
+            generation=int(generation),
+            missing=status == "missing",
+            checksum=checksum,
+            newest_us=int(newest),
+            floor_us=int(floor),
+        )
+
+
+@dataclass(frozen=True, kw_only=True)
+class ImportedEvent(Generic[EventT]):
+    """An event to import, with its position in the store's stream and the stream's generation.
+
+    The generation is a counter that increases each time the store loses events.
+    """
+
+    position: int
+    generation: int
+    event: EventT
+
+
+@dataclass(frozen=True)
+class ShardBatch(Generic[EventT]):
+    """The new events that the importer has read from one shard of a store."""
+
+    alias: str
+    shard: int
+    start: StreamCursor
+    end: StreamCursor
+    events: Sequence[ImportedEvent[EventT]]
+    has_more: bool
+
+    @property
+    def lost_events(self) -> bool:
+        """Whether this read found a new gap in the stream."""
+        return self.end.generation != self.start.generation
+
+
+class EventSource(Protocol[EventT]):
+    """The event streams of one store. Methods raise StoreUnavailable or OutcomeUnknown."""
+
+    alias: str
+    shards: int
+
+    def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, StreamPage[EventT]]:
+        """Return each stream shard's entry at its position in `after`, and up to `limit` more.
+
+        The entry at that position is read again on purpose: if it still exists, no later event was
+        trimmed.
+        """
+
+
+def entry_checksum(entry: bytes) -> str:
+    """Return a checksum that distinguishes the entry from others at the same position."""
+    return f"{crc32(entry):08x}"
+
+
+def page_from_rows(
+    rows: Sequence[Any], event: Callable[[Any], EventT | None], *, first: int | None, limit: int
+) -> StreamPage[EventT]:
+    """Build a page from the rows of a table whose first column numbers the events from 1.
+
+    Args:
+        rows: at most `limit` rows, and one more if further rows exist.
+        event: parses a row.
+        first: the position of the oldest event that the table still has.
+    """
+    entries = [
+        StreamEntry(
+            position=row[0], checksum=entry_checksum(json.dumps(row).encode()), event=event(row)
+        )
+        for row in rows
+    ]
+    return StreamPage(entries=entries, untrimmed=first in (None, 1), has_more=len(rows) > limit)
+
+
+def advance_cursor(
+    cursor: StreamCursor, page: StreamPage[EventT]
+) -> tuple[StreamCursor, list[ImportedEvent[EventT]]]:
+    """Return the cursor advanced past `page`, and the page's events that are not yet imported."""
+    entries = list(page.entries)
+    overlap = entries[0] if entries and entries[0].position == cursor.position else None
+    if cursor.position and (
+        not entries or (overlap and cursor.checksum not in ("", overlap.checksum))
+    ):
+        return _rewind(cursor), []
+    if overlap:
+        del entries[0]
+    elif entries and (cursor.position or not page.untrimmed):
+        cursor = _mark_gap(cursor)
+    imported: list[ImportedEvent[EventT]] = []
+    for entry in entries:
+        if entry.event is None:
+            cursor = _mark_gap(cursor)
+        cursor = replace(cursor, position=entry.position, checksum=entry.checksum)
+        if entry.event is None or entry.ignored or entry.event.at_us <= cursor.floor_us:
+            continue
+        cursor = replace(cursor, newest_us=max(cursor.newest_us, entry.event.at_us), floor_us=0)
+        imported.append(
+            ImportedEvent(position=entry.position, generation=cursor.generation, event=entry.event)
+        )
+    return cursor, imported
+
+
+def _rewind(cursor: StreamCursor) -> StreamCursor:
+    """Rewind the cursor, because the store lost its newest events and has reused their positions.
+
+    The stream is read again from its start. Only timestamps show which of its events were already
+    imported, so some are missed if the store's clock was also set back.
+    """
+    return replace(_mark_gap(cursor), position=0, checksum="", floor_us=cursor.newest_us)
+
+
+def _mark_gap(cursor: StreamCursor) -> StreamCursor:
+    return replace(cursor, generation=cursor.generation + 1, missing=True)

@@ -1,0 +1,96 @@
+"""Chooses which new events may enter the feed now, and in which order. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+from coordination.kernel.events import StoreEvent
+
+GAP_TIMEOUT = timedelta(seconds=60)
+"""How long an event waits for its object's previous version before that version is skipped."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PendingEvent:
+    """An event to which the observer has not yet given a sequence number in the event feed.
+
+    `id` was assigned before the event's transaction committed, so ids need not be in commit order.
+    """
+
+    id: int
+    event: StoreEvent
+
+    @property
+    def key(self) -> tuple[str, str]:
+        """The type and the name of the event's object."""
+        return self.event.object, self.event.name
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EventSelection:
+    """The result of `select_events`.
+
+    `ready` events enter the feed now, and `held` events wait for an earlier version. `late` lists
+    the objects with an event that arrived after its version was skipped.
+    """
+
+    ready: tuple[PendingEvent, ...]
+    held: tuple[PendingEvent, ...]
+    late: frozenset[tuple[str, str]]
+
+
+def limit_batch(pending: Sequence[PendingEvent], *, most: int) -> Sequence[PendingEvent]:
+    """Shorten a batch of events so that it does not take too long to process.
+
+    The size of an event is the number of list items in its data, and the batch may have `most` in
+    total. One event can be large: a single call may publish a thousand messages. The first event is
+    always kept.
+    """
+    listed = 0
+    for index, item in enumerate(pending):
+        listed += sum(len(each) for each in item.event.data.values() if isinstance(each, list))
+        if listed > most and index:
+            return pending[:index]
+    return pending
+
+
+def select_events(
+    pending: Iterable[PendingEvent], *, versions: Mapping[tuple[str, str], int], now: datetime
+) -> EventSelection:
+    """Split `pending` so that each object's events enter the feed in version order, without gaps.
+
+    An event whose predecessor is missing waits, together with its successors, until it is older
+    than `GAP_TIMEOUT`. An event that arrives after its version was skipped makes its object `late`.
+
+    Args:
+        pending: the unsequenced events, in any order.
+        versions: the last applied version of each object. The default is 0.
+        now: the database's current time.
+    """
+    last_versions = dict(versions)
+    ready: list[PendingEvent] = []
+    held: list[PendingEvent] = []
+    late: set[tuple[str, str]] = set()
+    for candidate in sorted(pending, key=lambda item: (item.event.version, item.id)):
+        key, version = candidate.key, candidate.event.version
+        last = last_versions.get(key, 0)
+        if version <= last:
+            late.add(key)
+        elif version > last + 1 and now - candidate.event.at <= GAP_TIMEOUT:
+            held.append(candidate)
+            continue
+        last_versions[key] = max(last, version)
+        ready.append(candidate)
+    return EventSelection(ready=_interleave(ready), held=tuple(held), late=frozenset(late))
+
+
+def _interleave(ready: Sequence[PendingEvent]) -> tuple[PendingEvent, ...]:
+    """Order events by id as far as possible, while keeping each object's events in version
+    order.
+    """
+    slots: dict[tuple[str, str], list[int]] = {}
+    for item in sorted(ready, key=lambda item: -item.id):
+        slots.setdefault(item.key, []).append(item.id)
+    return tuple(sorted(ready, key=lambda item: slots[item.key].pop()))

@@ -1,0 +1,34 @@
+"""Monotonic totals for metrics, stored as one row each."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from coordination.connections.django_db.database import Statement
+from coordination.kernel.events import StoreEvent
+
+EVENTS_PREFIX: Final = "events:"
+"""The prefix of the totals that count observed events. The event's kind follows it."""
+
+# The parameter is a JSON object that maps each name to the amount to add.
+INCREMENT: Final = """
+INSERT INTO concord_total AS t (name, value)
+SELECT key, value::bigint FROM jsonb_each_text(%s::jsonb)
+ON CONFLICT (name) DO UPDATE SET value = t.value + excluded.value
+"""
+READ: Final = "SELECT name, value FROM concord_total"
+
+
+def increment(amounts: Mapping[str, int]) -> Statement:
+    """Return a statement that adds the amounts to their totals, creating those that do not
+    exist.
+    """
+    return Statement(INCREMENT, (json.dumps(amounts),))
+
+
+def count_by_kind(events: Iterable[StoreEvent]) -> dict[str, int]:
+    """Count the events by kind. The keys are the names of their totals."""
+    return Counter(EVENTS_PREFIX + event.kind for event in events)

@@ -1,0 +1,30 @@
+"""Operator actions on verdicts: acknowledging violations, with a name and a reason."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from django.db.models.functions import Now
+
+from coordination import conf
+from coordination.admin_base.reasons import require_actor, require_reason
+from coordination.connections.django_db.orm_isolation import read_committed
+from coordination.kernel.text_sanitizer import note_text
+from coordination.observing.records import Violation
+
+
+def acknowledge(violations: Sequence[int], *, actor: str, reason: str) -> int:
+    """Acknowledge violations by id. Return how many of them were still open.
+
+    The violations stay on record, and the verdict changes at the auditor's next pass. Raises
+    InvalidArgument without an actor, or without a reason of at least ten characters.
+    """
+    require_actor(actor)
+    require_reason(reason)
+    actor, reason = note_text(actor, what="actor"), note_text(reason, what="reason")
+    using = conf.current().transactions.using
+    selected = Violation.objects.using(using).filter(id__in=violations)
+    with read_committed(using):
+        return selected.filter(acknowledged_at__isnull=True).update(
+            acknowledged_at=Now(), acknowledged_by=actor, acknowledged_reason=reason
+        )

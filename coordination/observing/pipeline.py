@@ -1,0 +1,73 @@
+"""How a primitive plugs into `manage.py concord observe`: its projection and its loops."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from enum import Enum, auto
+
+from coordination.observing.polling_loop import PollIntervals, run_loop
+from coordination.observing.projections import Projection
+
+
+class LoopRole(Enum):
+    """What a loop does. The role decides how often it polls, and whether `--once` runs it."""
+
+    IMPORTER = auto()
+    """Copies events from the stores' own streams into the event log."""
+    OBSERVER = auto()
+    """Applies the event log to the read models and the feed."""
+    SAMPLER = auto()
+    """Polls the stores for their current state."""
+    AUDITOR = auto()
+    """Checks a guarantee and saves a verdict."""
+    PRUNER = auto()
+    """Deletes history that is past its retention."""
+    TRACKER = auto()
+    """Opens and closes incidents."""
+
+
+INTERVALS = {
+    LoopRole.IMPORTER: PollIntervals(busy_s=0.01, idle_s=0.15),
+    LoopRole.OBSERVER: PollIntervals(busy_s=0.04, idle_s=0.15),
+    LoopRole.SAMPLER: PollIntervals(busy_s=0.5, idle_s=0.5),
+    LoopRole.AUDITOR: PollIntervals(busy_s=0.05, idle_s=1.0),
+    LoopRole.PRUNER: PollIntervals(busy_s=0.2, idle_s=300.0),
+    LoopRole.TRACKER: PollIntervals(busy_s=2.0, idle_s=2.0),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class ObserverLoop:
+    """One thread of the observer process. See `run_loop` for `step` and `periodic`."""
+
+    name: str
+    role: LoopRole
+    step: Callable[[], int]
+    periodic: Callable[[], object] | None = None
+    periodic_every_s: float = 1.0
+
+    def make_thread(self, stop: threading.Event) -> threading.Thread:
+        """Return an unstarted thread that runs this loop until `stop` is set."""
+
+        def run() -> None:
+            run_loop(
+                self.name,
+                self.step,
+                intervals=INTERVALS[self.role],
+                stop=stop,
+                periodic=self.periodic,
+                periodic_every_s=self.periodic_every_s,
+            )
+
+        return threading.Thread(target=run, name=self.name)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ObserverPipeline:
+    """Everything that the observer process runs for one primitive."""
+
+    make_projection: Callable[[], Projection]
+    make_loops: Callable[[str], Sequence[ObserverLoop]]
+    """Returns the primitive's loops, given the alias of the event log's database. Does no I/O."""

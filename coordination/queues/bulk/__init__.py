@@ -1,0 +1,1 @@
+"""Bulk operations (move, redrive and purge), run in the caller's process or from a saved row."""

@@ -1,0 +1,270 @@
+"""Runs the bulk operations (move, redrive, purge) saved as `QueueSweep` rows, step by step, in the
+requesting process or in any sweeper.
+
+The operation's row is locked during a step, so two processes never run the same step at once. Each
+step has its own op id. After a crash, the next process repeats the step and gets its first result.
+If that result has expired, the step runs again, but only on messages that were in the queue when
+the operation began. RabbitMQ cannot tell which messages those are, so there a step with an unknown
+outcome stops the operation, and the row shows its progress.
+"""
+
+import logging
+import threading
+from datetime import UTC, datetime, timedelta
+
+from django.db import DatabaseError, InterfaceError
+from django.db.models import QuerySet
+from django.utils import timezone
+
+from coordination import conf
+from coordination.connections.django_db.deadlines import statement_deadline
+from coordination.connections.django_db.lifecycle import close_old_connections
+from coordination.connections.django_db.orm_isolation import read_committed, retry_read_committed
+from coordination.exceptions import (
+    CoordinationError,
+    InvalidArgument,
+    OutcomeUnknown,
+    QueueFull,
+    StoreUnavailable,
+)
+from coordination.failpoints import hit
+from coordination.kernel.text_sanitizer import note_text
+from coordination.queues.bulk.steps import STEP_SIZE
+from coordination.queues.bulk.tables import BulkAction, BulkState, QueueSweep
+from coordination.queues.client.op_ids import for_step
+from coordination.queues.core.types import BulkStepResult, Capability
+from coordination.queues.observe import sampler
+from coordination.queues.stores.backends import queue_store
+from coordination.queues.stores.declaration_cache import get_declaration
+from coordination.queues.stores.protocol import QueueStore
+from coordination.runtime.clock import monotonic
+from coordination.runtime.datetimes import for_database
+from coordination.runtime.retry import pause_ms
+
+logger = logging.getLogger(__name__)
+
+IDLE_S = 1.0
+BACKOFF_MS, BACKOFF_MS_MAX = 1_000, 30_000
+ABANDONED_AFTER = timedelta(seconds=60)
+"""An unfinished step that started longer ago than this counts as abandoned by its process, because
+no store call has such a long deadline.
+"""
+ERROR_LENGTH_MAX = 500
+ABANDONED_ERROR = (
+    "The process died during a step of up to {size} messages, and it is unknown how many of "
+    "them were processed. Resume the operation to continue."
+)
+
+
+def advance(op: str, *, within_s: float) -> CoordinationError | None:
+    """Run the bulk operation `op` (a move, redrive or purge) for about `within_s` seconds at most.
+
+    Stop earlier if the operation ends, a step fails, or another process is running it. Return the
+    failed step's error, or None.
+    """
+    deadline = monotonic() + within_s
+    while True:
+        outcome = _step(op)
+        if outcome is None or outcome.error is not None:
+            return outcome.error if outcome else None
+        if outcome.finished or monotonic() >= deadline:
+            return None
+
+
+def advance_all() -> int:
+    """Run the next step of up to 100 bulk operations that are due, and return how many succeeded.
+
+    An operation's first step is never run here, because it would include messages published after
+    the operator confirmed. Operations whose process died during a step are marked as stopped.
+    """
+    using = _using()
+    due = QueueSweep.objects.using(using).filter(
+        state=BulkState.RUNNING, steps__gt=0, due_at__lte=_now()
+    )
+    # Never run an operation's first step here. It would include messages published after the
+    # operator confirmed the operation.
+    outcomes = [_step(op) for op in due.order_by("due_at").values_list("op", flat=True)[:100]]
+    for row in (each.row for each in outcomes if each is not None and each.finished):
+        sampler.resample(using, row.store, {row.queue, row.to})
+    _stop_abandoned(using)
+    return sum(each is not None and each.error is None for each in outcomes)
+
+
+def run(stop: threading.Event) -> None:
+    """Run bulk operations until `stop` is set, retrying through outages."""
+    while not stop.is_set():
+        try:
+            with statement_deadline(_using()):
+                succeeded = advance_all()
+        except (DatabaseError, InterfaceError) as error:
+            succeeded = 0
+            logger.warning(
+                "could not run bulk queue operations; will retry: %s", str(error).strip()
+            )
+        close_old_connections()
+        if not succeeded:
+            stop.wait(IDLE_S)
+
+
+class _BulkStepOutcome:
+    """The outcome of one step."""
+
+    def __init__(self, row: QueueSweep, error: CoordinationError | None) -> None:
+        self.row = row
+        self.error = error
+        self.finished = row.state != BulkState.RUNNING
+
+
+def _step(op: str) -> _BulkStepOutcome | None:
+    """Run one step. Return None if the operation has ended or another process is running it."""
+    using = _using()
+    rows = QueueSweep.objects.using(using).filter(op=op, state=BulkState.RUNNING)
+    current = rows.first()
+    if current is None:
+        return None
+    repeatable = _has_repeatable_steps(current.store)
+    # Commit `stepping` before the step, so that a crash cannot look like a step that never started.
+    if not repeatable and not _update(
+        rows.filter(stepping=False), stepping=True, stepped_at=_now()
+    ):
+        return None
+    with read_committed(using):
+        row = rows.select_for_update(skip_locked=True).first()
+        if row is None:
+            return None
+        error = _apply_step(row, repeatable=repeatable)
+        hit("queue.sweep.step.after")
+        row.stepping, row.stepped_at = False, _now()
+        if row.state != BulkState.RUNNING:
+            row.ended_at = timezone.now()
+        row.save(using=using)
+    return _BulkStepOutcome(row, error)
+
+
+def _apply_step(row: QueueSweep, *, repeatable: bool) -> CoordinationError | None:
+    size = min(STEP_SIZE, row.at_most - row.done)
+    try:
+        result = _call_store(row, size)
+    except CoordinationError as error:
+        _record_failure(row, error, repeatable=repeatable)
+        return error
+    row.done, row.steps, row.cursor = row.done + result.done, row.steps + 1, result.cursor
+    row.error, row.failures, row.due_at = "", 0, _now()
+    if result.cursor is None or row.done >= row.at_most:
+        row.state = BulkState.DONE
+    return None
+
+
+def _call_store(row: QueueSweep, size: int) -> BulkStepResult:
+    """Send the operation's next step to the store."""
+    store = queue_store(row.store)
+    queue = get_declaration(store, row.queue, {})
+    op, metadata = for_step(row.op, row.steps), {"actor": row.actor, "reason": row.reason}
+    if row.verb == BulkAction.PURGE:
+        return store.purge(queue, op=op, limit=size, cursor=row.cursor, metadata=metadata)
+    if row.verb == BulkAction.MOVE:
+        to = get_declaration(store, row.to, {})
+        return store.move(queue, to, op=op, limit=size, cursor=row.cursor, metadata=metadata)
+    if queue.dead_letter is None:
+        raise InvalidArgument(
+            f"Queue {row.queue!r} was redeclared without a dead-letter queue, so the redrive "
+            "cannot continue.",
+            name=row.queue,
+            store=row.store,
+        )
+    dead_letters = get_declaration(store, queue.dead_letter, {})
+    return store.move(
+        dead_letters,
+        queue,
+        op=op,
+        limit=size,
+        cursor=row.cursor,
+        dead_letters_of=row.queue,
+        metadata=metadata,
+    )
+
+
+def _record_failure(row: QueueSweep, error: CoordinationError, *, repeatable: bool) -> None:
+    """Schedule a retry after a failed step, or end the operation.
+
+    A failed first step is never retried, because the first step decides which messages are
+    affected, and a later retry would include newer messages.
+    """
+    row.error, row.failures = f"{error.code}: {error}"[:ERROR_LENGTH_MAX], row.failures + 1
+    retryable = isinstance(error, StoreUnavailable | OutcomeUnknown | QueueFull)
+    wait_ms = pause_ms(row.failures, base_ms=BACKOFF_MS, cap_ms=BACKOFF_MS_MAX)
+    row.due_at = _now(timedelta(milliseconds=wait_ms))
+    if error.applied is None and (row.steps == 0 or not repeatable):
+        row.state = BulkState.STOPPED
+    elif row.steps == 0 or not retryable:
+        row.state = BulkState.FAILED
+
+
+def _stop_abandoned(using: str) -> None:
+    """Stop the operations whose process died during a step. Locked rows are skipped, because their
+    process is still running the step.
+    """
+    abandoned = QueueSweep.objects.using(using).filter(
+        state=BulkState.RUNNING, stepping=True, stepped_at__lt=_now(-ABANDONED_AFTER)
+    )
+    with read_committed(using):
+        ops = list(abandoned.select_for_update(skip_locked=True).values_list("op", flat=True))
+        abandoned.filter(op__in=ops).update(
+            state=BulkState.STOPPED,
+            stepping=False,
+            ended_at=timezone.now(),
+            error=ABANDONED_ERROR.format(size=STEP_SIZE),
+        )
+
+
+def stop(op: str, *, actor: str) -> bool:
+    """Stop a running operation. Return False if it has already ended."""
+    return _transition(
+        op,
+        BulkState.RUNNING,
+        state=BulkState.STOPPED,
+        ended_at=timezone.now(),
+        ended_by=note_text(actor, what="actor"),
+        error="",
+    )
+
+
+def resume(op: str) -> bool:
+    """Resume a stopped bulk operation on the messages that it originally covered. Return False if
+    no stopped operation has this `op`.
+    """
+    return _transition(
+        op,
+        BulkState.STOPPED,
+        state=BulkState.RUNNING,
+        ended_at=None,
+        ended_by="",
+        error="",
+        failures=0,
+        due_at=_now(),
+    )
+
+
+def _transition(op: str, before: BulkState, **changed: object) -> bool:
+    # The update waits for a running step, which would otherwise overwrite this state.
+    return bool(_update(QueueSweep.objects.using(_using()).filter(op=op, state=before), **changed))
+
+
+def _update(rows: QuerySet[QueueSweep], **changed: object) -> int:
+    return retry_read_committed(lambda: rows.update(**changed), using=rows.db)
+
+
+def _now(offset: timedelta = timedelta()) -> datetime:
+    return for_database(datetime.now(UTC) + offset, using=_using())
+
+
+def _has_repeatable_steps(alias: str) -> bool:
+    try:
+        store: QueueStore = queue_store(alias)
+    except CoordinationError:
+        return True  # the step itself will report the error
+    return Capability.REPEATABLE_STEPS in store.capabilities
+
+
+def _using() -> str:
+    return conf.current().transactions.using

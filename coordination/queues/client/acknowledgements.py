@@ -1,0 +1,161 @@
+"""Settles messages (ack, nack, reject or release) and reports stale receipts individually."""
+
+from collections.abc import Sequence
+from random import random
+from typing import Any
+
+from coordination import conf
+from coordination.exceptions import InvalidArgument, StaleReceipt
+from coordination.kernel.reprs import short_repr
+from coordination.queues.client import op_ids
+from coordination.queues.client.message import to_delay_ms
+from coordination.queues.core import retry_rules
+from coordination.queues.core.types import (
+    BATCH_MAX,
+    RESULT_TTL_MS,
+    Declaration,
+    SettleAction,
+    Settlement,
+)
+from coordination.queues.stores.protocol import QueueStore
+from coordination.runtime.retry import retry_if_unknown
+
+
+def check_receipt_count(receipts: list[str]) -> list[str]:
+    """Return `receipts` unchanged. Raises InvalidArgument if there are too many for one call."""
+    if len(receipts) > BATCH_MAX:
+        raise InvalidArgument(
+            f"A call can take at most {BATCH_MAX} receipts, not {len(receipts)}. Split the batch."
+        )
+    return receipts
+
+
+def check_receipt(receipt: str) -> str:
+    """Validate a receipt that the caller passed as a string."""
+    retry_rules.attempts_of(receipt)
+    return receipt
+
+
+def for_ack(receipts: Sequence[str]) -> list[Settlement]:
+    """Build an ack (a `Settlement`) for each receipt."""
+    return [Settlement(receipt, SettleAction.ACK) for receipt in receipts]
+
+
+def for_nack(
+    declared: Declaration, receipts: Sequence[str], *, delay: Any, error: object
+) -> list[Settlement]:
+    """Build a `Settlement` for each failed delivery: a retry, or a move to the dead-letter queue if
+    the message has no attempts left.
+    """
+    settings = conf.current().queues
+    delay_ms = None if delay is None else to_delay_ms(delay)
+    return [
+        retry_rules.after_failure(
+            declared,
+            receipt,
+            error=_error_text(error),
+            delay_ms=delay_ms,
+            base_ms=settings.backoff_ms,
+            cap_ms=settings.backoff_max_ms,
+            uniform=random(),  # noqa: S311  spreads retries; nothing is secured by it
+        )
+        for receipt in receipts
+    ]
+
+
+def for_reject(
+    declared: Declaration, receipts: Sequence[str], *, error: object
+) -> list[Settlement]:
+    """Build a `Settlement` for each receipt that dead-letters its message without further
+    attempts.
+    """
+    cap_ms = conf.current().queues.backoff_max_ms
+    return [
+        retry_rules.after_rejection(declared, receipt, error=_error_text(error), cap_ms=cap_ms)
+        for receipt in receipts
+    ]
+
+
+def settle(
+    store: QueueStore,
+    declared: Declaration,
+    settlements: Sequence[Settlement],
+    *,
+    op: str | None = None,
+    result_ttl_ms: int = RESULT_TTL_MS,
+) -> None:
+    """Send acks, nacks or releases to the store. Raises StaleReceipt, which lists the receipts that
+    the store rejected.
+    """
+    stale = try_settle(store, declared, settlements, op=op, result_ttl_ms=result_ttl_ms)
+    if stale:
+        raise stale_receipt_error(declared, stale, store=store)
+
+
+def try_settle(
+    store: QueueStore,
+    declared: Declaration,
+    settlements: Sequence[Settlement],
+    *,
+    op: str | None = None,
+    result_ttl_ms: int = RESULT_TTL_MS,
+) -> list[str]:
+    """Send acks, nacks or releases to the store, and return the receipts that it rejected as no
+    longer valid.
+    """
+    if not settlements:
+        return []
+    op_id = op_ids.new() if op is None else op
+    settled = retry_if_unknown(
+        lambda deadline_ms: store.settle(
+            declared, settlements, op=op_id, result_ttl_ms=result_ttl_ms, deadline_ms=deadline_ms
+        ),
+        deadline_ms=store.deadline_ms,
+    )
+    return [
+        each.receipt for each, is_valid in zip(settlements, settled, strict=True) if not is_valid
+    ]
+
+
+def extend(
+    store: QueueStore, declared: Declaration, receipts: Sequence[str], *, lease_ms: int
+) -> None:
+    """Extend leases. Raises StaleReceipt, listing those that could not be extended."""
+    if not receipts:
+        return
+    extended = retry_if_unknown(
+        lambda deadline_ms: store.extend(
+            declared, receipts, lease_ms=lease_ms, deadline_ms=deadline_ms
+        ),
+        deadline_ms=store.deadline_ms,
+    )
+    stale = [receipt for receipt, is_valid in zip(receipts, extended, strict=True) if not is_valid]
+    if stale:
+        raise stale_receipt_error(declared, stale, store=store)
+
+
+def stale_receipt_error(
+    declared: Declaration, stale: Sequence[str], *, store: QueueStore
+) -> StaleReceipt:
+    """Build the error that lists stale receipts."""
+    subject = (
+        f"receipt {short_repr(stale[0])} is" if len(stale) == 1 else f"{len(stale)} receipts are"
+    )
+    return StaleReceipt(
+        f"Queue {declared.name!r}: {subject} stale, because the lease expired or the message was "
+        "already settled. Another consumer may be processing it.",
+        name=declared.name,
+        store=store.alias,
+        receipts=stale,
+    )
+
+
+def _error_text(error: object) -> str:
+    try:
+        text = str(error)
+    except Exception as failure:  # noqa: BLE001  the attempt has failed all the same
+        text = f"str() of the error raised {type(failure).__name__}"
+    if isinstance(error, BaseException):
+        text = f"{type(error).__name__}: {text}"
+    # Not every store accepts a lone surrogate.
+    return text[: retry_rules.ERROR_LENGTH_MAX].encode(errors="replace").decode()

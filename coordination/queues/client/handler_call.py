@@ -1,0 +1,75 @@
+"""Call a message handler, and clean up after it so that it cannot affect the next message."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from typing import TypeVar
+
+from django.db import connections
+
+from coordination.connections.django_db import atomic_blocks
+from coordination.connections.django_db.deadlines import close_if_streaming
+from coordination.exceptions import InvalidArgument
+from coordination.kernel.callables import require_eager_result
+
+T = TypeVar("T")
+
+
+def call_handler(function: Callable[[], T], *, what: str) -> T:
+    """Call `function` and return its result.
+
+    Raises whatever the function raises, and InvalidArgument if it left work unfinished, such as an
+    open transaction. A forked child process that returns from the function exits here.
+    """
+    parent_pid = os.getpid()
+    try:
+        result = require_eager_result(function(), what=what)
+    except BaseException:
+        _exit_if_forked_child(parent_pid, code=1)
+        raise
+    else:
+        _exit_if_forked_child(parent_pid, code=0)
+    finally:
+        problem = _clean_up_connections()
+    if problem is not None:
+        raise InvalidArgument(f"{what} {problem}")
+    return result
+
+
+def _clean_up_connections() -> str | None:
+    """Roll back any transaction or stream that the handler left open on this thread's database
+    connections. Return a description of the problem, or None if there was none.
+
+    Without the rollback, the thread's later writes would never be committed, or would block.
+    """
+    used = connections.all(initialized_only=True)
+    open_cursors = [each.alias for each in used if close_if_streaming(each)]
+    open_blocks = [each.alias for each in used if atomic_blocks.roll_back_to_depth(each, 0)]
+    uncommitted = [each.alias for each in used if atomic_blocks.drop_uncommitted(each)]
+    if open_cursors:
+        return (
+            f"started copy() or stream() on {open_cursors[0]!r} and never finished it. "
+            "Use a `with` block."
+        )
+    if open_blocks:
+        return (
+            f"entered atomic() on {open_blocks[0]!r} and never left it, so its writes were "
+            "rolled back. Use a `with` block."
+        )
+    if uncommitted:
+        return (
+            f"turned off autocommit on {uncommitted[0]!r} and did not commit, so its writes were "
+            "rolled back. Use atomic()."
+        )
+    return None
+
+
+def _exit_if_forked_child(parent_pid: int, *, code: int) -> None:
+    """Exit the process if it is a child that the message handler forked.
+
+    The child must not go on consuming, because the message and the connections belong to the
+    parent.
+    """
+    if os.getpid() != parent_pid:
+        os._exit(code)

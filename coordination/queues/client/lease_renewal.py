@@ -1,0 +1,120 @@
+"""Lease renewal for messages that are being processed: one thread per consumer, in batches."""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import TypeVar
+
+from coordination.exceptions import CoordinationError, StaleReceipt
+from coordination.queues.client import acknowledgements
+from coordination.queues.client.protocols import LeasedMessage, QueueHandle
+from coordination.queues.core.types import BATCH_MAX, Capability
+from coordination.runtime import clock
+from coordination.runtime.shutdown import background_thread
+
+M = TypeVar("M", bound=LeasedMessage)
+
+logger = logging.getLogger(__name__)
+
+RENEWALS_PER_LEASE = 3
+"""How many times a lease is renewed within one visibility timeout."""
+RETRY_S = 0.25
+"""Seconds between attempts to fetch the visibility timeout while the store is unreachable."""
+
+
+class MessageLeaseRenewer:
+    """Renews the leases of the messages that one consumer is processing."""
+
+    def __init__(self, queue: QueueHandle) -> None:
+        self._queue = queue
+        self._mutex = threading.Lock()
+        self._deliveries: dict[str, LeasedMessage] = {}
+        self._stop = threading.Event()
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        """Renew leases in a background thread during the block, if the store supports it."""
+        if Capability.EXTEND not in self._queue.store.capabilities:
+            yield
+            return
+        with background_thread(self._run, name="concord-leases", stop=self._stop):
+            yield
+
+    def add(self, delivery: LeasedMessage) -> None:
+        """Start renewing the lease of `delivery`."""
+        with self._mutex:
+            self._deliveries[delivery.receipt] = delivery
+
+    def remove(self, delivery: LeasedMessage) -> None:
+        """Stop renewing the lease of `delivery`."""
+        with self._mutex:
+            self._deliveries.pop(delivery.receipt, None)
+
+    def _run(self) -> None:
+        while not self._stop.wait(self._interval_s()):
+            try:
+                self._renew_all()
+            except CoordinationError as error:
+                # The next attempt comes before the lease expires.
+                logger.warning("%s: could not renew leases; will retry: %s", self._queue, error)
+            except Exception:
+                logger.exception("unexpected error while renewing message leases; will retry")
+
+    def _interval_s(self) -> float:
+        try:
+            return self._queue.declared.visibility_ms / 1000 / RENEWALS_PER_LEASE
+        except CoordinationError:
+            # The store may have been down since startup, in which case nothing is reserved yet.
+            return RETRY_S
+
+    def _renew_all(self) -> None:
+        with self._mutex:
+            deliveries = list(self._deliveries.values())
+        for start in range(0, len(deliveries), BATCH_MAX):
+            batch = deliveries[start : start + BATCH_MAX]
+            renew(self._queue, batch)
+            for delivery in batch:
+                if delivery.lost:
+                    self.remove(delivery)
+
+
+def renew(queue: QueueHandle, deliveries: Sequence[LeasedMessage]) -> None:
+    """Renew the leases of `deliveries`, and mark those with stale receipts as `lost`."""
+    lease_ms = queue.declared.visibility_ms
+    requested_at = clock.monotonic()
+    stale: tuple[str, ...] = ()
+    try:
+        receipts = [each.receipt for each in deliveries]
+        acknowledgements.extend(queue.store, queue.declared, receipts, lease_ms=lease_ms)
+    except StaleReceipt as error:
+        stale = error.receipts
+    for each in deliveries:
+        if each.receipt in stale:
+            each.lost = True
+        else:
+            each.trusted_until = requested_at + lease_ms / 1000
+
+
+def confirm_leases(queue: QueueHandle, deliveries: Sequence[M]) -> list[M]:
+    """Renew the leases of messages that a retried `reserve` call returned, and return the
+    deliveries that this consumer still holds.
+
+    The leases started with the original call, so their remaining time is unknown.
+    """
+    if not deliveries or Capability.EXTEND not in queue.store.capabilities:
+        return list(deliveries)
+    try:
+        renew(queue, deliveries)
+    except CoordinationError as error:
+        logger.warning(
+            "%s: could not confirm the leases of %s messages; another consumer may hold them: %s",
+            queue,
+            len(deliveries),
+            error,
+        )
+        for each in deliveries:
+            each.trusted_until = clock.monotonic()
+    return [each for each in deliveries if not each.lost]

@@ -1,0 +1,46 @@
+"""Op ids identify store calls. A store answers a repeated op id with its first result."""
+
+import hashlib
+import secrets
+from collections.abc import Sequence
+
+from coordination.exceptions import InvalidArgument
+from coordination.kernel.names import name_text
+from coordination.kernel.reprs import short_repr
+
+
+def new() -> str:
+    """Return a random op id, for a call that is only retried by this process."""
+    return secrets.token_hex(10)
+
+
+def derive(
+    operation: str, op_id: object, *, queue: str, store: str, receipts: Sequence[str] = ()
+) -> str:
+    """Hash the caller's idempotency key `op_id` into the id that is sent to the store. Raises
+    InvalidArgument if `op_id` is invalid.
+
+    The hash includes the queue name, because message ids derive from it, and messages of two queues
+    can meet in an outbox or a dead-letter queue. It also includes `receipts`, so that acking other
+    messages with the same `op_id` counts as a different call.
+    """
+    key = op_id if isinstance(op_id, str) else name_text(op_id)
+    if not key:
+        raise InvalidArgument(
+            f"op_id must be a non-empty str, an int, a UUID or a path, not {short_repr(op_id)}."
+        )
+    try:
+        text = f"{operation}\n{queue}\n{store}\n{key}".encode()
+        digest = hashlib.blake2b(text, digest_size=12)
+    except UnicodeEncodeError:
+        raise InvalidArgument(
+            f"op_id must be encodable as UTF-8, not {short_repr(op_id)}."
+        ) from None
+    for each in receipts:
+        digest.update(f"\n{each}".encode())
+    return digest.hexdigest()
+
+
+def for_step(op: str, number: int) -> str:
+    """Return the op id of one step of a bulk operation."""
+    return f"{op}-{number}"

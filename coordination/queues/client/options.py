@@ -1,0 +1,134 @@
+"""Validation of the arguments of `queue()` and its methods, before any I/O."""
+
+from collections.abc import Mapping
+from enum import Enum
+from typing import Any, Final
+
+from coordination.exceptions import InvalidArgument, NotSupportedByStore
+from coordination.kernel import durations, names, suggestions
+from coordination.kernel.reprs import short_repr
+from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
+from coordination.queues.core.types import BATCH_MAX, Capability
+
+Seconds = durations.Seconds
+
+
+class Omitted(Enum):
+    """The sentinel for an option that the caller did not pass, used where None is a meaningful
+    value.
+    """
+
+    OMITTED = "omitted"
+
+    def __repr__(self) -> str:
+        return "OMITTED"
+
+
+OMITTED: Final = Omitted.OMITTED
+
+DECLARATION_OPTIONS = ("visibility", "max_attempts", "dead_letter", "max_length")
+VISIBILITY_MS_MAX = 24 * 3_600_000
+COUNT_MAX = 2**31 - 1
+
+
+def without_omitted(**options: object) -> dict[str, Any]:
+    """Return the options that the caller passed."""
+    return {name: value for name, value in options.items() if value is not OMITTED}
+
+
+def to_declaration_fields(
+    name: str, given: Mapping[str, Any], *, store: str, capabilities: frozenset[Capability]
+) -> dict[str, Any]:
+    """Convert `queue()` options to `Declaration` fields.
+
+    Raises InvalidArgument or NotSupportedByStore.
+    """
+    check_option_names(given)
+    fields: dict[str, Any] = {}
+    if "visibility" in given:
+        fields["visibility_ms"] = to_lease_ms(given["visibility"], what="visibility")
+    if "max_attempts" in given:
+        fields["max_attempts"] = check_count(given["max_attempts"], what="max_attempts")
+    if "dead_letter" in given:
+        fields["dead_letter"] = _dead_letter(name, given["dead_letter"])
+    if "max_length" in given:
+        max_length = given["max_length"]
+        fields["max_length"] = (
+            None if max_length is None else check_count(max_length, what="max_length")
+        )
+        if max_length is not None and Capability.MAX_LENGTH not in capabilities:
+            raise NotSupportedByStore(
+                f"Store {store!r} does not support max_length. Omit it, or use another store.",
+                store=store,
+                name=name,
+            )
+    return fields
+
+
+def check_option_names(given: Mapping[str, Any]) -> None:
+    """Raise InvalidArgument for an option that `queue()` does not accept."""
+    if "timeout" in given:
+        raise InvalidArgument(
+            "A queue has no timeout= option. Pass visibility= to set how long a consumer holds "
+            "a message, or pass wait= to reserve() to set how long to wait for one."
+        )
+    for option in given:
+        if option not in DECLARATION_OPTIONS:
+            raise InvalidArgument(
+                suggestions.unknown_message("option", option, (*DECLARATION_OPTIONS, "using"))
+            )
+
+
+def check_queue_name(name: object, *, what: str = "queue name") -> str:
+    """Validate a queue name and return it as a plain str. Raises InvalidName.
+
+    The ".dlq" suffix does not count towards the length limit, so that every queue can have a
+    dead-letter queue.
+    """
+    text = names.name_text(name) or ""
+    if text.endswith(DEAD_LETTER_SUFFIX) and text != DEAD_LETTER_SUFFIX:
+        return names.validate_name(text[: -len(DEAD_LETTER_SUFFIX)], what=what) + DEAD_LETTER_SUFFIX
+    return names.validate_name(name, what=what)
+
+
+def to_lease_ms(seconds: object, *, what: str) -> int:
+    """Convert a lease duration to milliseconds. Raises InvalidArgument."""
+    milliseconds = durations.to_ms(seconds, what=what)
+    if milliseconds > VISIBILITY_MS_MAX:
+        raise InvalidArgument(
+            f"{what} must be at most {VISIBILITY_MS_MAX // 1000} seconds, not {seconds!r}."
+        )
+    return milliseconds
+
+
+def check_count(number: object, *, what: str, maximum: int = COUNT_MAX) -> int:
+    """Return `number` if it is an int from 1 to `maximum`, or else raise InvalidArgument.
+
+    `what` is the argument's name, for the error message.
+    """
+    if not isinstance(number, int) or isinstance(number, bool) or not 1 <= number <= maximum:
+        raise InvalidArgument(
+            f"{what} must be an int from 1 to {maximum}, not {short_repr(number, 40)}."
+        )
+    return int(number)  # not every client library can send an IntEnum
+
+
+def check_batch_size(number: object) -> int:
+    """Validate a batch size. Raises InvalidArgument."""
+    return check_count(number, what="batch", maximum=BATCH_MAX)
+
+
+def to_wait_s(wait: object) -> float | None:
+    """Convert a wait to seconds, keeping None (forever). Raises InvalidArgument."""
+    return None if wait is None else durations.to_ms(wait, what="wait", zero=True) / 1000
+
+
+def _dead_letter(name: str, dead_letter: object) -> str | None:
+    if dead_letter is None:
+        return None
+    other = check_queue_name(dead_letter, what="dead_letter")
+    if other == name:
+        raise InvalidArgument(
+            f"Queue {name!r} cannot be its own dead_letter. Name another queue.", name=name
+        )
+    return other

@@ -1,0 +1,80 @@
+"""Publishes messages directly, or as part of the database transaction that is open."""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+from django.db import connections
+
+from coordination.connections.django_db import atomic_blocks, patches, testcase
+from coordination.exceptions import InvalidArgument
+from coordination.kernel.reprs import short_repr
+from coordination.queues.client.message import check_batch_bytes
+from coordination.queues.client.tracing import with_trace_context
+from coordination.queues.core.types import Declaration, OutgoingMessage
+from coordination.queues.outbox.writer import write
+from coordination.queues.stores import published_in_tests
+from coordination.queues.stores.protocol import QueueStore, StaleSnapshot
+from coordination.queues.stores.publish_retry import publish_with_retry
+
+
+def publish(  # noqa: PLR0913
+    store: QueueStore,
+    declared: Callable[[], Declaration],
+    batch: Sequence[OutgoingMessage],
+    *,
+    op: str,
+    result_ttl_ms: int,
+    digest: str,
+    within: str | None,
+    name: str,
+    given: Mapping[str, Any],
+) -> list[str]:
+    """Publish a batch of messages atomically and return their ids.
+
+    A message with a repeated `dedup_id` gets the id of the original. Inside `atomic()`, the batch
+    is published if and only if the transaction commits; if the store cannot join that transaction,
+    the batch goes through the outbox. The queue's `name` and `given` (the options passed to
+    `queue()`) are saved with the outbox rows, so the batch can be written there while the store is
+    down. Raises the same errors as `QueueStore.publish`.
+    """
+    check_batch_bytes(batch)
+    using, batch = _joined_database(within, store), with_trace_context(batch)
+    if using is not None and using != store.database:
+        return write(name, given, batch, op=op, digest=digest, store=store, using=using)
+    if using is not None:
+        # Do not retry here: after an error the caller's transaction is aborted.
+        try:
+            published = published_in_tests.publish(
+                store, declared(), batch, op=op, result_ttl_ms=result_ttl_ms, digest=digest
+            )
+        except StaleSnapshot:
+            if patches.commit_is_intercepted(using):  # a participant cannot use on_commit()
+                raise
+            return write(name, given, batch, op=op, digest=digest, store=store, using=using)
+    else:
+        published = publish_with_retry(
+            store, declared(), batch, op=op, result_ttl_ms=result_ttl_ms, digest=digest
+        )
+    return [each.id for each in published]
+
+
+def _joined_database(within: str | None, store: QueueStore) -> str | None:
+    """Return the alias of the database whose open transaction must commit before the messages are
+    published, or None to publish them at once.
+    """
+    open_blocks = atomic_blocks.open_aliases()
+    if within is not None:
+        if within not in open_blocks and not (within in connections and testcase.is_open(within)):
+            raise InvalidArgument(
+                f"within={short_repr(within)} names a database that has no open atomic() block "
+                "in this thread."
+            )
+        return within
+    if store.database in open_blocks:
+        return store.database
+    if len(open_blocks) > 1:
+        raise InvalidArgument(
+            f"atomic() is open on several databases ({', '.join(sorted(open_blocks))}). Pass "
+            "within= to name the one whose commit should publish the messages."
+        )
+    return open_blocks[0] if open_blocks else None

@@ -1,0 +1,89 @@
+"""Reserves messages, and waits for a notification when the queue is empty.
+
+A notification can be lost, so a waiting consumer also polls once a second.
+"""
+
+import math
+from contextlib import suppress
+from typing import NamedTuple
+
+from coordination.exceptions import CoordinationError
+from coordination.queues.core.types import Declaration, ReservedMessage, ReserveResult
+from coordination.queues.stores.protocol import QueueStore
+from coordination.runtime import clock
+from coordination.runtime.retry import retry_if_unknown
+
+POLL_INTERVAL_S = 1.0
+WAITER_TTL_MS = 3_000
+"""How long a store keeps a waiter registered. It must exceed the polling interval."""
+
+
+class ReservedBatch(NamedTuple):
+    """Reserved messages, and the time on the monotonic clock until which their leases are valid."""
+
+    messages: list[ReservedMessage]
+    trusted_until: float
+
+
+def reserve(
+    store: QueueStore, declared: Declaration, *, op: str, count: int, wait_s: float | None
+) -> ReservedBatch:
+    """Reserve up to `count` messages, waiting up to `wait_s` (None: forever) for the first.
+
+    Retrying with the same `op` recovers messages whose reply was lost. Raises StoreUnavailable or
+    OutcomeUnknown.
+    """
+    batch, poll_after_s = reserve_once(
+        store, declared, op=op, count=count, keep_waiting=wait_s != 0
+    )
+    if batch.messages or wait_s == 0:
+        return batch
+    until = math.inf if wait_s is None else clock.monotonic() + wait_s
+    with store.wakeup(declared, op) as wakeup:
+        while not batch.messages and (left_s := until - clock.monotonic()) > 0:
+            wakeup.wait(min(left_s, poll_after_s, POLL_INTERVAL_S))
+            # The final poll also removes the waiter from the store.
+            keep_waiting = clock.monotonic() < until
+            batch, poll_after_s = reserve_once(
+                store, declared, op=op, count=count, keep_waiting=keep_waiting
+            )
+    return batch
+
+
+def cancel_wait(store: QueueStore, declared: Declaration, *, op: str) -> None:
+    """Unregister the consumer that is waiting for messages in the `reserve` call with id `op`.
+
+    If the store call fails, the registration expires after WAITER_TTL_MS.
+    """
+    with suppress(CoordinationError):
+        store.cancel_wait(declared, op=op)
+
+
+def reserve_once(
+    store: QueueStore, declared: Declaration, *, op: str, count: int, keep_waiting: bool
+) -> tuple[ReservedBatch, float]:
+    """Reserve up to `count` messages without waiting for any to arrive.
+
+    Return the batch, and the seconds after which polling an empty queue again is worthwhile. With
+    `keep_waiting`, the store also registers the caller to be notified of the next message.
+    """
+
+    def call_store(deadline_ms: int) -> ReserveResult:
+        return store.reserve(
+            declared,
+            op=op,
+            count=count,
+            waiter_ttl_ms=WAITER_TTL_MS if keep_waiting else 0,
+            result_ttl_ms=declared.visibility_ms,
+            deadline_ms=deadline_ms,
+        )
+
+    until = clock.monotonic() + store.deadline_ms / 1000
+    left_ms = store.deadline_ms
+    while True:
+        # If the call is retried, the lease may have started with the first try.
+        trusted_until = clock.monotonic() + declared.visibility_ms / 1000
+        result = retry_if_unknown(call_store, deadline_ms=left_ms)
+        left_ms = int((until - clock.monotonic()) * 1000)
+        if result.messages or result.poll_after_ms or left_ms <= 0:
+            return ReservedBatch(result.messages, trusted_until), result.poll_after_ms / 1000

@@ -1,0 +1,74 @@
+"""The events that queue stores record, and their names in the event table.
+
+Each store call emits one event with the ids of all affected messages. The event table needs a
+version number per object, but only Redis numbers the events of a queue. Each event is therefore
+stored as its own object with version 1, named ``<store> <queue> <time.number>``.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+OBJECT: Final = "queue"
+"""The object type of queue events."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueueChange:
+    """One change to one queue, as its store recorded it."""
+
+    kind: str
+    """The stored event type. For messages of this queue: ``message.published``, ``.taken``
+    (reserved), ``.extended``, ``.acked``, ``.retried``, ``.released``, ``.lapsed`` (lease expired),
+    ``.died`` (dead-lettered), ``.expired``, ``.purged``, ``.moved``, ``.refused`` (stale receipt).
+    For messages that enter it: ``.buried`` (as a dead letter), ``.arrived`` (moved), ``.redriven``.
+    For the queue: ``queue.declared``, ``queue.paused``.
+    """
+    queue: str
+    at_us: int
+    """When the change happened, by the store's clock."""
+    node: str
+    """The node that called the store."""
+    op: str
+    version: int
+    """This event's number among the queue's events, counted without gaps. It is 0 if the store does
+    not number events.
+    """
+    data: Mapping[str, Any]
+
+
+def parse_event(packed: str) -> QueueChange:
+    """Parse an event that `emit` in prelude.lua wrote. Raises ValueError."""
+    kind, queue, at, node, op, version, data = packed.split("\n", 6)
+    fields = json.loads(data)
+    if not isinstance(fields, dict):
+        raise ValueError("the data of an event must be a JSON object")  # noqa: TRY004  it is bad input
+    return QueueChange(
+        kind=kind,
+        queue=queue,
+        at_us=int(at),
+        node=node,
+        op=op,
+        version=int(version),
+        data=fields,
+    )
+
+
+def queue_key(store: str, queue: str) -> str:
+    """Return "<store> <queue>", which identifies a queue in the dashboard's tables."""
+    return f"{store} {queue}"
+
+
+def event_name(store: str, event: QueueChange, *, position: int, generation: int) -> str:
+    """Return the unique name under which a store's queue event is saved in the event table."""
+    return f"{store} {event.queue} {event.at_us}.{position}" + (
+        f".{generation}" if generation else ""
+    )
+
+
+def queue_key_of_event(name: str) -> str:
+    """Return the key of the queue that the event with this name belongs to."""
+    return name.rpartition(" ")[0]

@@ -1,0 +1,61 @@
+"""Digests that detect an op id being reused for different messages.
+
+A store appends the digest to the result that it saves for the op id. A call without a
+caller-supplied op id has no digest, because its random id cannot be reused.
+"""
+
+import hashlib
+import json
+from collections.abc import Sequence
+
+from coordination.exceptions import InvalidArgument
+from coordination.queues.core.types import OutgoingMessage
+
+_FIELDS = tuple(
+    (name, OutgoingMessage._field_defaults.get(name))
+    for name in OutgoingMessage._fields
+    if name != "id"
+)
+
+
+def digest_of(batch: Sequence[OutgoingMessage]) -> str:
+    """Return a hash of a batch's messages, used to detect an op id reused for other messages.
+
+    Message ids are left out of the hash, because they derive from the op id.
+    """
+    # Omit default values, so that adding an option later does not change existing digests. The JSON
+    # in the fields is already canonical.
+    fields = [
+        {name: value for name, default in _FIELDS if (value := getattr(each, name)) != default}
+        for each in batch
+    ]
+    return hashlib.blake2b(json.dumps(fields).encode(), digest_size=12).hexdigest()
+
+
+def result_suffix(digest: str) -> str:
+    """Return the text that a store appends to the saved result of a publish call: a newline and the
+    batch's digest, or '' if there is no digest.
+    """
+    return f"\n{digest}" if digest else ""
+
+
+def check_result(saved: str, digest: str, *, queue: str, store: str) -> str:
+    """Strip the digest from the result that the store saved for an op id, and return the rest.
+
+    Raises InvalidArgument if the saved digest differs from `digest`, which means that the op id was
+    reused for different messages. The reply to the first call may have no digest.
+    """
+    result, _, saved_digest = saved.partition("\n")
+    if saved_digest and digest and saved_digest != digest:
+        raise op_id_reused(queue=queue, store=store)
+    return result
+
+
+def op_id_reused(*, queue: str, store: str) -> InvalidArgument:
+    """Build the error for an op id that was reused for different messages."""
+    return InvalidArgument(
+        f"Queue {queue!r}: this op_id was already used to publish different messages or options, "
+        "so nothing was published. Use a new op_id.",
+        name=queue,
+        store=store,
+    )

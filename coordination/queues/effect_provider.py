@@ -1,0 +1,74 @@
+"""Lets queues take part in transactions: stages `tx.publish()` calls, and lists and releases the
+queue capacity that prepared branches have reserved (holds).
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from coordination.exceptions import InvalidArgument
+from coordination.kernel.capacity_holds import HoldState
+from coordination.queues.api import Queue, queue
+from coordination.queues.core import declarations
+from coordination.queues.participants import NAME, message_id
+from coordination.queues.stores import defaults
+from coordination.queues.stores.backends import queue_holds
+from coordination.transactions.participants.effect_providers import (
+    QUEUE,
+    StagedEffects,
+    register_provider,
+)
+
+
+class QueueEffects:
+    """Implements `tx.publish()` for transactions, and manages the capacity reserved in queues."""
+
+    def stage(
+        self, effects: StagedEffects, name_or_queue: Any, body: Any, options: Mapping[str, Any]
+    ) -> str:
+        """Add a message to those that the transaction will publish on commit, and return its id."""
+        message = {**options, "body": body}
+        using = message.pop("using", None)
+        is_queue = isinstance(name_or_queue, Queue)
+        target: Queue = name_or_queue if is_queue else queue(name_or_queue, using=using)
+        if is_queue and using is not None:
+            raise InvalidArgument(
+                "using= cannot be combined with a Queue object: pass it to queue() instead.",
+                name=target.name,
+            )
+        alias = target.store.alias
+        key = (NAME, target.name, alias)
+        staged = effects.get(key) or {"messages": [], "declared": {}}
+        args = {
+            "queue": target.name,
+            "using": alias,
+            "declared": staged["declared"] | _declared_options(target),
+            "messages": [*staged["messages"], message],
+        }
+        effects.put(key, args)
+        number = len(staged["messages"])
+        return message_id(effects.gid, queue=target.name, store=alias, number=number)
+
+    def list_holds(self, store: str) -> Iterable[tuple[str, str, int]]:
+        """Return (queue name, branch gid, amount) for each capacity reservation in a store."""
+        holds = queue_holds(store)
+        return [] if holds is None else holds.kept()
+
+    def release_hold(self, store: str, name: str, branch: str) -> bool:
+        """Release a branch's reserved capacity. Return False if its messages were already
+        published.
+        """
+        holds = queue_holds(store)
+        assert holds is not None
+        declaration = declarations.initial(name, {}, defaults=defaults.default_fields())
+        return holds.cancel(declaration, [], branch=branch) is HoldState.CANCELLED
+
+
+def _declared_options(target: Queue) -> dict[str, Any]:
+    """Return the options that the queue was created with, as `queue()` accepts them."""
+    options = target.given
+    if "visibility_ms" in options:
+        options["visibility"] = options.pop("visibility_ms") / 1000
+    return options
+
+
+register_provider(QUEUE, QueueEffects())

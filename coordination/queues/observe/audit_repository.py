@@ -1,0 +1,289 @@
+"""SQL that loads and saves the queue auditor's position in the event feed, its state between
+passes, and its verdict.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, Final
+
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement, StatementResult
+from coordination.kernel.events import StoreEvent
+from coordination.observing.audit.queries import (
+    CREATE_CURSOR,
+    PERIOD_S,
+    READ_EVIDENCE,
+    READ_POSITIONS,
+    SAVE_VERDICT,
+    flag_violated_records,
+    oldest_unsequenced_query,
+)
+from coordination.observing.audit.violations import ViolationRow, save_violations
+from coordination.observing.cursors import move_cursor, run_if_cursor_unchanged
+from coordination.observing.event_log import (
+    EVENT_COLUMNS,
+    FEED_CURSOR,
+    event_from_row,
+    object_type_condition,
+)
+from coordination.observing.verdict_state import VerdictState
+from coordination.queues.core.events import OBJECT
+from coordination.queues.observe.checker import MessageAuditState, QueueAuditState
+from coordination.queues.observe.projection import message_ids_of
+
+VERDICT: Final = "queue_balance"
+AUDIT_CURSOR: Final = "queue-audit"
+FEED_POSITIONS_MAX: Final = 2_000
+"""The maximum number of entries of the event feed, of any event type, that one audit pass
+covers.
+"""
+MESSAGES_MAX: Final = 20_000
+"""The maximum number of messages that one audit pass checks. An event can cover many messages and
+is never split, so the pass's last event may exceed the limit.
+"""
+
+READ_IMPORT_PROGRESS: Final = """
+SELECT name, seq, extract(epoch FROM clock_timestamp() - updated_at)::float8
+FROM concord_cursor WHERE name LIKE 'queue:%'
+"""
+READ_PUBLISHED_TOTAL: Final = """
+SELECT coalesce(sum((state->>'published')::bigint), 0)::bigint FROM concord_queue_watch
+"""
+READ_EVENTS: Final = f"""
+SELECT seq, {EVENT_COLUMNS} FROM concord_event
+WHERE seq > %s AND seq <= %s AND {object_type_condition(OBJECT)} ORDER BY seq
+"""  # noqa: S608
+READ_QUEUE_STATES: Final = "SELECT key, state FROM concord_queue_watch WHERE key = ANY(%s::text[])"
+READ_MESSAGE_STATES: Final = """
+SELECT m.key, m.message, m.generation, m.acked, m.attempt, m.taker, m.until_us, m.at_us
+FROM unnest(%s::text[], %s::text[]) AS x(key, message)
+JOIN concord_queue_watched m ON m.key = x.key AND m.message = x.message
+"""
+SAVE_QUEUE_STATES: Final = """
+INSERT INTO concord_queue_watch (key, state)
+SELECT key, state FROM jsonb_to_recordset(%s::jsonb) AS x(key text, state jsonb)
+ON CONFLICT (key) DO UPDATE SET state = excluded.state
+"""
+SAVE_MESSAGE_STATES: Final = """
+INSERT INTO concord_queue_watched AS m
+    (key, message, generation, acked, attempt, taker, until_us, at_us)
+SELECT key, message, generation, acked, attempt, taker, until_us, at_us
+FROM jsonb_to_recordset(%s::jsonb) AS x(key text, message text, generation int, acked boolean,
+    attempt int, taker text, until_us bigint, at_us bigint)
+ON CONFLICT (key, message) DO UPDATE SET generation = excluded.generation, acked = excluded.acked,
+    attempt = excluded.attempt, taker = excluded.taker, until_us = excluded.until_us,
+    at_us = excluded.at_us
+"""
+DELETE_MESSAGE_STATES: Final = """
+DELETE FROM concord_queue_watched m USING unnest(%s::text[], %s::text[]) AS x(key, message)
+WHERE m.key = x.key AND m.message = x.message
+"""
+RECORD_GAPS: Final = """
+UPDATE concord_queue_record SET gap_at = clock_timestamp() WHERE key = ANY(%s::text[])
+"""
+# The messages that are still in the queue according to the read model.
+READ_MESSAGE_IDS: Final = """
+SELECT message FROM concord_message_record
+WHERE key = %s AND state IN ('waiting', 'in_flight') ORDER BY id LIMIT %s
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueueAuditPosition:
+    """The position in the event feed where an audit pass starts, and the backlog of events that
+    have not reached the feed yet.
+    """
+
+    after: int
+    feed: int
+    now: datetime
+    evidence: Mapping[str, Any]
+    published: int
+    """The total number of published messages when the queues were last counted."""
+    stores: Mapping[str, tuple[int, float]]
+    """For each imported store: the events left to import, and the seconds since it was last
+    read.
+    """
+    oldest_unsequenced: datetime | None
+    """The time of the oldest event that the observer has not yet numbered and added to the feed."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueueAuditResult:
+    """The result of one audit pass."""
+
+    until: int
+    state: VerdictState
+    reason: str
+    checked: int
+    since: datetime | None
+    evidence: Mapping[str, Any]
+    violations: Sequence[ViolationRow]
+    gaps: Sequence[str]
+    """Keys of the queues for which this audit pass found that events were lost."""
+
+
+class QueueAuditRepository:
+    """Reads and writes the auditor's tables in the database alias `using`. Methods raise the same
+    errors as `database.run`.
+    """
+
+    def __init__(self, using: str) -> None:
+        self._using = using
+
+    def position(self) -> QueueAuditPosition:
+        """Return how far the auditor has read the event feed. Create its cursor row on the first
+        run.
+        """
+        cursor, verdict, stores, unsequenced, published = database.run(
+            self._using,
+            Statement(READ_POSITIONS, (FEED_CURSOR, AUDIT_CURSOR)),
+            Statement(READ_EVIDENCE, (VERDICT,)),
+            Statement(READ_IMPORT_PROGRESS),
+            oldest_unsequenced_query(OBJECT),
+            Statement(READ_PUBLISHED_TOTAL),
+        )
+        if not cursor.rows:
+            database.run(self._using, Statement(CREATE_CURSOR, (AUDIT_CURSOR,)))
+            return self.position()
+        after, feed, now = cursor.rows[0]
+        evidence = verdict.rows[0][1] if verdict.rows else {}
+        return QueueAuditPosition(
+            after=after,
+            feed=feed,
+            now=now,
+            evidence=database.load_json(evidence),
+            published=published.rows[0][0],
+            stores=_import_progress(stores),
+            oldest_unsequenced=unsequenced.rows[0][0] if unsequenced.rows else None,
+        )
+
+    def events(self, position: QueueAuditPosition) -> tuple[int, list[StoreEvent]]:
+        """Read the next batch of queue events after `position`. Return the feed sequence number at
+        which the batch ends, and the events.
+        """
+        until = max(position.after, min(position.after + FEED_POSITIONS_MAX, position.feed))
+        rows = database.run(self._using, Statement(READ_EVENTS, (position.after, until)))[0].rows
+        events: list[StoreEvent] = []
+        messages = 0
+        for row in rows:
+            if messages > MESSAGES_MAX:
+                return int(row[0]) - 1, events
+            events.append(event_from_row(row))
+            messages += len(message_ids_of(events[-1]))
+        return until, events
+
+    def load_states(self, keys: Iterable[str]) -> dict[str, QueueAuditState]:
+        """Load the auditor's saved state for each queue in `keys`.
+
+        A queue without saved state gets an empty one. Per-message state is loaded separately, by
+        `load_message_states`.
+        """
+        states = {key: QueueAuditState(key) for key in sorted(keys)}
+        if states:
+            rows = database.run(self._using, Statement(READ_QUEUE_STATES, (list(states),)))[0].rows
+            for key, state in rows:
+                saved = database.load_json(state)
+                states[key] = QueueAuditState.from_json(key, saved)
+        return states
+
+    def load_message_states(
+        self, states: Mapping[str, QueueAuditState], messages: Sequence[tuple[str, str]]
+    ) -> None:
+        """Load the auditor's saved state for each of `messages` into its queue's entry in `states`.
+
+        `messages` are (queue key, message id) pairs. State that was saved before the queue last
+        lost events is skipped.
+        """
+        if not messages:
+            return
+        keys, ids = [key for key, _ in messages], [id_ for _, id_ in messages]
+        for row in database.run(self._using, Statement(READ_MESSAGE_STATES, (keys, ids)))[0].rows:
+            key, message, generation, acked, attempt, reserved_by, until_us, at_us = row
+            if generation == states[key].generation:
+                states[key].messages[message] = MessageAuditState(
+                    acked=acked, attempt=attempt, taker=reserved_by, until_us=until_us, at_us=at_us
+                )
+
+    def message_ids(self, key: str, *, limit: int) -> set[str]:
+        """Return the ids of the messages that are still in a queue according to `MessageRecord`."""
+        rows = database.run(self._using, Statement(READ_MESSAGE_IDS, (key, limit)))[0].rows
+        return {row[0] for row in rows}
+
+    def save(
+        self,
+        position: QueueAuditPosition,
+        states: Mapping[str, QueueAuditState],
+        messages: Sequence[tuple[str, str]],
+        result: QueueAuditResult,
+    ) -> None:
+        """Save the result of an audit pass, in one transaction.
+
+        This advances the auditors' shared position in the event feed, and saves the queue and
+        message states, the violations and the verdict. Raises CursorMoved if another auditor
+        advanced that position first.
+        """
+        values = (
+            *(VERDICT, result.state.value, result.reason, result.checked),
+            *(result.since, PERIOD_S, json.dumps(result.evidence)),
+        )
+        run_if_cursor_unchanged(
+            self._using,
+            move_cursor(AUDIT_CURSOR, before=position.after, after=result.until),
+            *_save_queue_states(states),
+            *_save_message_states(states, messages),
+            *save_violations(VERDICT, result.violations),
+            *([Statement(RECORD_GAPS, (list(result.gaps),))] if result.gaps else []),
+            Statement(SAVE_VERDICT, values),
+        )
+        database.run(self._using, flag_violated_records("concord_queue_record", VERDICT))
+
+
+def _import_progress(reply: StatementResult) -> dict[str, tuple[int, float]]:
+    return {
+        name.split(":", 1)[1]: (left, age_s)
+        for name, left, age_s in reply.rows
+        if name.count(":") == 1
+    }
+
+
+def _save_queue_states(states: Mapping[str, QueueAuditState]) -> list[Statement]:
+    rows = [
+        {"key": key, "state": queue_state.as_json()} for key, queue_state in sorted(states.items())
+    ]
+    return [Statement(SAVE_QUEUE_STATES, (json.dumps(rows),))] if rows else []
+
+
+def _save_message_states(
+    states: Mapping[str, QueueAuditState], messages: Sequence[tuple[str, str]]
+) -> list[Statement]:
+    rows, gone = list[dict[str, Any]](), list[tuple[str, str]]()
+    for key, message in messages:
+        queue_state = states[key]
+        message_state = queue_state.messages.get(message)
+        if message_state is None:
+            gone.append((key, message))
+            continue
+        rows.append(
+            {
+                "key": key,
+                "message": message,
+                "generation": queue_state.generation,
+                "acked": message_state.acked,
+                "attempt": message_state.attempt,
+                "taker": message_state.taker,
+                "until_us": message_state.until_us,
+                "at_us": message_state.at_us,
+            }
+        )
+    statements = []
+    if gone:
+        values = [key for key, _ in gone], [message for _, message in gone]
+        statements.append(Statement(DELETE_MESSAGE_STATES, values))
+    if rows:
+        statements.append(Statement(SAVE_MESSAGE_STATES, (json.dumps(rows),)))
+    return statements

@@ -1,0 +1,56 @@
+"""Builds the importer, sampler, auditor and pruner of queues from the project's settings."""
+
+from __future__ import annotations
+
+from coordination import conf
+from coordination.observing.pipeline import LoopRole, ObserverLoop, ObserverPipeline
+from coordination.queues.observe.auditor import QueueAuditor
+from coordination.queues.observe.importer import QueueImporter
+from coordination.queues.observe.pruner import QueuePruner
+from coordination.queues.observe.sampler import QueueSampler, aliases
+from coordination.queues.observe.writer import QueueProjection
+from coordination.queues.stores.backends import counters, event_sources, uncounted, unmonitored
+
+
+def make_importer() -> QueueImporter:
+    """Return an importer that copies queue events from Redis and SQLite stores to the event
+    table.
+    """
+    return QueueImporter(_using(), event_sources())
+
+
+def make_sampler() -> QueueSampler:
+    """Return a sampler that saves the queue statistics of every store that supports queues."""
+    return QueueSampler(_using(), aliases())
+
+
+def make_auditor() -> QueueAuditor:
+    """Return an auditor that checks the queue invariants on all configured stores."""
+    return QueueAuditor(
+        _using(),
+        counters=counters(),
+        imported=[source.alias for source in event_sources()],
+        uncounted=uncounted(),
+        unmonitored=unmonitored(),
+    )
+
+
+def make_pruner() -> QueuePruner:
+    """Return a pruner that deletes old queue events."""
+    return QueuePruner(_using())
+
+
+def _using() -> str:
+    return conf.current().transactions.using
+
+
+def _make_loops(using: str) -> list[ObserverLoop]:
+    return [
+        ObserverLoop("queue importer", LoopRole.IMPORTER, make_importer().step),
+        ObserverLoop("queue sampler", LoopRole.SAMPLER, make_sampler().step),
+        ObserverLoop("queue auditor", LoopRole.AUDITOR, make_auditor().step),
+        ObserverLoop("queue pruner", LoopRole.PRUNER, make_pruner().step),
+    ]
+
+
+PIPELINE = ObserverPipeline(make_projection=QueueProjection, make_loops=_make_loops)

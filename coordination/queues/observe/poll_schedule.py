@@ -1,0 +1,47 @@
+"""Decides which queues to poll next, keeping the load on a store low. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+BUSY_S: Final = 1.0
+"""The polling interval for a queue that has changed."""
+IDLE_S: Final = 10.0
+"""The polling interval for an idle queue."""
+TIME_SHARE_MAX: Final = 0.05
+"""The maximum share of time spent polling one queue. Counting a million messages is slow."""
+
+
+@dataclass(slots=True)
+class _ScheduledPoll:
+    due: float = 0.0
+    snapshot: object = None
+
+
+class PollSchedule:
+    """Tracks when each queue is next due to be polled, in seconds of a monotonic clock."""
+
+    def __init__(self) -> None:
+        self._polls: dict[str, _ScheduledPoll] = {}
+
+    def due(self, keys: Iterable[str], now: float, *, limit: int) -> list[str]:
+        """Return up to `limit` of the queue `keys` that are due for polling, most overdue first.
+        Queues that are not in `keys` are removed from the schedule.
+        """
+        known = self._polls
+        self._polls = {key: known.get(key) or _ScheduledPoll() for key in keys}
+        waiting = [(poll.due, key) for key, poll in self._polls.items() if poll.due <= now]
+        return [key for _, key in sorted(waiting)[:limit]]
+
+    def record_poll(self, key: str, now: float, *, took_s: float, snapshot: object) -> None:
+        """Record that a queue was polled, and schedule its next poll. The next poll comes sooner if
+        `snapshot` differs from the previous one, because the queue is then busy.
+        """
+        poll = self._polls.setdefault(key, _ScheduledPoll())
+        interval_s = IDLE_S if poll.snapshot == snapshot else BUSY_S
+        poll.snapshot = snapshot
+        # Schedule slightly early, so that a loop with the same period does not skip every other
+        # poll.
+        poll.due = now + max(interval_s * 0.9, took_s / TIME_SHARE_MAX)

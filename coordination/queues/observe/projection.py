@@ -1,0 +1,338 @@
+"""Computes how a queue event changes the dashboard's queue and message tables. Does no I/O.
+
+The events of a message arrive in causal order, with ascending ids. The effect of an event never
+depends on earlier state, so a message's history may start anywhere and have gaps.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Any, Final
+
+from coordination.kernel import text_sanitizer
+from coordination.kernel.events import StoreEvent
+from coordination.kernel.timestamps import from_us
+from coordination.observing.interventions import intervention
+from coordination.observing.projections import ProjectedEvent
+from coordination.queues.core.events import queue_key_of_event
+
+HISTORIES_PER_CALL: Final = 20
+"""The most messages of one publish, reserve or ack call for which a new `MessageRecord` row is
+created.
+"""
+HISTORY_LENGTH: Final = 40
+"""The number of most recent events kept in a message's history."""
+_BATCH_EVENTS: Final = frozenset({"message.taken", "message.acked"})
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueueEventSummary:
+    """The summary of a queue event that is sent to readers of the live event feed."""
+
+    key: str
+    kind: str
+    count: int
+    """The number of messages affected."""
+    feed_seq: int
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the summary as JSON values. It omits the queue's statistics, which `QueueSampler`
+        reads from the store separately.
+        """
+        store, _, name = self.key.partition(" ")
+        return {
+            "key": self.key,
+            "store": store,
+            "name": name,
+            "what": self.kind,
+            "count": self.count,
+            "feed_seq": self.feed_seq,
+        }
+
+
+@dataclass(slots=True)
+class MessageHistory:
+    """The changes to one message's record in one queue: new column values and history entries."""
+
+    key: str
+    message: str
+    event_id: int = 0
+    changed_at: str = ""
+    update_only: bool = True
+    """If True, only update the message's existing `MessageRecord` row, and never create one."""
+    uncounted_attempts: int = 0
+    """The number of attempts to subtract, because the message was released unprocessed."""
+    columns: dict[str, Any] = field(default_factory=dict)
+    entries: list[dict[str, Any]] = field(default_factory=list)
+
+    def as_row(self) -> dict[str, Any]:
+        """Return the changes as JSON values for `writer.SAVE_HISTORIES`."""
+        return {
+            "key": self.key,
+            "message": self.message,
+            "event_id": self.event_id,
+            "changed_at": self.changed_at,
+            "update_only": self.update_only,
+            "uncounted_attempts": self.uncounted_attempts,
+            "life": self.entries[-HISTORY_LENGTH:],
+            **self.columns,
+        }
+
+
+def message_ids_of(event: StoreEvent) -> list[str]:
+    """Return the ids of the event's messages, or an empty list if they are unreadable."""
+    ids = event.data.get("ids")
+    if not isinstance(ids, Sequence) or isinstance(ids, str):
+        return []
+    return [each for each in ids if isinstance(each, str)]
+
+
+def summarize(event: StoreEvent, seq: int) -> QueueEventSummary:
+    """Return a queue event's summary for the live event feed: queue, type and message count."""
+    return QueueEventSummary(
+        key=queue_key_of_event(event.name),
+        kind=event.kind,
+        count=len(message_ids_of(event)),
+        feed_seq=seq,
+    )
+
+
+def fold(
+    histories: dict[tuple[str, str], MessageHistory], event: StoreEvent, event_id: int
+) -> None:
+    """Add the changes that an event makes to each of its messages to `histories`, which is keyed by
+    queue key and message id.
+    """
+    change = _CHANGES.get(event.kind)
+    if change is None:
+        return
+    key, ids = queue_key_of_event(event.name), message_ids_of(event)
+    if event.kind == "message.published":
+        ids = ids[:HISTORIES_PER_CALL]
+    for index, message in enumerate(ids):
+        history = histories.setdefault((key, message), MessageHistory(key, message))
+        try:
+            changed = change(event, index)
+        except (KeyError, IndexError, TypeError, ValueError, OverflowError):
+            changed = {}  # A later version may use another format.
+        # Messages beyond the limit get no new record, but an existing record is still updated.
+        creates_record = index < HISTORIES_PER_CALL or event.kind not in _BATCH_EVENTS
+        history.update_only = history.update_only and not (changed and creates_record)
+        _merge(history, event, changed)
+        history.event_id, history.changed_at = event_id, event.at.isoformat()
+        history.entries.append(_entry(event, event_id, changed, index))
+
+
+def _merge(history: MessageHistory, event: StoreEvent, changed: Mapping[str, Any]) -> None:
+    if event.kind in _ARRIVALS:
+        history.columns.clear()
+        history.uncounted_attempts = 0
+    if event.kind == "message.released":
+        if "attempts" in history.columns:
+            history.columns["attempts"] -= 1
+        else:
+            history.uncounted_attempts += 1
+    if "attempts" in changed:
+        history.uncounted_attempts = 0
+    history.columns.update(changed)
+
+
+def _entry(
+    event: StoreEvent, event_id: int, changed: Mapping[str, Any], index: int
+) -> dict[str, Any]:
+    data, metadata = event.data, event.data.get("said")
+    entry = {
+        "event": event_id,
+        "at": event.at.isoformat(),
+        "kind": event.kind.removeprefix("message."),
+        "node": event.node,
+        "op": data.get("op", ""),
+    }
+    if event.kind == "message.taken" and "attempts" in changed:
+        entry["attempt"] = changed["attempts"]
+    for field_name in ("until", "error", "due_at"):
+        if changed.get(field_name):
+            entry[field_name] = changed[field_name]
+    for field_name in ("to", "source", "lapsed"):
+        if data.get(field_name):
+            entry[field_name] = data[field_name]
+    if isinstance(metadata, Mapping):
+        entry |= {
+            field_name: metadata[field_name]
+            for field_name in ("actor", "reason")
+            if metadata.get(field_name)
+        }
+    return entry
+
+
+# The columns that each event type sets. Other columns keep their values.
+
+_Change = Callable[[StoreEvent, int], dict[str, Any]]
+
+
+class MessageRecordState(StrEnum):
+    """The state of a message in one queue, according to its last observed event."""
+
+    WAITING = "waiting"
+    """Ready or delayed. No event marks the end of a delay."""
+    IN_FLIGHT = "in_flight"
+    """Reserved. An expired lease is only recorded when a consumer next asks for messages."""
+    ACKED = "acked"
+    DEAD = "dead"
+    """Moved to the dead-letter queue, where it has a separate record."""
+    EXPIRED = "expired"
+    PURGED = "purged"
+    MOVED = "moved"
+    """Moved to another queue by an operator, or redriven out of this dead-letter queue."""
+
+
+def _on_arrived(event: StoreEvent, index: int) -> dict[str, Any]:
+    data = event.data
+    source = data.get("source", "")
+    return {
+        "state": MessageRecordState.WAITING,
+        "attempts": 0,
+        "taker": "",
+        "error": "",
+        "source": source if isinstance(source, str) else "",
+        "went_to": "",
+        "published_at": event.at.isoformat(),
+        "due_at": _time(_item(data, "dues", index)),
+        "until": None,
+        "ended_at": None,
+        **_without_empty(
+            priority=_item(data, "priorities", index), group=_item(data, "groups", index)
+        ),
+    }
+
+
+def _on_reserved(event: StoreEvent, index: int) -> dict[str, Any]:
+    return {
+        "state": MessageRecordState.IN_FLIGHT,
+        "attempts": int(event.data["attempts"][index]),
+        "taker": str(event.data.get("op", "")),
+        "node": event.node,
+        "taken_at": event.at.isoformat(),
+        "due_at": None,
+        "until": _time(event.data["until"]),
+        "ended_at": None,
+    }
+
+
+def _on_extended(event: StoreEvent, _index: int) -> dict[str, Any]:
+    return {
+        "state": MessageRecordState.IN_FLIGHT,
+        "due_at": None,
+        "until": _time(event.data["until"]),
+        "ended_at": None,
+    }
+
+
+def _on_requeued(event: StoreEvent, index: int) -> dict[str, Any]:
+    return {
+        "state": MessageRecordState.WAITING,
+        "due_at": _time(_item(event.data, "dues", index)),
+        "until": None,
+        "ended_at": None,
+        **_without_empty(error=_error(event.data, index)),
+    }
+
+
+def _on_left(state: MessageRecordState) -> _Change:
+    def change(event: StoreEvent, index: int) -> dict[str, Any]:
+        return {
+            "state": state,
+            "due_at": None,
+            "until": None,
+            "ended_at": event.at.isoformat(),
+            "went_to": str(event.data.get("to", "")),
+            **_without_empty(error=_error(event.data, index)),
+        }
+
+    return change
+
+
+def _on_stale_receipt(_event: StoreEvent, _index: int) -> dict[str, Any]:
+    return {}
+
+
+def _item(data: Mapping[str, Any], field_name: str, index: int) -> Any:
+    """Return the value for the message at `index` from the event's per-message list `field_name`,
+    or None if the event has no such list.
+    """
+    values = data.get(field_name)
+    return values[index] if isinstance(values, Sequence) and not isinstance(values, str) else None
+
+
+def _error(data: Mapping[str, Any], index: int) -> str:
+    """Return one message's decoded error text, or '' if the event has none."""
+    packed = _item(data, "errors", index) or data.get("error")
+    if not packed:
+        return ""
+    return text_sanitizer.storable(str(json.loads(packed)))
+
+
+def _without_empty(**columns: Any) -> dict[str, Any]:
+    return {column: value for column, value in columns.items() if value not in (None, "")}
+
+
+def _time(microseconds: Any) -> str | None:
+    return from_us(int(microseconds)).isoformat() if microseconds else None
+
+
+_ARRIVALS: Final = frozenset(
+    {"message.published", "message.buried", "message.arrived", "message.redriven"}
+)
+_CHANGES: Final[Mapping[str, _Change]] = {
+    **dict.fromkeys(_ARRIVALS, _on_arrived),
+    "message.taken": _on_reserved,
+    "message.extended": _on_extended,
+    "message.retried": _on_requeued,
+    "message.released": _on_requeued,
+    "message.lapsed": _on_requeued,
+    "message.acked": _on_left(MessageRecordState.ACKED),
+    "message.died": _on_left(MessageRecordState.DEAD),
+    "message.expired": _on_left(MessageRecordState.EXPIRED),
+    "message.purged": _on_left(MessageRecordState.PURGED),
+    "message.moved": _on_left(MessageRecordState.MOVED),
+    "message.refused": _on_stale_receipt,
+}
+
+
+def intervention_row(step: ProjectedEvent) -> dict[str, Any] | None:
+    """Return the audit log row (`Intervention`) if the event is an operator's pause, resume, purge,
+    move or redrive. Return None for any other event.
+
+    The row includes the op id that all steps of a bulk operation share.
+    """
+    event = step.event
+    metadata = event.data.get("said")
+    if event.kind not in _ACTIONS or not isinstance(metadata, Mapping):
+        return None
+    actor = metadata.get("actor") or event.actor
+    if not actor:
+        return None
+    action = _ACTIONS[event.kind]
+    if action == "pause" and not any(
+        int(event.data[field_name]) for field_name in ("publishing", "consuming")
+    ):
+        action = "resume"
+    row = intervention(
+        step,
+        actor=actor,
+        action=action,
+        name=queue_key_of_event(event.name),
+        reason=metadata.get("reason") or "",
+    )
+    return row | {"op": str(event.data.get("op", "")).partition("-")[0] or str(step.event_id)}
+
+
+_ACTIONS: Final = {
+    "queue.paused": "pause",
+    "message.purged": "purge",
+    "message.moved": "move",
+    "message.redriven": "redrive",
+}

@@ -1,0 +1,258 @@
+"""The read models of queues: one row per queue, per time bucket, and per message.
+
+`concord observe` writes them, and an operator's action adds a sample. No decision is based on them.
+Data derived from events (message records, `events`, `event_at`) can be deleted and rebuilt. Sampled
+data (the columns dated by `sampled_at`, and the buckets) starts again with the next sample. Times
+come from the queue's store, except for `seen_at`.
+"""
+
+from __future__ import annotations
+
+from django.db import models
+from django.db.models import Q
+from django.utils.translation import gettext_lazy as _
+
+from coordination.queues.observe.projection import MessageRecordState
+
+_NOTHING = models.Value({}, output_field=models.JSONField())
+
+
+class QueueRecord(models.Model):
+    """The last observed state of a queue. A dead-letter queue has a record like any other queue."""
+
+    key = models.TextField(primary_key=True)
+    """``<store> <name>``."""
+    store = models.TextField()
+    name = models.TextField()
+
+    # Sampled from the store in one atomic read.
+    sampled_at = models.DateTimeField(null=True)
+    """The store's time of the sample; null if the queue is known only from events."""
+    seen_at = models.DateTimeField(null=True)
+    """When the queue was last sampled, on this database's clock. Used to compute the sample's
+    age.
+    """
+    ready = models.BigIntegerField(db_default=0)
+    """Messages that can be delivered now, or once the earlier ones of their group are done."""
+    grouped = models.BigIntegerField(db_default=0)
+    """How many of the `ready` messages are waiting for an earlier message of their group."""
+    delayed = models.BigIntegerField(db_default=0)
+    """Messages that are not due yet."""
+    in_flight = models.BigIntegerField(db_default=0)
+    """Messages that are reserved and not settled. 0 on RabbitMQ, where only each consumer knows."""
+    dead = models.BigIntegerField(db_default=0)
+    """Messages in the queue's dead-letter queue, including those from other queues."""
+    oldest_at = models.DateTimeField(null=True)
+    """When the oldest ready message was published; null if there is none or it is unknown."""
+    publishing_paused = models.BooleanField(db_default=False)
+    consuming_paused = models.BooleanField(db_default=False)
+    max_length = models.BigIntegerField(null=True)
+    """The maximum number of messages; null for no limit."""
+    dead_letter = models.TextField(db_default="")
+    """The name of the dead-letter queue; empty if there is none."""
+    options = models.JSONField(db_default=_NOTHING)
+    """The declaration: `visibility_ms`, `max_attempts`, `dead_letter` and `max_length`."""
+    extra = models.JSONField(db_default=_NOTHING)
+    """Statistics specific to the store's technology, as JSON values."""
+    # Totals since the queue was first used. They are exact even if events were lost, and null if
+    # the store keeps no totals.
+    #     published + moved_in + redriven
+    #         = acked + died + expired + purged + moved_out + ready + delayed + in_flight
+    published = models.BigIntegerField(null=True)
+    acked = models.BigIntegerField(null=True)
+    died = models.BigIntegerField(null=True)
+    """Messages moved from this queue to its dead-letter queue."""
+    expired = models.BigIntegerField(null=True)
+    purged = models.BigIntegerField(null=True)
+    moved_in = models.BigIntegerField(null=True)
+    """Messages moved into this queue. In a dead-letter queue, this includes arriving dead
+    letters.
+    """
+    moved_out = models.BigIntegerField(null=True)
+    """Messages moved out of this queue. In a dead-letter queue, this includes redriven messages."""
+    redriven = models.BigIntegerField(null=True)
+    delivered = models.BigIntegerField(null=True)
+    """Delivery attempts."""
+    lapsed = models.BigIntegerField(null=True)
+    """Deliveries whose lease expired without an ack, nack or reject."""
+
+    # Derived from events.
+    feed_seq = models.BigIntegerField(db_default=0)
+    """The sequence number of the queue's last event in the observer's event feed; 0 if there was no
+    event.
+    """
+    event_at = models.DateTimeField(null=True)
+    """The time of the queue's last event."""
+    events = models.BigIntegerField(db_default=0)
+    """The number of events observed. One event can cover many messages."""
+    retried = models.BigIntegerField(db_default=0)
+    """Failed attempts that were scheduled for a retry, according to the observed events."""
+    refused = models.BigIntegerField(db_default=0)
+    """Stale receipts that the store rejected, according to the observed events."""
+
+    # Written by the auditor.
+    gap_at = models.DateTimeField(null=True)
+    """When lost events were last detected, on this database's clock. Message histories may be
+    incomplete.
+    """
+    disputed = models.TextField(db_default="")
+    """The summary of an unacknowledged invariant violation; empty if there is none."""
+
+    class Meta:
+        db_table = "concord_queue_record"
+        verbose_name = _("queue record")
+        verbose_name_plural = _("queue records")
+        indexes = (
+            models.Index(fields=("store", "name"), name="concord_queuerec_name"),
+            models.Index(fields=("-event_at", "key"), name="concord_queuerec_event"),
+            models.Index(
+                fields=("key",), condition=~Q(disputed=""), name="concord_queuerec_dispute"
+            ),
+        )
+
+    def __str__(self) -> str:
+        return self.key
+
+
+class QueueBucket(models.Model):
+    """A queue's throughput during one time interval (messages published, acked and so on), and its
+    last sampled depth.
+
+    An interval without a row was not sampled. Counts are null if the store keeps no totals. They
+    are also null in the first interval after a break in sampling, because it is unknown when during
+    the break the messages were processed.
+    """
+
+    key = models.TextField()
+    """The queue's key."""
+    start = models.DateTimeField()
+    """The start of the interval, on this database's clock. It lasts `sampler.BUCKET_S` seconds."""
+    published = models.BigIntegerField(null=True)
+    """Messages that were published, moved or redriven to the queue."""
+    delivered = models.BigIntegerField(null=True)
+    """Delivery attempts."""
+    acked = models.BigIntegerField(null=True)
+    died = models.BigIntegerField(null=True)
+    expired = models.BigIntegerField(null=True)
+    lapsed = models.BigIntegerField(null=True)
+    ready = models.BigIntegerField(db_default=0)
+    delayed = models.BigIntegerField(db_default=0)
+    in_flight = models.BigIntegerField(db_default=0)
+    oldest_ms = models.BigIntegerField(null=True)
+    """The age of the oldest ready message; null if there was none or it is unknown."""
+
+    class Meta:
+        db_table = "concord_queue_bucket"
+        constraints = (
+            models.UniqueConstraint(fields=("key", "start"), name="concord_queuebucket_once"),
+        )
+        indexes = (models.Index(fields=("start",), name="concord_queuebucket_start"),)
+
+    def __str__(self) -> str:
+        return f"{self.key} {self.start:%H:%M:%S}"
+
+
+class MessageRecord(models.Model):
+    """The observed history of a message in one queue. The body stays in the store.
+
+    Only the first messages of a large call get a record (`projection.HISTORIES_PER_CALL`), and a
+    history has gaps where events were lost.
+    """
+
+    key = models.TextField()
+    """The queue's key."""
+    message = models.TextField()
+    """The message id. A message that changes queues keeps its id and has a row for each queue."""
+    state = models.TextField(choices=[(state.value, state.value) for state in MessageRecordState])
+    attempts = models.IntegerField(db_default=0)
+    """Attempts in this queue, including the current one."""
+    priority = models.SmallIntegerField(null=True)
+    """0 (lowest) to 9 (highest); null if unknown, which usually means 0."""
+    group = models.TextField(db_default="")
+    """The message's group; empty if it has none or it is unknown."""
+    taker = models.TextField(db_default="")
+    """The op id of the last `reserve` call, which is also part of the receipt."""
+    node = models.TextField(db_default="")
+    """The node whose process last reserved the message."""
+    published_at = models.DateTimeField(null=True)
+    """When the message entered this queue; null if that was not observed."""
+    due_at = models.DateTimeField(null=True)
+    """When a waiting message becomes due; null if it is not delayed or that is unknown."""
+    taken_at = models.DateTimeField(null=True)
+    """When the message was last reserved."""
+    until = models.DateTimeField(null=True)
+    """When the lease of an in-flight message expires."""
+    ended_at = models.DateTimeField(null=True)
+    """When the message left the queue; null while it is still there."""
+    error = models.TextField(db_default="")
+    """The error of the last failed attempt."""
+    source = models.TextField(db_default="")
+    """The queue it was dead-lettered or moved from; empty if it was published directly."""
+    went_to = models.TextField(db_default="")
+    """The queue it was dead-lettered or moved to."""
+    changed_at = models.DateTimeField()
+    """The time of the message's last event."""
+    event_id = models.BigIntegerField()
+    """The id of the message's last event."""
+    # The history: the last `projection.HISTORY_LENGTH` events. Each has event (its id, which gives
+    # the order), at, kind (`published`, `taken`, `retried`, …), node and op, and where known:
+    # attempt, until, error, to, source, actor, reason, lapsed.
+    life = models.JSONField()
+
+    class Meta:
+        db_table = "concord_message_record"
+        verbose_name = _("message record")
+        verbose_name_plural = _("message records")
+        constraints = (
+            # The message id comes first, so that the index also finds every queue a message has
+            # been in.
+            models.UniqueConstraint(fields=("message", "key"), name="concord_messagerec_once"),
+        )
+        # Index only immutable columns, so that updating a row touches no index.
+        indexes = (models.Index(fields=("key", "-id"), name="concord_messagerec_key"),)
+
+    def __str__(self) -> str:
+        return f"{self.key} {self.message} {self.state}"
+
+
+class QueueWatch(models.Model):
+    """The auditor's saved state for a queue, kept apart from `QueueRecord` and `MessageRecord`.
+
+    Rebuilding those tables from events leaves this one unchanged, so that no event is audited
+    twice.
+    """
+
+    key = models.TextField(primary_key=True)
+    state = models.JSONField()
+
+    class Meta:
+        db_table = "concord_queue_watch"
+
+    def __str__(self) -> str:
+        return self.key
+
+
+class WatchedMessage(models.Model):
+    """The auditor's saved state for a message: its current lease, or that it was acked."""
+
+    key = models.TextField()
+    message = models.TextField()
+    generation = models.IntegerField()
+    """Must match the generation in `QueueWatch`. An older row is invalid, because events were
+    lost.
+    """
+    acked = models.BooleanField()
+    attempt = models.IntegerField()
+    taker = models.TextField()
+    until_us = models.BigIntegerField()
+    at_us = models.BigIntegerField()
+    """The time of the event that set this state."""
+
+    class Meta:
+        db_table = "concord_queue_watched"
+        constraints = (
+            models.UniqueConstraint(fields=("key", "message"), name="concord_queuewatched_once"),
+        )
+
+    def __str__(self) -> str:
+        return f"{self.key} {self.message}"

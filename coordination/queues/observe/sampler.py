@@ -1,0 +1,255 @@
+"""Samples the depth, age and totals of each queue, and saves them with rates per time bucket.
+
+Any number of samplers may run, because a sample older than the saved one is ignored. The increase
+of the totals since the previous sample is added to the current bucket, so rates are exact even if
+events were lost. After a long break in sampling the increase is dropped, because its timing is
+unknown.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field
+from datetime import timedelta
+from functools import partial
+from typing import Any, Final
+
+from django.db import DatabaseError, connections
+from django.db.models import Q
+
+from coordination import conf
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement, StatementError
+from coordination.exceptions import CoordinationError, NotSupportedByStore
+from coordination.kernel.settings.values import ZOOKEEPER
+from coordination.queues.core import declarations
+from coordination.queues.core.events import queue_key
+from coordination.queues.core.types import Declaration, QueueStats
+from coordination.queues.observe.poll_schedule import PollSchedule
+from coordination.queues.observe.records import QueueRecord
+from coordination.queues.stores.backends import queue_store
+from coordination.queues.stores.protocol import QueueStore
+from coordination.runtime import clock
+from coordination.runtime.retry import RetryBackoff
+
+logger = logging.getLogger(__name__)
+
+BUCKET_S: Final = 10
+SAMPLE_GAP_MAX_S: Final = 30
+"""If two samples are further apart than this, the increase between them is not added to a
+bucket.
+"""
+SAMPLES_MAX: Final = 100
+"""The maximum number of queues sampled per store and step."""
+RETRY_S, RETRY_S_MAX = 1.0, 10.0
+
+_COUNTS: Final = ("delivered", "acked", "died", "expired", "lapsed")
+_TOTALS: Final = (
+    *("published", "acked", "died", "expired", "purged", "moved_in", "moved_out", "redriven"),
+    *("delivered", "lapsed"),
+)
+_GAUGES: Final = ("ready", "grouped", "delayed", "in_flight", "dead")
+_TYPES: Final = {
+    "key": "text",
+    "store": "text",
+    "name": "text",
+    "sampled_at": "timestamptz",
+    **dict.fromkeys(_GAUGES, "bigint"),
+    "oldest_at": "timestamptz",
+    "publishing_paused": "boolean",
+    "consuming_paused": "boolean",
+    "max_length": "bigint",
+    "dead_letter": "text",
+    "options": "jsonb",
+    "extra": "jsonb",
+    **dict.fromkeys(_TOTALS, "bigint"),
+}
+
+
+def _increase_sql(column: str) -> str:
+    """Return SQL for how much a cumulative counter grew since the previous sample (at least 0). The
+    value is null if there is no recent previous sample.
+    """
+    expression = "published + {0}.moved_in + {0}.redriven" if column == "came" else column
+    new, old = (f"{name}.{expression.format(name)}" for name in ("x", "was"))
+    return (
+        f"CASE WHEN was.seen_at > clock_timestamp() - interval '{SAMPLE_GAP_MAX_S} s' "
+        f"THEN greatest(0, {new} - ({old})) END"
+    )
+
+
+_NEWER: Final = (
+    # Compare by the store's clock, but do not let a clock that was set back block samples forever.
+    "(was.key IS NULL OR was.sampled_at IS NULL OR x.sampled_at > was.sampled_at"
+    " OR was.seen_at < clock_timestamp() - interval '10 s')"
+    # Of two concurrent PostgreSQL statements, the later one may have read the older snapshot.
+    " AND NOT coalesce((x.published < was.published OR x.delivered < was.delivered"
+    " OR x.acked < was.acked) AND x.sampled_at < was.sampled_at + interval '1 s', false)"
+)
+SAVE: Final = f"""
+WITH given AS (
+    SELECT * FROM jsonb_to_recordset(%s::jsonb)
+        AS y({", ".join(f"{column} {type_}" for column, type_ in _TYPES.items())})
+), was AS MATERIALIZED (
+    SELECT r.* FROM concord_queue_record r WHERE r.key IN (SELECT key FROM given)
+    ORDER BY r.key FOR UPDATE
+), newer AS (
+    SELECT x.* FROM given x LEFT JOIN was USING (key) WHERE {_NEWER}
+), saved AS (
+    INSERT INTO concord_queue_record AS r ({", ".join(_TYPES)}, seen_at)
+    SELECT {", ".join(_TYPES)}, clock_timestamp() FROM newer ORDER BY key
+    ON CONFLICT (key) DO UPDATE SET
+        {", ".join(f"{c} = excluded.{c}" for c in (*_TYPES, "seen_at") if c != "key")}
+)
+INSERT INTO concord_queue_bucket AS b (key, start, published, {", ".join(_COUNTS)},
+    ready, delayed, in_flight, oldest_ms)
+SELECT x.key, date_bin('{BUCKET_S} s', clock_timestamp(), 'epoch'), {_increase_sql("came")},
+    {", ".join(_increase_sql(column) for column in _COUNTS)}, x.ready, x.delayed, x.in_flight,
+    extract(epoch FROM x.sampled_at - x.oldest_at) * 1000
+FROM newer x LEFT JOIN was ON was.key = x.key ORDER BY x.key
+ON CONFLICT (key, start) DO UPDATE SET
+    {
+    ", ".join(
+        f"{c} = coalesce(b.{c} + excluded.{c}, b.{c}, excluded.{c})"
+        for c in ("published", *_COUNTS)
+    )
+},
+    ready = excluded.ready, delayed = excluded.delayed, in_flight = excluded.in_flight,
+    oldest_ms = excluded.oldest_ms
+"""  # noqa: S608
+
+
+@dataclass
+class _SampledStore:
+    """One sampler's state for one store."""
+
+    alias: str
+    schedule: PollSchedule = field(default_factory=PollSchedule)
+    declared: dict[str, Declaration] = field(default_factory=dict)
+    """The last known declaration of each queue, which names its dead-letter queue."""
+    backoff: RetryBackoff = field(default_factory=partial(RetryBackoff, RETRY_S, RETRY_S_MAX))
+
+
+class QueueSampler:
+    """Polls the given stores for queue statistics, and saves them as `QueueRecord` and
+    `QueueBucket` rows in the database alias `using`.
+    """
+
+    def __init__(self, using: str, aliases: Sequence[str]) -> None:
+        self._using = using
+        self._stores = [_SampledStore(alias) for alias in aliases]
+
+    def step(self) -> int:
+        """Sample the queues that are due and return their number. Unreachable stores are skipped.
+
+        Raises the errors of `database.run`.
+        """
+        return sum(self._sample(sampled) for sampled in self._stores)
+
+    def _sample(self, sampled: _SampledStore) -> int:
+        if sampled.backoff.is_active:
+            return 0
+        samples: list[QueueStats] = []
+        try:
+            store = queue_store(sampled.alias)
+            due = sampled.schedule.due(store.names(), clock.monotonic(), limit=SAMPLES_MAX)
+            # Extend from a generator, so that the samples taken before an error are kept.
+            samples.extend(_sample_queue(sampled, store, name) for name in due)
+            sampled.backoff.reset()
+        except CoordinationError as error:
+            if samples:
+                sampled.backoff.reset()
+            sampled.backoff.begin()
+            logger.warning("could not sample the queues of %s: %s", sampled.alias, error)
+        if samples:
+            rows = sorted(map(as_row, samples), key=lambda row: str(row["key"]))
+            database.run(self._using, Statement(SAVE, (json.dumps(rows),)))
+        return len(samples)
+
+
+def resample(using: str, alias: str, names: Collection[str]) -> None:
+    """Update the existing records of these queues, of their dead-letter queues, and of the queues
+    that dead-letter into them, without waiting for the observer.
+
+    This keeps the records from contradicting an operator's action. A failure is only logged.
+    """
+    if connections[using].vendor != "postgresql":
+        return
+    records = QueueRecord.objects.using(using).filter(store=alias)
+    try:
+        named = {*names, *records.filter(name__in=names).values_list("dead_letter", flat=True)}
+        affected = records.filter(Q(name__in=named) | Q(dead_letter__in=named - {""}))
+        store = queue_store(alias)
+        rows = [
+            as_row(store.stats(store.declare(name, {})))
+            for name in affected.order_by("key").values_list("name", flat=True)[:SAMPLES_MAX]
+        ]
+        if rows:
+            database.run(using, Statement(SAVE, (json.dumps(rows),)))
+    except (CoordinationError, DatabaseError, StatementError) as error:
+        logger.warning("could not sample the queues of %s: %s", alias, error)
+
+
+def aliases() -> list[str]:
+    """Return the aliases of the stores that can hold queues."""
+    stores = conf.current().stores.values()
+    return [each.alias for each in stores if each.backend != ZOOKEEPER and _has_queues(each.alias)]
+
+
+def _has_queues(alias: str) -> bool:
+    try:
+        queue_store(alias)
+    except (NotSupportedByStore, ImportError):
+        return False  # An in-memory SQLite database, or a missing client library.
+    return True
+
+
+def _sample_queue(sampled: _SampledStore, store: QueueStore, name: str) -> QueueStats:
+    started = clock.monotonic()
+    try:
+        # The store listed this queue, so it is already declared and this call only reads.
+        known = sampled.declared.get(name) or store.declare(name, {})
+        stats = store.stats(known)
+        if stats.declaration is not None and stats.declaration.dead_letter != known.dead_letter:
+            # The dead-letter queue has changed, so read the statistics again.
+            stats = store.stats(stats.declaration)
+    except CoordinationError:
+        # Only this queue may be down, so let the other queues go first next time.
+        sampled.schedule.record_poll(name, clock.monotonic(), took_s=0, snapshot=None)
+        raise
+    sampled.declared[name] = stats.declaration or known
+    now = clock.monotonic()
+    snapshot = (stats.totals, stats.ready, stats.delayed, stats.in_flight, stats.dead)
+    sampled.schedule.record_poll(name, now, took_s=now - started, snapshot=snapshot)
+    return stats
+
+
+def as_row(stats: QueueStats) -> dict[str, Any]:
+    """Convert a queue's statistics to `QueueRecord` column values that can be sent as JSON."""
+    totals, declared = stats.totals, stats.declaration
+    oldest_at = None
+    if stats.oldest_age is not None:
+        oldest_at = (stats.at - timedelta(seconds=stats.oldest_age)).isoformat()
+    total_columns = dict.fromkeys(_TOTALS)
+    if totals is not None:
+        field_names = {"died": "dead"}
+        total_columns = {
+            column: getattr(totals, field_names.get(column, column)) for column in _TOTALS
+        }
+    return {
+        "key": queue_key(stats.store, stats.name),
+        "store": stats.store,
+        "name": stats.name,
+        "sampled_at": stats.at.isoformat(),
+        **{gauge: getattr(stats, gauge) for gauge in _GAUGES},
+        "oldest_at": oldest_at,
+        "publishing_paused": stats.publishing_paused,
+        "consuming_paused": stats.consuming_paused,
+        "max_length": None if declared is None else declared.max_length,
+        "dead_letter": "" if declared is None else declared.dead_letter or "",
+        "options": {} if declared is None else declarations.to_fields(declared),
+        "extra": dict(stats.extra),
+        **total_columns,
+    }

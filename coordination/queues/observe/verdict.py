@@ -1,0 +1,92 @@
+"""Decides whether the auditor has checked enough to report that no queue message was lost. This
+module does no I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Any, Final
+
+from coordination.observing.verdict_state import VerdictState
+
+LAG_MAX: Final = timedelta(seconds=15)
+IMPORT_AGE_MAX_S: Final = 15.0
+IMPORT_BACKLOG_MAX: Final = 2_000
+"""The number of events that may await import before the verdict becomes CHECKING. A backlog up to
+this size is normal and is cleared within moments.
+"""
+GAP_REPORTED_FOR: Final = timedelta(seconds=60)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueueAuditCoverage:
+    """How much of the queues' state and history the auditor has been able to check."""
+
+    now: datetime
+    unreadable: Mapping[str, str]
+    """For each store whose events or queues could not be read, the reason."""
+    oldest_unsequenced: datetime | None
+    """The time of the oldest event that the observer has not yet added to the feed, or None."""
+    unimported: int
+    """The number of events that the importer has yet to copy."""
+    latest: datetime | None
+    """Time of the last event that this pass checked."""
+    lag: int
+    """The number of entries in the event feed, of any event type, that the auditor has yet to
+    read.
+    """
+    pending: int
+    """The number of queues that this auditor has not counted yet."""
+    too_large: Sequence[str]
+    """Redis queues with too many messages to count in one atomic step."""
+    published: int
+    """The total number of messages ever published to the counted queues."""
+
+
+def unreadable_stores(
+    imported: Sequence[str], stores: Mapping[str, tuple[int, float]], uncountable: Mapping[str, str]
+) -> dict[str, str]:
+    """Return the stores that the auditor cannot check, as a mapping from alias to reason.
+
+    Args:
+        imported: the stores whose events arrive through the importer.
+        stores: for each of them, the events left and the seconds since it was last read.
+        uncountable: for each store whose queues could not be counted, the reason.
+    """
+    reasons = {}
+    for alias in imported:
+        _, age_s = stores.get(alias, (0, None))
+        if age_s is None:
+            reasons[alias] = f"events of {alias} were never read"
+        elif age_s > IMPORT_AGE_MAX_S:
+            reasons[alias] = f"events of {alias} were last read {age_s:.0f} s ago"
+    return reasons | dict(uncountable)
+
+
+def state_of(coverage: QueueAuditCoverage, evidence: Mapping[str, Any]) -> tuple[VerdictState, str]:
+    """Return the verdict's state and reason for a queue audit that found no violation.
+
+    The state is CHECKING while events or queues still await their check. It is UNPROVEN if a store
+    is unreadable, a queue is too large to count, events were lost recently, or no message was ever
+    published. Otherwise it is HOLDS (the guarantee is met), with an empty reason.
+    """
+    if coverage.unreadable:
+        return VerdictState.UNPROVEN, "; ".join(sorted(coverage.unreadable.values()))
+    since = coverage.oldest_unsequenced
+    backlogged = since is not None and coverage.now - since > LAG_MAX
+    late = coverage.latest is not None and coverage.now - coverage.latest > LAG_MAX
+    if backlogged or coverage.unimported > IMPORT_BACKLOG_MAX or (late and coverage.lag):
+        return VerdictState.CHECKING, "some queue events have not been checked yet"
+    if coverage.pending:
+        return VerdictState.CHECKING, f"{coverage.pending} queues have not been counted yet"
+    if coverage.too_large:
+        names = ", ".join(coverage.too_large[:3])
+        return VerdictState.UNPROVEN, f"too many messages to count in one step: {names}"
+    gap_at = evidence.get("last_gap_at")
+    if gap_at is not None and coverage.now - datetime.fromisoformat(gap_at) <= GAP_REPORTED_FOR:
+        return VerdictState.UNPROVEN, f"queue events were lost, most recently at {gap_at}"
+    if not coverage.published:
+        return VerdictState.UNPROVEN, "no message has been published yet"
+    return VerdictState.HOLDS, ""

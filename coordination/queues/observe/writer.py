@@ -1,0 +1,246 @@
+"""Writes the changes that queue events make to the queue and message records."""
+
+from __future__ import annotations
+
+import json
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from coordination import conf
+from coordination.connections.django_db.database import Statement
+from coordination.kernel.events import StoreEvent
+from coordination.observing import interventions
+from coordination.observing.projections import ProjectedEvent
+from coordination.queues.core.events import OBJECT
+from coordination.queues.observe import projection
+from coordination.queues.observe.projection import HISTORY_LENGTH, MessageHistory, QueueEventSummary
+
+MESSAGE_RECORDS_MAX: Final = 500_000
+"""The number of most recent message records kept, across all queues."""
+BUCKET_RETENTION_HOURS: Final = 6
+PRUNE_BATCH_SIZE: Final = 5_000
+
+# Incrementing is safe, because only the observer that advanced the cursor applies these events.
+SAVE_QUEUES: Final = """
+INSERT INTO concord_queue_record AS r
+    (key, store, name, feed_seq, event_at, events, retried, refused)
+SELECT key, split_part(key, ' ', 1), substr(key, strpos(key, ' ') + 1), feed_seq, event_at, events,
+    retried, refused
+FROM jsonb_to_recordset(%s::jsonb) AS x(key text, feed_seq bigint, event_at timestamptz,
+    events bigint, retried bigint, refused bigint)
+ON CONFLICT (key) DO UPDATE SET
+    feed_seq = greatest(r.feed_seq, excluded.feed_seq),
+    event_at = greatest(r.event_at, excluded.event_at),
+    events = r.events + excluded.events,
+    retried = r.retried + excluded.retried,
+    refused = r.refused + excluded.refused
+"""
+_COLUMNS: Final[Mapping[str, str]] = {
+    "key": "text",
+    "message": "text",
+    "event_id": "bigint",
+    "changed_at": "timestamptz",
+    "state": "text",
+    "attempts": "int",
+    "priority": "smallint",
+    "group": "text",
+    "taker": "text",
+    "node": "text",
+    "published_at": "timestamptz",
+    "due_at": "timestamptz",
+    "taken_at": "timestamptz",
+    "until": "timestamptz",
+    "ended_at": "timestamptz",
+    "error": "text",
+    "source": "text",
+    "went_to": "text",
+    "life": "jsonb",
+}
+_DEFAULTS: Final[Mapping[str, str]] = {
+    "attempts": "0",
+    "group": "''",
+    "taker": "''",
+    "node": "''",
+    "error": "''",
+    "source": "''",
+    "went_to": "''",
+}
+"""Default column values for a message that has no record yet."""
+_STATE_COLUMNS: Final = ("due_at", "until", "ended_at")
+"""The `MessageRecord` columns that are always written together with `state`. For these columns,
+null is a value to store and does not mean "unchanged".
+"""
+
+
+def _quoted(columns: Sequence[str], prefix: str = "") -> list[str]:
+    return [f'{prefix}"{column}"' for column in columns]
+
+
+def _assignment(column: str) -> str:
+    if column in _STATE_COLUMNS:
+        return f'"{column}" = CASE WHEN x.state IS NULL THEN r."{column}" ELSE x."{column}" END'
+    if column == "attempts":
+        return "attempts = greatest(0, coalesce(x.attempts, r.attempts - x.uncounted_attempts))"
+    return f'"{column}" = coalesce(x."{column}", r."{column}")'
+
+
+_APPEND_HISTORY = (
+    f"life = jsonb_path_query_array(r.life || x.life, '$[last - {HISTORY_LENGTH - 1} to last]')"
+)
+_SPECIAL_COLUMNS = ("key", "message", "life", "event_id", "changed_at")
+# Pruning may delete a row at any time. Only the observer that advanced the cursor inserts rows.
+SAVE_HISTORIES: Final = f"""
+MERGE INTO concord_message_record r
+USING (SELECT * FROM jsonb_to_recordset(%s::jsonb) AS y(
+    {", ".join(f'"{column}" {type_}' for column, type_ in _COLUMNS.items())},
+    update_only boolean, uncounted_attempts int)) x
+ON r.message = x.message AND r.key = x.key
+WHEN MATCHED AND x.event_id >= r.event_id THEN UPDATE SET
+    {", ".join(_assignment(column) for column in _COLUMNS if column not in _SPECIAL_COLUMNS)},
+    event_id = x.event_id, changed_at = x.changed_at, {_APPEND_HISTORY}
+WHEN MATCHED THEN UPDATE SET {_APPEND_HISTORY}
+WHEN NOT MATCHED AND NOT x.update_only THEN
+    INSERT ({", ".join(_quoted(list(_COLUMNS)))})
+    VALUES ({
+    ", ".join(
+        f'coalesce(x."{column}", {_DEFAULTS[column]})' if column in _DEFAULTS else f'x."{column}"'
+        for column in _COLUMNS
+    )
+})
+"""  # noqa: S608
+# Record one intervention for all steps of a bulk operation.
+SAVE_INTERVENTIONS: Final = """
+INSERT INTO concord_intervention (event_id, at, actor, action, object, name, reason)
+SELECT DISTINCT ON (x.name, x.op) x.event_id, x.at, x.actor, x.action, x.object, x.name, x.reason
+FROM jsonb_to_recordset(%s::jsonb) AS x(event_id bigint, at timestamptz, actor text, action text,
+    object text, name text, reason text, op text)
+WHERE NOT EXISTS (
+    SELECT FROM concord_intervention i JOIN concord_event e ON e.id = i.event_id
+    WHERE i.object = x.object AND i.name = x.name AND i.action = x.action
+        AND i.at > x.at - interval '1 hour' AND split_part(e.data->>'op', '-', 1) = x.op)
+ORDER BY x.name, x.op, x.event_id
+ON CONFLICT (event_id) DO NOTHING
+"""
+
+# Sampled columns are kept, because events cannot rebuild them.
+CLEAR: Final = (
+    Statement(
+        "UPDATE concord_queue_record "
+        "SET feed_seq = 0, event_at = NULL, events = 0, retried = 0, refused = 0"
+    ),
+    Statement("DELETE FROM concord_message_record"),
+    interventions.clear(OBJECT),
+)
+# Delete the oldest rows first, but keep old messages that changed recently. Use ARRAY(), because
+# PostgreSQL may rerun an IN subquery per row and lock different rows.
+_DELETE_OLD_MESSAGES: Final = """
+DELETE FROM concord_message_record WHERE id = ANY(ARRAY(
+    SELECT id FROM (SELECT id, changed_at FROM concord_message_record ORDER BY id LIMIT %s
+        FOR UPDATE SKIP LOCKED) x
+    WHERE changed_at < now() - %s * interval '1 day'))
+"""
+_DELETE_EXCESS_MESSAGES: Final = """
+DELETE FROM concord_message_record WHERE id = ANY(ARRAY(
+    SELECT id FROM concord_message_record ORDER BY id
+    LIMIT least(%s, greatest(0, (SELECT count(*) FROM concord_message_record) - %s))
+    FOR UPDATE SKIP LOCKED))
+"""
+_DELETE_OLD_BUCKETS: Final = """
+DELETE FROM concord_queue_bucket WHERE id IN (
+    SELECT id FROM concord_queue_bucket WHERE start < now() - %s * interval '1 hour'
+    ORDER BY start LIMIT %s)
+"""
+
+
+class QueueProjection:
+    """Applies queue events to the `QueueRecord` and `MessageRecord` tables, for `concord
+    observe`.
+    """
+
+    object = OBJECT
+    pruned = True
+
+    def load(self, _using: str, _names: Sequence[str]) -> Mapping[str, QueueEventSummary]:
+        """Return an empty mapping, because applying a queue event needs no previously saved
+        record.
+        """
+        return {}
+
+    def version(self, _record: QueueEventSummary) -> int:
+        """Return 1, because each queue event is stored as a separate object with version 1."""
+        return 1
+
+    def apply(
+        self, _record: QueueEventSummary | None, event: StoreEvent, seq: int
+    ) -> QueueEventSummary:
+        """Return a queue event's summary for the live event feed: queue, type and message count."""
+        return projection.summarize(event, seq)
+
+    def row(self, record: QueueEventSummary) -> dict[str, Any]:
+        """Return the summary of an event as JSON values."""
+        return record.as_json()
+
+    def save(self, steps: Sequence[ProjectedEvent]) -> list[Statement]:
+        """Return the SQL statements that save the effects of a batch of queue events.
+
+        They update the `QueueRecord` and `MessageRecord` tables and the audit log of operator
+        actions.
+        """
+        if not steps:
+            return []
+        batches = (
+            (SAVE_QUEUES, list(_queues(steps))),
+            (SAVE_HISTORIES, list(_histories(steps))),
+            (SAVE_INTERVENTIONS, list(_interventions(steps))),
+        )
+        return [Statement(sql, (json.dumps(rows),)) for sql, rows in batches if rows]
+
+    def clear(self) -> list[Statement]:
+        """Return the statements that delete everything derived from events."""
+        return list(CLEAR)
+
+    def prune(self) -> list[Statement]:
+        """Return the statements that delete old `MessageRecord` and `QueueBucket` rows. Old events
+        are deleted by `QueuePruner`.
+        """
+        return [
+            Statement(_DELETE_OLD_MESSAGES, (PRUNE_BATCH_SIZE, conf.current().history_days)),
+            Statement(_DELETE_EXCESS_MESSAGES, (PRUNE_BATCH_SIZE, MESSAGE_RECORDS_MAX)),
+            Statement(_DELETE_OLD_BUCKETS, (BUCKET_RETENTION_HOURS, PRUNE_BATCH_SIZE)),
+        ]
+
+
+def _queues(steps: Sequence[ProjectedEvent]) -> Iterator[dict[str, Any]]:
+    # Sort by key, so that two writers cannot deadlock.
+    by_key: dict[str, list[ProjectedEvent]] = {}
+    for step in steps:
+        by_key.setdefault(step.after.key, []).append(step)
+    for key in sorted(by_key):
+        queue_steps = by_key[key]
+        counts = Counter[str]()
+        for step in queue_steps:
+            counts[step.event.kind] += step.after.count
+        yield {
+            "key": key,
+            "feed_seq": queue_steps[-1].seq,
+            "event_at": max(step.event.at for step in queue_steps).isoformat(),
+            "events": len(queue_steps),
+            "retried": counts["message.retried"],
+            "refused": counts["message.refused"],
+        }
+
+
+def _histories(steps: Sequence[ProjectedEvent]) -> Iterator[dict[str, Any]]:
+    histories: dict[tuple[str, str], MessageHistory] = {}
+    for step in steps:
+        projection.fold(histories, step.event, step.event_id)
+    # Keep arrival order, so that row ids reflect it.
+    for history in histories.values():
+        yield history.as_row()
+
+
+def _interventions(steps: Sequence[ProjectedEvent]) -> Iterator[dict[str, Any]]:
+    for step in steps:
+        if (row := projection.intervention_row(step)) is not None:
+            yield row

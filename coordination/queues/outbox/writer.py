@@ -1,0 +1,96 @@
+"""Writes messages to the outbox in the caller's transaction, to be relayed after the commit."""
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from django.db import IntegrityError, transaction
+
+from coordination.exceptions import NotSupportedByStore
+from coordination.queues.core import op_id_digests
+from coordination.queues.core.types import OutgoingMessage
+from coordination.queues.outbox import relay
+from coordination.queues.outbox.relay import has_outbox
+from coordination.queues.outbox.tables import OutboxMessage
+from coordination.queues.stores.protocol import QueueStore
+
+INSERT_TRIES = 3
+
+
+def write(
+    name: str,
+    given: Mapping[str, Any],
+    batch: Sequence[OutgoingMessage],
+    *,
+    op: str,
+    digest: str,
+    store: QueueStore,
+    using: str,
+) -> list[str]:
+    """Write `batch` to the outbox of the database `using`, and return the message ids.
+
+    The messages are relayed to the queue `name` after the commit. `given` holds the `Declaration`
+    fields that the caller passed to `queue()`. If the caller supplied the op id, `digest` is the
+    batch's hash, and repeating the call in another transaction writes nothing.
+
+    Raises InvalidArgument if the op id was used for different messages, and NotSupportedByStore if
+    the database has no outbox table.
+    """
+    if not has_outbox(using):
+        raise NotSupportedByStore(
+            f"Database {using!r} has no concord_outbox table, which publishing inside its "
+            f"atomic() needs. Run manage.py migrate coordination --database={using}. If the "
+            "project has database routers, first put coordination.routers.CoordinationRouter "
+            "before them.",
+            name=name,
+            store=store.alias,
+        )
+    rows = [
+        OutboxMessage(
+            op=op,
+            number=number,
+            size=len(batch),
+            content=digest,
+            message=each.id,
+            store=store.alias,
+            queue=name,
+            group=each.group,
+            given=dict(given),
+            outgoing=each._asdict(),
+        )
+        for number, each in enumerate(batch)
+    ]
+    if _insert_first_row(rows[0], using=using):
+        for row in rows[1:]:
+            row.first = rows[0].id
+        OutboxMessage.objects.using(using).bulk_create(rows[1:])
+
+    # Not a partial: Django logs the `__qualname__` of a failed hook, and an AttributeError there
+    # would surface after the commit.
+    def relay_after_commit() -> None:
+        relay.relay(using, op)
+
+    # If this fails, `concord sweep` relays the messages later.
+    transaction.on_commit(relay_after_commit, using=using, robust=True)
+    return [each.id for each in batch]
+
+
+def _insert_first_row(row: OutboxMessage, *, using: str) -> bool:
+    """Insert the first outbox row of a publish call. Return False if a call with the same op id has
+    already written its rows.
+    """
+    if not row.content:
+        row.save(using=using, force_insert=True)
+        return True
+    for _ in range(INSERT_TRIES):
+        try:
+            with transaction.atomic(using=using):
+                row.save(using=using, force_insert=True)
+        except IntegrityError:
+            existing = OutboxMessage.objects.using(using).filter(op=row.op, number=0).first()
+            if existing is None:
+                continue  # it was relayed meanwhile; the store will recognise the op id
+            if existing.content != row.content:
+                raise op_id_digests.op_id_reused(queue=row.queue, store=row.store) from None
+            return False
+        return True
+    return False  # the row exists, but is newer than this REPEATABLE READ snapshot

@@ -1,0 +1,375 @@
+"""Select messages for an operator's action, export them, and redrive, move or purge them.
+
+A `Selection` is fixed before the operator confirms: it is either a list of ids, or ends at the
+queue's last sequence number at that time. An export and an action with the same selection therefore
+cover the same messages, and neither includes one that arrived later.
+"""
+
+import hashlib
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from enum import StrEnum
+from itertools import accumulate, pairwise
+from typing import Final
+
+from django.core import signing
+
+from coordination.admin_base.reasons import require_actor, require_reason
+from coordination.exceptions import CoordinationError, InvalidArgument
+from coordination.queues import operations
+from coordination.queues.bulk.tables import BulkAction, BulkState, QueueSweep
+from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
+from coordination.queues.core.types import (
+    BATCH_MAX,
+    Capability,
+    MessageState,
+    PeekedMessage,
+    ScannedMessage,
+)
+from coordination.queues.operations import BulkRequest, QueueRef
+from coordination.queues.stores.declaration_cache import get_declaration
+
+SCAN_MAX: Final = 20_000
+"""The length of the longest queue whose messages are exported, or filtered by their source."""
+PICK_MAX: Final = BATCH_MAX
+"""The maximum number of messages that one request handles one by one."""
+_PREVIEW_SALT: Final = "coordination.queues.selection"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Selection:
+    """A set of messages in one queue."""
+
+    queue: QueueRef
+    """The queue that holds the messages. For dead letters, this is the dead-letter queue."""
+    dead_letters: bool = False
+    """Whether only dead letters are included."""
+    source: str = ""
+    """If not empty, only the dead letters that failed in the queue of this name are included."""
+    ids: tuple[str, ...] = ()
+    """If not empty, exactly these messages are included."""
+    last_seq: int | None = None
+    """The sequence number of the last message that is included. None if the store has none."""
+    previewed: str = ""
+    """The sequence numbers that `preview` found, as text for a form. Empty if not recorded.
+
+    PostgreSQL numbers a message before its transaction commits, so a message below `last_seq` can
+    appear after the preview. `apply` then raises an error.
+    """
+
+    def includes(self, message: PeekedMessage) -> bool:
+        """Return whether a message of the queue, up to `last_seq`, belongs to the selection."""
+        if self.ids:
+            return message.id in self.ids
+        if self.source:
+            return message.source == self.source
+        is_dead_letter = bool(message.source) or self.queue.name.endswith(DEAD_LETTER_SUFFIX)
+        return is_dead_letter or not self.dead_letters
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SelectionPreview:
+    """What an action would affect, read from the store."""
+
+    selection: Selection
+    count: int
+    """The number of selected messages that are ready or delayed."""
+    has_delayed: bool = False
+    remaining: int = 0
+    """Further messages that match, but exceed `PICK_MAX`."""
+    can_export: bool = False
+
+
+class PickOutcome(StrEnum):
+    """What happened to one message."""
+
+    DONE = "done"
+    GONE = "gone"
+    """The message had left the queue, a consumer had reserved it, or it could not be redriven."""
+    FAILED = "failed"
+    UNKNOWN = "unknown"
+    SKIPPED = "skipped"
+    """The message was not tried, because an earlier one failed."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SelectionResult:
+    """The result of `apply`: either bulk operations, or an outcome for each message."""
+
+    bulk: tuple[QueueSweep, ...] = ()
+    outcomes: tuple[tuple[str, PickOutcome], ...] = ()
+    error: CoordinationError | None = None
+    """The error that ended the action after it had begun."""
+
+    @property
+    def done(self) -> int:
+        """The number of messages affected so far."""
+        picked = sum(outcome is PickOutcome.DONE for _, outcome in self.outcomes)
+        return picked + sum(each.done for each in self.bulk)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Survey:
+    """What the queue of a selection holds."""
+
+    seqs: Sequence[int]
+    """The sequence numbers of the selected messages in every state, in ascending order."""
+    waiting: Sequence[ScannedMessage]
+    """The selected messages that are ready or delayed, in order of arrival."""
+    has_others: bool
+    """Whether the queue also holds messages that are not selected."""
+
+
+def preview(selection: Selection, verb: BulkAction) -> SelectionPreview:
+    """Fix the end of a selection, and count its messages.
+
+    Raises InvalidArgument or NotSupportedByStore if the action is not possible, and
+    StoreUnavailable or OutcomeUnknown if the store does not respond.
+    """
+    _require_support(selection, verb)
+    queue = selection.queue.queue
+    stats = queue.stats()
+    if Capability.PEEK in queue.store.capabilities:
+        selection = replace(selection, last_seq=queue.store.last_seq(queue.declared))
+    can_scan = _can_scan(selection, stats.held)
+    whole = SelectionPreview(
+        selection=selection,
+        count=len(selection.ids) or stats.ready + stats.delayed,
+        has_delayed=stats.delayed > 0,
+        can_export=can_scan,
+    )
+    if selection.ids:
+        return whole
+    if not can_scan:
+        _require_only_selected(selection, verb)
+        return whole
+    is_transactional = queue.store.database is not None
+    if not selection.dead_letters and not is_transactional:
+        return whole
+    survey = _survey(selection)
+    if is_transactional:
+        selection = replace(selection, previewed=_encode_seqs(survey.seqs))
+    count, remaining = len(survey.waiting), 0
+    if verb is BulkAction.REDRIVE:
+        count = sum(_count_by_source(selection, survey).values())
+    elif survey.has_others and count > PICK_MAX:
+        selection = replace(selection, last_seq=survey.waiting[PICK_MAX - 1].seq)
+        count, remaining = PICK_MAX, count - PICK_MAX
+    return replace(whole, selection=selection, count=count, remaining=remaining)
+
+
+def export(selection: Selection) -> Iterator[ScannedMessage]:
+    """Yield the selected messages with their bodies, in no particular order, and change nothing.
+
+    Messages in flight are included, because a purge deletes one that returns to the queue first.
+    Raises the same errors as `preview`.
+    """
+    queue = selection.queue.queue
+    queue.require(Capability.PEEK)
+    if selection.last_seq is None:
+        selection = replace(selection, last_seq=queue.store.last_seq(queue.declared))
+    return (each for each in _scan(selection, bodies=True) if selection.includes(each.message))
+
+
+def apply(
+    selection: Selection,
+    verb: BulkAction,
+    *,
+    op: str,
+    at_most: int,
+    to: str = "",
+    actor: str,
+    reason: str,
+) -> SelectionResult:
+    """Redrive, move or purge at most `at_most` messages of a selection that `preview` returned.
+
+    A selection that covers the whole queue becomes a bulk operation; see `operations.start_bulk`,
+    also for the errors. Other messages are handled one by one, until the first error.
+    Raises InvalidArgument if the selection has gained a message since the preview.
+    """
+    require_actor(actor)
+    require_reason(reason)
+    _require_support(selection, verb)
+    request = BulkRequest(
+        op=op, verb=verb, place=selection.queue, at_most=at_most, to=to, last_seq=selection.last_seq
+    )
+    if selection.ids:
+        return _pick_each(selection, request, actor=actor, reason=reason)
+    survey = None
+    if selection.previewed and selection.last_seq is not None:
+        survey = _survey(selection)
+        _require_previewed(selection, survey)
+    elif selection.dead_letters and _can_scan(selection, operations.stats(selection.queue).held):
+        survey = _survey(selection)
+    else:
+        _require_only_selected(selection, verb)
+    if verb is BulkAction.REDRIVE:
+        return _redrive_by_source(selection, survey, request, actor=actor, reason=reason)
+    if survey is not None and survey.has_others:
+        ids = tuple(each.message.id for each in survey.waiting[: min(at_most, PICK_MAX)])
+        return _pick_each(replace(selection, ids=ids), request, actor=actor, reason=reason)
+    return SelectionResult(bulk=(operations.start_bulk(request, actor=actor, reason=reason),))
+
+
+def _require_support(selection: Selection, verb: BulkAction) -> None:
+    queue = selection.queue.queue
+    if len(selection.ids) > PICK_MAX:
+        raise InvalidArgument(f"Select at most {PICK_MAX:,} messages, not {len(selection.ids):,}.")
+    if verb is BulkAction.REDRIVE and not selection.dead_letters:
+        raise InvalidArgument("Only dead letters can be redriven. Move other messages instead.")
+    if selection.ids:
+        queue.require(Capability.PICK)
+    if verb is BulkAction.MOVE:
+        queue.require(Capability.MOVE)
+
+
+def _can_scan(selection: Selection, length: int) -> bool:
+    return selection.last_seq is not None and length <= SCAN_MAX
+
+
+def _scan(selection: Selection, *, bodies: bool) -> Iterator[ScannedMessage]:
+    """Yield each message of the queue up to the selection's last sequence number, once."""
+    assert selection.last_seq is not None
+    queue = selection.queue.queue
+    seen: set[int] = set()
+    cursor = None
+    while True:
+        page, cursor = queue.store.scan(
+            queue.declared, last_seq=selection.last_seq, cursor=cursor, bodies=bodies
+        )
+        yield from (each for each in page if each.seq not in seen)
+        seen.update(each.seq for each in page)
+        if len(seen) > 2 * SCAN_MAX:  # with a margin for messages that arrived during `preview`
+            raise InvalidArgument(
+                f"Queue {queue.name!r} holds more than {SCAN_MAX:,} messages, which is too many to "
+                "read. Move the messages to another queue to keep them."
+            )
+        if cursor is None:
+            return
+
+
+def _survey(selection: Selection) -> _Survey:
+    scanned = sorted(_scan(selection, bodies=False), key=lambda each: each.seq)
+    selected = [each for each in scanned if selection.includes(each.message)]
+    return _Survey(
+        seqs=[each.seq for each in selected],
+        waiting=[each for each in selected if each.message.state is not MessageState.IN_FLIGHT],
+        has_others=len(selected) < len(scanned),
+    )
+
+
+def _encode_seqs(seqs: Sequence[int]) -> str:
+    """Return ascending numbers as short text: their differences compress well."""
+    gaps = [after - before for before, after in pairwise([0, *seqs])]
+    return signing.dumps(gaps, salt=_PREVIEW_SALT, compress=True)
+
+
+def _require_previewed(selection: Selection, survey: _Survey) -> None:
+    """Raise InvalidArgument if the survey has a message that the preview did not find."""
+    try:
+        previewed = set(accumulate(signing.loads(selection.previewed, salt=_PREVIEW_SALT)))
+    except signing.BadSignature:
+        previewed = set()
+    if not previewed.issuperset(survey.seqs):
+        raise InvalidArgument(
+            f"Queue {selection.queue.name!r} now holds messages that were not counted for this "
+            "confirmation. Start the action again to see the current count."
+        )
+
+
+def _sources(selection: Selection) -> list[str]:
+    """Return the names of the queues whose dead letters the selection may include."""
+    return [selection.source] if selection.source else _declared_sources(selection.queue)
+
+
+def _declared_sources(dead_letters: QueueRef) -> list[str]:
+    """Return the names of the queues that have this queue as their dead-letter queue."""
+    return [name for name in dead_letters.queue.store.names() if _is_source(name, dead_letters)]
+
+
+def _is_source(name: str, dead_letters: QueueRef) -> bool:
+    return get_declaration(dead_letters.queue.store, name, {}).dead_letter == dead_letters.name
+
+
+def _count_by_source(selection: Selection, survey: _Survey) -> dict[str, int]:
+    """Count the selected dead letters that can be redriven, by the queue in which they failed."""
+    counts = Counter(each.message.source for each in survey.waiting)
+    return {
+        name: count for name, count in counts.items() if name and _is_source(name, selection.queue)
+    }
+
+
+def _require_only_selected(selection: Selection, verb: BulkAction) -> None:
+    """Raise InvalidArgument unless the declarations show that a queue, whose messages cannot be
+    read, holds only the selected dead letters. In a redrive, the store itself checks each message.
+    """
+    name = selection.queue.name
+    if verb is BulkAction.REDRIVE or not selection.dead_letters:
+        return
+    if name.endswith(DEAD_LETTER_SUFFIX) and (
+        not selection.source or _declared_sources(selection.queue) == [selection.source]
+    ):
+        return
+    raise InvalidArgument(
+        f"Queue {name!r} may hold other messages besides these dead letters, and they cannot be "
+        f"told apart on this store or beyond {SCAN_MAX:,} messages. Open {name!r} to act on all "
+        "of its messages."
+    )
+
+
+def _redrive_by_source(
+    selection: Selection, survey: _Survey | None, request: BulkRequest, *, actor: str, reason: str
+) -> SelectionResult:
+    """Start one redrive for each queue in which selected dead letters failed."""
+    if survey is None:
+        counts = dict.fromkeys(_sources(selection), request.at_most)
+    else:
+        counts = _count_by_source(selection, survey)
+    started: list[QueueSweep] = []
+    for name, count in sorted(counts.items()):
+        # An operation that is running, or is resumed later, may still reach its own limit.
+        used = sum(each.done if each.state == BulkState.DONE else each.at_most for each in started)
+        at_most = min(count, request.at_most - used)
+        if at_most <= 0:
+            break
+        own = replace(
+            request,
+            op=hashlib.sha256(f"{request.op} {name}".encode()).hexdigest()[:32],
+            place=replace(selection.queue, name=name),
+            at_most=at_most,
+        )
+        try:
+            started.append(operations.start_bulk(own, actor=actor, reason=reason))
+        except CoordinationError as error:
+            if not started:
+                raise
+            return SelectionResult(bulk=tuple(started), error=error)
+    return SelectionResult(bulk=tuple(started))
+
+
+def _pick_each(
+    selection: Selection, request: BulkRequest, *, actor: str, reason: str
+) -> SelectionResult:
+    """Apply the request to each of the selection's ids, until the first error."""
+    holder = selection.queue
+    sources = _sources(selection) if request.verb is BulkAction.REDRIVE else []
+
+    def pick(id_: str) -> bool:
+        if request.verb is BulkAction.PURGE:
+            return operations.discard(holder, id_, actor=actor, reason=reason)
+        if request.verb is BulkAction.MOVE:
+            return operations.move(holder, id_, to=request.to, actor=actor, reason=reason)
+        return any(
+            operations.requeue(replace(holder, name=name), id_, actor=actor, reason=reason)
+            for name in sources
+        )
+
+    outcomes = dict.fromkeys(selection.ids, PickOutcome.SKIPPED)
+    for id_ in outcomes:
+        try:
+            outcomes[id_] = PickOutcome.DONE if pick(id_) else PickOutcome.GONE
+        except CoordinationError as error:
+            outcomes[id_] = PickOutcome.UNKNOWN if error.applied is None else PickOutcome.FAILED
+            return SelectionResult(outcomes=tuple(outcomes.items()), error=error)
+    return SelectionResult(outcomes=tuple(outcomes.items()))

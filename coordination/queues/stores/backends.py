@@ -1,0 +1,190 @@
+"""The table of queue backends, and the lookups that turn a store alias into its objects.
+
+To add a technology, write its package under `stores/` and add a line to `BACKENDS`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+from coordination import conf, registry
+from coordination.exceptions import NotSupportedByStore
+from coordination.kernel.settings.values import DATABASE, RABBITMQ, ZOOKEEPER, StoreSettings
+from coordination.queues.stores.event_source import QueueEventSource
+from coordination.queues.stores.postgresql.store import PostgreSQLQueues
+from coordination.queues.stores.protocol import MessageCounter, QueueHolds, QueueStore
+from coordination.queues.stores.redis.capacity_holds import RedisQueueHolds
+from coordination.queues.stores.redis.events import RedisQueueEvents
+from coordination.queues.stores.redis.message_counter import RedisMessageCounter
+from coordination.queues.stores.redis.store import RedisQueues
+from coordination.queues.stores.sql_message_counter import SqlMessageCounter
+from coordination.queues.stores.sqlite.capacity_holds import SqliteQueueHolds
+from coordination.queues.stores.sqlite.events import SqliteQueueEvents
+from coordination.queues.stores.sqlite.store import SqliteQueues
+
+
+class QueueStoreFactories(NamedTuple):
+    """The factories that build the queue classes of one backend. None of them connects to the
+    store.
+    """
+
+    store: Callable[[StoreSettings], QueueStore]
+    holds: Callable[[Any], QueueHolds] | None
+    """Builds the object that reserves queue capacity for transactions, from the result of `store`.
+
+    None if the store needs no reservations, because its messages are part of a prepared
+    transaction.
+    """
+    counter: Callable[[QueueStore], MessageCounter] | None
+    """Builds the `MessageCounter` that the auditor uses. None if the store cannot count a queue
+    atomically.
+    """
+    events: Callable[[StoreSettings], QueueEventSource] | None
+    """Builds the reader of the store's queue events. None if the store records no events, or writes
+    them directly to the shared event table.
+    """
+
+
+def _postgresql(settings: StoreSettings) -> QueueStore:
+    return PostgreSQLQueues(settings, node=conf.current().node)
+
+
+def _sqlite(settings: StoreSettings) -> QueueStore:
+    registry.sidecar_path(settings)  # rejects an in-memory database
+    return SqliteQueues(settings, node=conf.current().node)
+
+
+def _sqlite_events(settings: StoreSettings) -> QueueEventSource:
+    registry.sidecar_path(settings)  # rejects an in-memory database
+    return SqliteQueueEvents(settings)
+
+
+def _redis(settings: StoreSettings) -> QueueStore:
+    return RedisQueues(registry.redis_store(settings.alias), node=conf.current().node)
+
+
+def _redis_holds(store: RedisQueues) -> QueueHolds:
+    return RedisQueueHolds(store, registry.redis_store(store.alias), node=conf.current().node)
+
+
+def _redis_counter(store: QueueStore) -> MessageCounter:
+    return RedisMessageCounter(registry.redis_store(store.alias), store)
+
+
+def _redis_events(settings: StoreSettings) -> QueueEventSource:
+    return RedisQueueEvents(registry.redis_store(settings.alias))
+
+
+def _rabbitmq(settings: StoreSettings) -> QueueStore:
+    alias = settings.alias
+    store = registry.rabbitmq_store(alias)
+    # Imported here, because the AMQP library is an optional extra.
+    from coordination.queues.stores.rabbitmq.redis_delivery_state import RedisDeliveryState
+    from coordination.queues.stores.rabbitmq.store import RabbitMQQueues
+
+    default = conf.current().default
+    if registry.settings_of(default).backend in (DATABASE, ZOOKEEPER):
+        raise NotSupportedByStore(
+            f"RabbitMQ store {alias!r} keeps its delivery attempts and errors in the DEFAULT "
+            f"store, which must be a Redis store, but {default!r} is not. Set DEFAULT to a Redis "
+            "store.",
+            store=alias,
+        )
+    return RabbitMQQueues(store, RedisDeliveryState(registry.redis_store(default), alias=alias))
+
+
+def _rabbitmq_holds(store: Any) -> QueueHolds:
+    from coordination.queues.stores.rabbitmq.capacity_holds import RabbitMQQueueHolds
+
+    return RabbitMQQueueHolds(store, registry.redis_store(conf.current().default))
+
+
+BACKENDS: Final = {
+    "postgresql": QueueStoreFactories(_postgresql, None, SqlMessageCounter, None),
+    "sqlite": QueueStoreFactories(_sqlite, SqliteQueueHolds, SqlMessageCounter, _sqlite_events),
+    "redis": QueueStoreFactories(_redis, _redis_holds, _redis_counter, _redis_events),
+    "rabbitmq": QueueStoreFactories(_rabbitmq, _rabbitmq_holds, None, None),
+}
+
+
+def _technology(settings: StoreSettings) -> str:
+    if settings.backend == DATABASE:
+        return registry.vendor_of(settings)
+    # A dotted BACKEND names a subclass of RedisStore.
+    return "redis" if "." in settings.backend else settings.backend
+
+
+def _factories(settings: StoreSettings) -> QueueStoreFactories:
+    technology = _technology(settings)
+    if technology in BACKENDS:
+        return BACKENDS[technology]
+    if settings.backend == DATABASE:
+        raise NotSupportedByStore(
+            f"Store {settings.alias!r} uses the {technology} database {settings.using!r}, but "
+            "queues need PostgreSQL or SQLite.",
+            store=settings.alias,
+        )
+    raise NotSupportedByStore(
+        f"Store {settings.alias!r} has the backend {settings.backend!r}, which supports no "
+        "queues. Use a Redis, database or RabbitMQ store.",
+        store=settings.alias,
+    )
+
+
+@conf.cached
+def queue_store(alias: str) -> QueueStore:
+    """Return the queue store of an alias, without any I/O. Raises NotSupportedByStore."""
+    settings = registry.settings_of(alias)
+    return _factories(settings).store(settings)
+
+
+@conf.cached
+def queue_holds(alias: str) -> QueueHolds | None:
+    """Return the object that reserves queue capacity in this store for distributed transactions.
+    Return None for PostgreSQL, where the messages are part of a prepared transaction instead.
+    """
+    store = queue_store(alias)
+    holds = _factories(registry.settings_of(alias)).holds
+    return None if holds is None else holds(store)
+
+
+def counters() -> list[MessageCounter]:
+    """Return a `MessageCounter` for each store that can count a queue's messages atomically."""
+    result = []
+    for settings in conf.current().stores.values():
+        with suppress(NotSupportedByStore):
+            if (counter := _factories(settings).counter) is not None:
+                result.append(counter(queue_store(settings.alias)))
+    return result
+
+
+def event_sources() -> list[QueueEventSource]:
+    """Return an event reader for each store that keeps its queue events outside the event table
+    (Redis and SQLite). Does no I/O.
+    """
+    result = []
+    for settings in conf.current().stores.values():
+        with suppress(NotSupportedByStore):
+            if (events := _factories(settings).events) is not None:
+                result.append(events(settings))
+    return result
+
+
+def uncounted() -> list[str]:
+    """Return the aliases of the stores whose queues cannot be counted atomically."""
+    stores = conf.current().stores.values()
+    return [store.alias for store in stores if store.backend == RABBITMQ]
+
+
+def unmonitored() -> list[str]:
+    """Return the aliases of the PostgreSQL stores that use a database other than
+    `TRANSACTIONS["USING"]`. The observer does not read their events.
+    """
+    settings = conf.current()
+    return [
+        store.alias
+        for store in settings.stores.values()
+        if _technology(store) == "postgresql" and store.using != settings.transactions.using
+    ]

@@ -1,0 +1,127 @@
+"""A per-process cache of queue declarations.
+
+An entry is fetched on first use, again when a caller's options differ from it, and periodically,
+because another process may have redeclared the queue.
+"""
+
+import logging
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from coordination import conf
+from coordination.connections import per_test_namespace
+from coordination.exceptions import (
+    CoordinationError,
+    InvalidArgument,
+    OutcomeUnknown,
+    StoreUnavailable,
+)
+from coordination.queues.core.declarations import to_fields
+from coordination.queues.core.types import Declaration
+from coordination.queues.stores.protocol import QueueStore
+from coordination.runtime import clock
+
+logger = logging.getLogger(__name__)
+
+MAX_AGE_S = 5.0
+"""How long a process may keep using a declaration after it was changed elsewhere."""
+REFRESH_DEADLINE_MS = 250
+"""The timeout for rereading a queue's cached options from the store. It is short, because the
+refresh delays the caller's own store call.
+"""
+
+Given = frozenset[tuple[str, Any]]
+
+
+@dataclass
+class _CachedDeclaration:
+    """A cached declaration."""
+
+    declaration: Declaration
+    fetched_at: float = field(default_factory=clock.monotonic)
+    matched: set[Given] = field(default_factory=set)
+    """The sets of `queue()` options that matched the queue's saved options at some point.
+
+    They stay accepted, so that changing the saved options does not break a running process.
+    """
+
+
+_cache: dict[tuple[str, str], _CachedDeclaration] = {}
+"""Keyed by store alias and queue name, so the size is limited by the number of queues."""
+conf.when_changed(_cache.clear)
+per_test_namespace.on_switch(_cache.clear)
+
+
+def get_declaration(store: QueueStore, name: str, given: Mapping[str, Any]) -> Declaration:
+    """Return the queue's options from the cache or the store. Raises InvalidArgument if they
+    conflict with the caller's options `given`.
+
+    If the store does not respond, raises StoreUnavailable and never OutcomeUnknown, because the
+    caller's own operation has not started yet.
+    """
+    entry = _cache.get((store.alias, name))
+    if entry is not None and _matches(entry, given):
+        if clock.monotonic() - entry.fetched_at > MAX_AGE_S:
+            _refresh(store, entry)
+        return entry.declaration
+    try:
+        declaration = _put(store, store.declare(name, given))
+    except OutcomeUnknown as error:
+        raise StoreUnavailable(str(error), name=name, store=store.alias) from error
+    if given:
+        _cache[store.alias, name].matched.add(frozenset(given.items()))
+    return declaration
+
+
+def redeclare(store: QueueStore, name: str, given: Mapping[str, Any]) -> Declaration:
+    """Overwrite the queue's saved options with those in `given`, for all processes.
+
+    Return the resulting options, and cache them in this process.
+    """
+    return _put(store, store.declare(name, given, replace=True))
+
+
+def _put(store: QueueStore, declaration: Declaration) -> Declaration:
+    """Cache a declaration and return it."""
+    before = _cache.get((store.alias, declaration.name))
+    _cache[store.alias, declaration.name] = _CachedDeclaration(
+        declaration, matched=before.matched if before else set()
+    )
+    return declaration
+
+
+def _matches(entry: _CachedDeclaration, given: Mapping[str, Any]) -> bool:
+    if all(getattr(entry.declaration, name) == given[name] for name in given):
+        return True
+    return frozenset(given.items()) in entry.matched
+
+
+def _refresh(store: QueueStore, entry: _CachedDeclaration) -> None:
+    """Refresh a cached declaration. If the store does not respond, keep the entry and retry
+    later.
+    """
+    entry.fetched_at, name = clock.monotonic(), entry.declaration.name
+    try:
+        entry.declaration = _fetch(store, entry.declaration)
+    except CoordinationError as error:
+        logger.info(
+            "could not refresh the declaration of queue %s on %s; using the cached one: %s",
+            name,
+            store.alias,
+            error,
+        )
+
+
+def _fetch(store: QueueStore, declaration: Declaration) -> Declaration:
+    try:
+        # Send the cached fields, so that a store that was flushed recreates the queue from them.
+        return store.declare(
+            declaration.name, to_fields(declaration), deadline_ms=REFRESH_DEADLINE_MS
+        )
+    except InvalidArgument:
+        current = store.declare(declaration.name, {}, deadline_ms=REFRESH_DEADLINE_MS)
+        logger.warning(
+            "queue %s on %s is redeclared: %s", current.name, store.alias, to_fields(current)
+        )
+        return current

@@ -1,0 +1,1 @@
+"""Queues in PostgreSQL, implemented with SQL functions."""

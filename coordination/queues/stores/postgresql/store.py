@@ -1,0 +1,512 @@
+"""The PostgreSQL queue store. Each operation is one SQL function that also records its event.
+
+Every operation except `publish` runs on the store's own connections, outside the caller's
+transaction: a rollback would undo a counted attempt, or release a message that is being processed.
+Publishing inside `atomic()` on the store's database uses Django's connection and joins that
+transaction. Leases and delays use the server's clock. The locking is described in
+`migrations/sql/0009_queues.sql`.
+"""
+
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from random import random
+from typing import Any
+
+from django.db import connections, transaction
+
+from coordination import conf
+from coordination.connections.django_db import database, patches, testcase
+from coordination.connections.django_db.database import ConnectionLost, Statement, StatementError
+from coordination.connections.django_db.orm_isolation import raise_if_conflict
+from coordination.connections.postgresql.listener import PostgreSQLListener
+from coordination.connections.postgresql.pool import (
+    CONNECT_MS,
+    DEADLINE_MS,
+    PostgreSQLPool,
+    Row,
+    Value,
+)
+from coordination.exceptions import CoordinationError, StoreUnavailable
+from coordination.kernel import text_sanitizer
+from coordination.kernel.settings.values import StoreSettings
+from coordination.queues.core import declarations, op_id_digests
+from coordination.queues.core.types import (
+    ALL_CAPABILITIES,
+    RESULT_TTL_MS,
+    SCAN_PAGE_SIZE,
+    BulkStepResult,
+    Declaration,
+    MessageState,
+    OutgoingMessage,
+    PeekedMessage,
+    PublishResult,
+    QueueStats,
+    ReserveResult,
+    ScanPage,
+    Settlement,
+)
+from coordination.queues.stores import defaults, result_codes, sql_codec
+from coordination.queues.stores.protocol import StaleSnapshot
+from coordination.runtime.retry import retry_if_unknown
+from coordination.runtime.wakeup import Wakeup, WakeupRegistry
+
+POLL_WITHOUT_LISTEN_MS = 250
+"""The polling interval while LISTEN is not working."""
+WAIT_SHARE = 0.8
+"""The share of the deadline that a call may spend waiting for other publishers' transactions."""
+CLEANUP_SHARE = 0.01
+"""The fraction of calls that also delete expired rows.
+
+Each cleanup deletes more rows than the calls in between create.
+"""
+
+NAMES = "SELECT name FROM concord_queue ORDER BY name"
+FIRST_USE = "SELECT set_config('concord.first_use', %s, true)"
+"""Marks an op id as never used before, so that `publish` does not look for its saved result.
+
+Under SERIALIZABLE, that lookup would conflict with concurrent publishers. See
+`migrations/sql/0025_queue_answers.sql`.
+"""
+CLEANUP = "SELECT concord_queue_tidy()"
+# No join: with the queue id known in advance, the index returns the rows in order.
+PEEK = f"""
+SELECT {sql_codec.PEEK_COLUMNS} FROM concord_queue_message m
+WHERE m.queue_id = (SELECT id FROM concord_queue WHERE name = $1) AND {{}}
+ORDER BY m.stage, m.sort, m.seq LIMIT $2"""  # noqa: S608
+LAST_SEQ = """
+SELECT coalesce(max(m.seq), 0) FROM concord_queue_message m
+WHERE m.queue_id = (SELECT id FROM concord_queue WHERE name = $1)"""
+SCAN = """
+SELECT {} FROM concord_queue_message m
+WHERE m.queue_id = (SELECT id FROM concord_queue WHERE name = $1) AND m.seq > $2 AND m.seq <= $3
+ORDER BY m.seq LIMIT $4"""
+STATS = f"""
+SELECT concord_now_us(), q.declaration, q.publishing_paused::int, q.consuming_paused::int,
+    {sql_codec.COUNT_COLUMNS}
+FROM concord_queue q LEFT JOIN concord_queue d ON d.name = $2 WHERE q.name = $1"""  # noqa: S608
+
+
+class PostgreSQLQueues:
+    """The queues of one PostgreSQL store. `QueueStore` documents the operations."""
+
+    capabilities = ALL_CAPABILITIES
+
+    def __init__(self, settings: StoreSettings, *, node: str) -> None:
+        limits: Mapping[str, Any] = settings.options
+        self.alias = settings.alias
+        self.database: str | None = settings.using
+        self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
+        self._using = settings.using
+        self._node = f"{self.alias} {node}"
+        self._wakeups = WakeupRegistry()
+        self._pool = PostgreSQLPool(
+            settings.using, store=self.alias, connect_ms=limits.get("connect_ms", CONNECT_MS)
+        )
+        self._listener = PostgreSQLListener(
+            self._pool,
+            on_notify=self._wakeups.notify,
+            on_missed=self._wakeups.notify_all,
+            waiter_count=self._wakeups.__len__,
+        )
+
+    def declare(
+        self,
+        name: str,
+        given: Mapping[str, Any],
+        *,
+        replace: bool = False,
+        deadline_ms: int | None = None,
+    ) -> Declaration:
+        """Return the queue's saved options, creating the queue on first use.
+
+        With `replace`, overwrite them with those in `given`. Otherwise raise InvalidArgument if
+        `given` differs.
+        """
+        initial = declarations.initial(name, given, defaults=defaults.default_fields())
+        current = self._save_declaration(initial, deadline_ms=deadline_ms)
+        if replace:
+            return self._save_declaration(declarations.with_changes(current, given), replace=True)
+        return declarations.require_match(current, given, store=self.alias)
+
+    def publish(
+        self,
+        queue: Declaration,
+        batch: Sequence[OutgoingMessage],
+        *,
+        op: str,
+        result_ttl_ms: int,
+        digest: str = "",
+        deadline_ms: int | None = None,
+    ) -> list[PublishResult]:
+        """Publish a batch atomically, joining the caller's `atomic()` if one is open."""
+        joined = database.in_transaction(self._using)
+        window_ms = conf.current().queues.dedup_window_ms
+        args = (
+            *(result_ttl_ms, op_id_digests.result_suffix(digest), queue.max_length, window_ms),
+            "false" if joined else "true",
+            *sql_codec.encode_batch(batch),
+            self._wait_ms(deadline_ms),
+        )
+
+        def call() -> str:
+            if joined:
+                return self._publish_in_transaction(queue.name, op, *args, repeatable=bool(digest))
+            return self._call("publish", queue.name, op, *args, deadline_ms=deadline_ms)
+
+        saved = self._with_redeclare(call, queue)
+        if saved == "blind":
+            raise self._stale_snapshot(
+                queue, "has a max_length, and other messages may have been published"
+            )
+        result = op_id_digests.check_result(saved, digest, queue=queue.name, store=self.alias)
+        if joined and result not in {"paused", "full"}:
+            self._wake_after_commit(queue.name, len(batch))
+        return result_codes.parse_publish_result(result, batch, queue=queue, store=self.alias)
+
+    def reserve(
+        self,
+        queue: Declaration,
+        *,
+        op: str,
+        count: int,
+        waiter_ttl_ms: int = 0,
+        result_ttl_ms: int,
+        deadline_ms: int | None = None,
+    ) -> ReserveResult:
+        """Lease up to `count` messages. A message whose previous lease expired is returned alone,
+        because it may have crashed its consumer.
+        """
+        has_dead_letters = queue.dead_letter is not None
+        args = (
+            result_ttl_ms,
+            count,
+            queue.visibility_ms * 1000,
+            queue.max_attempts if has_dead_letters else 0,
+        )
+
+        def call() -> Row:
+            (row,) = self._run(
+                "SELECT * FROM concord_queue_reserve($1,$2,$3,$4,$5,$6,$7,$8,$9,$10)",
+                *(self._node, queue.name, op, *args, queue.dead_letter or ""),
+                *(self._listener.channel, waiter_ttl_ms * 1000),
+                deadline_ms=deadline_ms,
+            )
+            return row
+
+        result, poll_us, lines = call()
+        if result == "undeclared":
+            self._save_declaration(queue)
+            _, poll_us, lines = call()
+        messages = sql_codec.decode_reserved(lines, op)
+        poll_ms = 0 if messages else -(-int(poll_us or 0) // 1000)
+        return ReserveResult(
+            messages,
+            poll_ms if self._listener.is_receiving else min(poll_ms, POLL_WITHOUT_LISTEN_MS),
+        )
+
+    def cancel_wait(self, queue: Declaration, *, op: str) -> None:
+        """Unregister the consumer that is waiting for messages under the op id `op`."""
+        self._run("SELECT concord_queue_leave($1, $2)", queue.name, op)
+
+    def settle(
+        self,
+        queue: Declaration,
+        batch: Sequence[Settlement],
+        *,
+        op: str,
+        result_ttl_ms: int,
+        deadline_ms: int | None = None,
+    ) -> list[bool]:
+        """Ack, retry, dead-letter or release each message. Return one bool per message: False if
+        its receipt is no longer valid.
+        """
+        receipt_batch = sql_codec.ReceiptBatch([each.receipt for each in batch])
+        args = (
+            result_ttl_ms,
+            queue.dead_letter or "",
+            *receipt_batch.columns,
+            *receipt_batch.encode_actions(batch),
+        )
+        digits = self._with_redeclare(
+            lambda: self._call("settle", queue.name, op, *args, deadline_ms=deadline_ms), queue
+        )
+        return receipt_batch.decode_results(digits)
+
+    def extend(
+        self,
+        queue: Declaration,
+        receipts: Sequence[str],
+        *,
+        lease_ms: int,
+        deadline_ms: int | None = None,
+    ) -> list[bool]:
+        """Extend leases. Return False for each stale receipt."""
+        receipt_batch = sql_codec.ReceiptBatch(receipts)
+        args = (queue.name, lease_ms * 1000, *receipt_batch.columns[:2])
+        digits = self._with_redeclare(
+            lambda: self._call("extend", *args, deadline_ms=deadline_ms), queue
+        )
+        return receipt_batch.decode_results(digits)
+
+    @contextmanager
+    def wakeup(self, queue: Declaration, op: str) -> Iterator[Wakeup]:
+        """Yield the `Wakeup` that signals new messages to the consumer waiting under `op`, and
+        start the LISTEN thread.
+        """
+        with self._wakeups.register(op) as wakeup:
+            self._listener.start()
+            yield wakeup
+
+    def peek(self, queue: Declaration, *, state: MessageState, limit: int) -> list[PeekedMessage]:
+        """Return up to `limit` messages that are in `state`, without reserving them."""
+        rows = self._run(PEEK.format(sql_codec.STATE_CONDITIONS[state]), queue.name, limit)
+        return [sql_codec.decode_peeked(row, state) for row in rows]
+
+    def last_seq(self, queue: Declaration) -> int:
+        """Return the highest sequence number in the queue."""
+        return int(str(self._run(LAST_SEQ, queue.name)[0][0]))
+
+    def scan(
+        self, queue: Declaration, *, last_seq: int, cursor: str | None, bodies: bool
+    ) -> ScanPage:
+        """Return one page of the messages up to `last_seq`, without reserving them."""
+        sql = SCAN.format(sql_codec.scan_columns(bodies=bodies))
+        rows = self._run(sql, queue.name, int(cursor or 0), last_seq, SCAN_PAGE_SIZE)
+        return sql_codec.decode_scanned(rows)
+
+    def first_cursor(self, last_seq: int) -> str:
+        """Return a cursor that starts a move or purge of the messages up to `last_seq`."""
+        return str(last_seq)
+
+    def move(
+        self,
+        source: Declaration,
+        to: Declaration,
+        *,
+        op: str,
+        limit: int,
+        cursor: str | None,
+        dead_letters_of: str | None = None,
+        metadata: Mapping[str, str],
+        deadline_ms: int | None = None,
+    ) -> BulkStepResult:
+        """Move up to `limit` messages from `source` to `to`, as one step of a bulk move or
+        redrive.
+        """
+        args = (
+            RESULT_TTL_MS,
+            limit,
+            cursor,
+            dead_letters_of or "",
+            text_sanitizer.storable_json(json.dumps(metadata)),
+        )
+        call_args = (
+            "sweep",
+            source.name,
+            op,
+            *args,
+            to.name,
+            to.max_length,
+            self._wait_ms(deadline_ms),
+        )
+        result = self._with_redeclare(
+            lambda: self._call(*call_args, deadline_ms=deadline_ms), source, to
+        )
+        return result_codes.parse_step_result(result, to=to, store=self.alias)
+
+    def purge(
+        self,
+        queue: Declaration,
+        *,
+        op: str,
+        limit: int,
+        cursor: str | None,
+        metadata: Mapping[str, str],
+        deadline_ms: int | None = None,
+    ) -> BulkStepResult:
+        """Delete up to `limit` ready or delayed messages, as one step of a purge."""
+        args = (
+            RESULT_TTL_MS,
+            limit,
+            cursor,
+            "",
+            text_sanitizer.storable_json(json.dumps(metadata)),
+            "",
+            None,
+        )
+        call_args = ("sweep", queue.name, op, *args, self._wait_ms(deadline_ms))
+        result = self._with_redeclare(
+            lambda: self._call(*call_args, deadline_ms=deadline_ms), queue
+        )
+        return result_codes.parse_step_result(result, to=queue, store=self.alias)
+
+    def pick(
+        self,
+        queue: Declaration,
+        message: str,
+        *,
+        to: Declaration | None,
+        op: str,
+        dead_letters_of: str | None = None,
+        metadata: Mapping[str, str],
+        deadline_ms: int | None = None,
+    ) -> bool:
+        """Move one message by id, or delete it."""
+        args = (
+            RESULT_TTL_MS,
+            message,
+            dead_letters_of or "",
+            text_sanitizer.storable_json(json.dumps(metadata)),
+        )
+        where = ("", None) if to is None else (to.name, to.max_length)
+        call_args = ("pick", queue.name, op, *args, *where)
+        queues = (queue,) if to is None else (queue, to)
+        result = self._with_redeclare(
+            lambda: self._call(*call_args, deadline_ms=deadline_ms), *queues
+        )
+        return result_codes.parse_pick_result(result, message, queue=queue, to=to, store=self.alias)
+
+    def pause(
+        self, queue: Declaration, *, publishing: bool, consuming: bool, metadata: Mapping[str, str]
+    ) -> None:
+        """Set whether publishing and consuming are paused."""
+        encoded = text_sanitizer.storable_json(json.dumps(metadata))
+        args = (queue.name, str(publishing).lower(), str(consuming).lower(), encoded)
+        self._with_redeclare(lambda: self._call("pause", *args), queue)
+
+    def stats(self, queue: Declaration) -> QueueStats:
+        """Return the queue's current statistics."""
+        rows = self._run(STATS, queue.name, queue.dead_letter or "")
+        if not rows:
+            self._save_declaration(queue)
+            rows = self._run(STATS, queue.name, queue.dead_letter or "")
+        return sql_codec.decode_stats(rows[0], queue, store=self.alias)
+
+    def names(self) -> list[str]:
+        """Return the sorted names of the store's queues."""
+        return sorted(str(name) for (name,) in self._run(NAMES))
+
+    # Calling the SQL functions
+
+    def _wait_ms(self, deadline_ms: int | None) -> int:
+        """Return how long PostgreSQL may wait for locks in a call: `WAIT_SHARE` of its deadline, in
+        ms.
+        """
+        return max(1, int((deadline_ms or self.deadline_ms) * WAIT_SHARE))
+
+    def _with_redeclare(self, call: Any, *queues: Declaration) -> str:
+        """Return the result of `call`. If the store reports that a queue does not exist, recreate
+        `queues` and call it again.
+        """
+        result: str = call()
+        if result == "undeclared":
+            for each in queues:
+                self._save_declaration(each)
+            result = call()
+            if result == "undeclared":
+                raise self._stale_snapshot(queues[0], "was declared")
+        return result
+
+    def _call(self, function: str, *args: Value, deadline_ms: int | None = None) -> str:
+        ((result,),) = self._run(
+            _function_sql(function, [f"${number + 1}" for number in range(1 + len(args))]),
+            *(self._node, *args),
+            deadline_ms=deadline_ms,
+        )
+        if random() < CLEANUP_SHARE:  # noqa: S311
+            # The call itself succeeded. If the cleanup fails, a later call does it.
+            with suppress(CoordinationError):
+                self._run(CLEANUP)
+        return str(result)
+
+    def _run(self, sql: str, *params: Value, deadline_ms: int | None = None) -> list[Row]:
+        deadline_ms = deadline_ms or self.deadline_ms
+        if testcase.is_open(self._using):
+            # The test's messages are never committed, so no other connection sees them.
+            values = [_clean(each) for each in params]
+            return testcase.run(self._using, sql, values, store=self.alias, deadline_ms=deadline_ms)
+        return self._pool.run(sql, params, deadline_ms=deadline_ms)
+
+    def _publish_in_transaction(self, name: str, op: str, *args: Value, repeatable: bool) -> str:
+        """Publish inside the caller's open transaction.
+
+        `repeatable` is true if the caller passed an op id, which an earlier call may have used.
+        """
+        connection = connections[self._using]
+        # In a transaction that is marked for rollback, the write would be lost silently.
+        connection.validate_no_broken_transaction()
+        params = (self._node, *map(_clean, (name, op, *args)))
+        statements = [] if repeatable else [Statement(FIRST_USE, (op,))]
+        statements.append(Statement(_function_sql("publish", ["%s"] * len(params)), params))
+        try:
+            replies = database.run(self._using, *statements, deadline_ms=self.deadline_ms)
+        except StatementError as error:
+            if connection.in_atomic_block:
+                connection.needs_rollback = True
+            raise_if_conflict(error, store=self.alias, using=self._using)
+            raise self._transaction_failed(error) from error
+        except ConnectionLost as lost:
+            # The connection was lost before the commit, so nothing will be applied.
+            raise self._transaction_failed(lost) from lost
+        return str(replies[-1].rows[0][0])
+
+    def _transaction_failed(self, error: Exception) -> StoreUnavailable:
+        return StoreUnavailable(
+            f"Store {self.alias!r} in database {self._using!r}: the transaction cannot be "
+            f"committed: {error}.",
+            store=self.alias,
+            reason=str(error),
+        )
+
+    def _stale_snapshot(self, queue: Declaration, cause: str) -> StaleSnapshot:
+        return StaleSnapshot(
+            f"Queue {queue.name!r} {cause} since this transaction on {self._using!r} began, which "
+            "a REPEATABLE READ or SERIALIZABLE transaction cannot see. Publish in READ "
+            "COMMITTED, or use tx.publish().",
+            name=queue.name,
+            store=self.alias,
+        )
+
+    def _wake_after_commit(self, name: str, count: int) -> None:
+        # A prepared transaction supports neither NOTIFY nor on_commit(), because another process
+        # may commit it. Consumers find its messages by polling.
+        atomic = connections[self._using].in_atomic_block
+        if atomic and not patches.commit_is_intercepted(self._using):
+            wake = partial(self.wake, name, count)
+            transaction.on_commit(wake, using=self._using, robust=True)
+
+    def wake(self, name: str, count: int) -> None:
+        """Notify waiting consumers of messages that were committed without a NOTIFY."""
+        # The messages are published either way, and consumers also poll.
+        with suppress(CoordinationError):
+            self._run("SELECT concord_queue_wake_by_name($1, $2)", name, count)
+
+    def _save_declaration(
+        self, queue: Declaration, *, replace: bool = False, deadline_ms: int | None = None
+    ) -> Declaration:
+        text = text_sanitizer.storable_json(json.dumps(declarations.to_fields(queue)))
+        # Retrying is safe: a retry finds the declaration that the first try saved.
+        result = retry_if_unknown(
+            lambda left_ms: self._call(
+                "declare", queue.name, text, str(replace).lower(), deadline_ms=left_ms
+            ),
+            deadline_ms=deadline_ms or self.deadline_ms,
+        )
+        current = declarations.from_fields(queue.name, json.loads(result))
+        if current.dead_letter is not None and current == queue:
+            # Declare the dead-letter queue now, before the first dead letter arrives.
+            self._save_declaration(declarations.for_dead_letters(current))
+        return current
+
+
+def _function_sql(function: str, placeholders: Sequence[str]) -> str:
+    return f"SELECT concord_queue_{function}({','.join(placeholders)})"
+
+
+def _clean(value: Value) -> Value:
+    """Return the value without the NUL and lone surrogate characters that PostgreSQL rejects."""
+    if not isinstance(value, str):
+        return value
+    return text_sanitizer.storable(value)

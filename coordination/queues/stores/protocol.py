@@ -1,0 +1,299 @@
+"""The protocols that a queue store implements.
+
+Every operation is one atomic step, and can be retried safely with the same `op`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
+from typing import Any, Final, Protocol
+
+from coordination.exceptions import NotSupportedByStore
+from coordination.kernel.capacity_holds import ActiveHold, HoldState
+from coordination.queues.core.message_counts import QueueCounts
+from coordination.queues.core.types import (
+    BulkStepResult,
+    Capability,
+    Declaration,
+    MessageState,
+    OutgoingMessage,
+    PeekedMessage,
+    PublishResult,
+    QueueStats,
+    ReserveResult,
+    ScanPage,
+    Settlement,
+)
+from coordination.runtime.wakeup import Wakeup
+
+
+class StaleSnapshot(NotSupportedByStore):
+    """Raised when the caller's REPEATABLE READ or SERIALIZABLE transaction cannot see the queue's
+    current state. The transaction remains usable.
+    """
+
+
+class QueueStore(Protocol):
+    """The queues of one store alias.
+
+    A method that fails raises StoreUnavailable (not applied) or OutcomeUnknown within the deadline.
+    After OutcomeUnknown, the caller retries with the same `op` and gets the first result. Results
+    are saved for `result_ttl_ms`, or for RESULT_TTL_MS where a method has no such parameter. An
+    `op` contains no space, dot or newline.
+
+    The API rejects anything missing from `capabilities` before it calls the store. A store that has
+    lost a queue's declaration, for example in a flush, recreates it from the one passed in. Every
+    change records an event with the affected message ids in the same atomic step.
+    """
+
+    alias: str
+    deadline_ms: int
+    """The deadline of a call that does not pass its own."""
+    capabilities: frozenset[Capability]
+    database: str | None
+    """The Django database alias whose open transaction `publish` joins, or None if it joins
+    none.
+    """
+
+    def declare(
+        self,
+        name: str,
+        given: Mapping[str, Any],
+        *,
+        replace: bool = False,
+        deadline_ms: int | None = None,
+    ) -> Declaration:
+        """Return the queue's saved options, creating the queue on first use.
+
+        With `replace`, overwrite the saved options with those in `given`. Otherwise raise
+        InvalidArgument if `given` differs from them.
+        """
+
+    def publish(
+        self,
+        queue: Declaration,
+        batch: Sequence[OutgoingMessage],
+        *,
+        op: str,
+        result_ttl_ms: int,
+        digest: str = "",
+        deadline_ms: int | None = None,
+    ) -> list[PublishResult]:
+        """Publish a batch atomically, and return once the store has confirmed it.
+
+        Inside `atomic()` on `database`, the call joins that transaction. Raises InvalidArgument if
+        `op` was used before with a different `digest`, and QueueFull, QueuePaused or Unroutable if
+        the queue rejected the batch.
+        """
+
+    def reserve(
+        self,
+        queue: Declaration,
+        *,
+        op: str,
+        count: int,
+        waiter_ttl_ms: int = 0,
+        result_ttl_ms: int,
+        deadline_ms: int | None = None,
+    ) -> ReserveResult:
+        """Lease up to `count` messages for the visibility timeout, by priority and then in order.
+
+        The attempt is counted here, before any handler starts. A message whose previous lease
+        expired is returned alone. If there is no message and `waiter_ttl_ms` is not 0, a message
+        published within that time signals `wakeup(op)`. A retry with the same `op` returns the same
+        messages, except those acked, nacked or released since.
+        """
+
+    def cancel_wait(self, queue: Declaration, *, op: str) -> None:
+        """Unregister the consumer that is waiting for messages under `op`. If it was already
+        notified, notify the next waiting consumer instead.
+        """
+
+    def settle(
+        self,
+        queue: Declaration,
+        batch: Sequence[Settlement],
+        *,
+        op: str,
+        result_ttl_ms: int,
+        deadline_ms: int | None = None,
+    ) -> list[bool]:
+        """Ack, retry, dead-letter or release each message independently. Return one bool per
+        message: False if its receipt is stale.
+
+        A receipt is stale if it is unknown, was already used, or the message was reserved again. A
+        stale receipt changes nothing but is recorded in an event. A receipt whose lease has expired
+        stays valid until the store makes the message available again.
+        """
+
+    def extend(
+        self,
+        queue: Declaration,
+        receipts: Sequence[str],
+        *,
+        lease_ms: int,
+        deadline_ms: int | None = None,
+    ) -> list[bool]:
+        """Extend leases to `lease_ms` from now. Return False for each stale receipt."""
+
+    def wakeup(self, queue: Declaration, op: str) -> AbstractContextManager[Wakeup]:
+        """Return a context manager for the `Wakeup` that is signalled when a message may be
+        available for the consumer waiting under `op`.
+        """
+
+    def peek(self, queue: Declaration, *, state: MessageState, limit: int) -> list[PeekedMessage]:
+        """Return the first messages in `state`, in delivery order."""
+
+    def last_seq(self, queue: Declaration) -> int:
+        """Return a sequence number that no message now in the queue exceeds, and that every later
+        one does.
+        """
+
+    def scan(
+        self, queue: Declaration, *, last_seq: int, cursor: str | None, bodies: bool
+    ) -> ScanPage:
+        """Return one page of the messages up to `last_seq`, in any state, without reserving them.
+
+        A message that stays in the queue is on at least one page. Without `bodies`, the bodies and
+        headers are left empty.
+        """
+
+    def first_cursor(self, last_seq: int) -> str:
+        """Return a cursor that starts a move or purge of the messages up to `last_seq`."""
+
+    def move(
+        self,
+        source: Declaration,
+        to: Declaration,
+        *,
+        op: str,
+        limit: int,
+        cursor: str | None,
+        dead_letters_of: str | None = None,
+        metadata: Mapping[str, str],
+        deadline_ms: int | None = None,
+    ) -> BulkStepResult:
+        """Run one step of a move or redrive, examining up to `limit` ready or delayed messages.
+
+        Args:
+            source: the queue that holds the messages.
+            to: the target queue. Messages keep their ids, and their attempts are reset.
+            op: the op id of this step.
+            limit: at most BATCH_MAX.
+            cursor: the previous step's cursor. None starts with the messages present now.
+            dead_letters_of: for a redrive, move only the dead letters of this queue.
+            metadata: the actor and the reason, for the event.
+            deadline_ms: the deadline of this step.
+        """
+
+    def purge(
+        self,
+        queue: Declaration,
+        *,
+        op: str,
+        limit: int,
+        cursor: str | None,
+        metadata: Mapping[str, str],
+        deadline_ms: int | None = None,
+    ) -> BulkStepResult:
+        """Run one step of a purge, deleting up to `limit` ready or delayed messages. See `move`."""
+
+    def pick(
+        self,
+        queue: Declaration,
+        message: str,
+        *,
+        to: Declaration | None,
+        op: str,
+        dead_letters_of: str | None = None,
+        metadata: Mapping[str, str],
+        deadline_ms: int | None = None,
+    ) -> bool:
+        """Move one message by id, or delete it if `to` is None. See `move` for the arguments.
+
+        Return False if the message is missing or in flight. Raises QueueFull.
+        """
+
+    def pause(
+        self, queue: Declaration, *, publishing: bool, consuming: bool, metadata: Mapping[str, str]
+    ) -> None:
+        """Set whether publishing and consuming are paused."""
+
+    def stats(self, queue: Declaration) -> QueueStats:
+        """Return the queue's current statistics."""
+
+    def names(self) -> list[str]:
+        """Return the sorted names of the store's queues."""
+
+
+class QueueHolds(Protocol):
+    """Holds: capacity reserved for the messages of a prepared transaction branch.
+
+    Every method is idempotent when repeated with the same messages, and raises StoreUnavailable or
+    OutcomeUnknown. A hold counts towards the queue's `max_length`. Consumers cannot see it, and a
+    purge, pause or redeclaration does not affect it.
+    """
+
+    def hold(
+        self,
+        queue: Declaration,
+        batch: Sequence[OutgoingMessage],
+        *,
+        branch: str,
+        remaining_ms: Callable[[], int],
+    ) -> HoldState:
+        """Reserve queue capacity for the messages that a transaction branch will publish on commit.
+
+        Nothing is reserved if `remaining_ms()`, the time until the transaction's deadline, has
+        reached 0, or if the branch has already cancelled this reservation. Raises QueueFull or
+        QueuePaused.
+        """
+
+    def apply(
+        self, queue: Declaration, batch: Sequence[OutgoingMessage], *, branch: str
+    ) -> HoldState:
+        """Publish the messages that `hold` reserved capacity for, once, and return APPLIED. Return
+        CANCELLED or GONE, without publishing, if the reservation was cancelled or does not exist.
+
+        Delays and expiry times start now. A paused queue accepts the messages.
+        """
+
+    def cancel(
+        self, queue: Declaration, batch: Sequence[OutgoingMessage], *, branch: str
+    ) -> HoldState:
+        """Release the reserved capacity and return CANCELLED. A `hold` call for this branch that
+        arrives later is rejected.
+
+        Return APPLIED if the messages were already published.
+        """
+
+    def forget(self, queue: Declaration, *, branch: str) -> None:
+        """Discard the store's record that the branch's messages were published. Called once the
+        branch has saved its outcome in the database.
+        """
+
+    def kept(self) -> list[ActiveHold]:
+        """Return every open capacity reservation. This scans the store, so it is meant for
+        operators.
+        """
+
+
+IDS_MAX: Final = 10_000
+
+
+class MessageCounter(Protocol):
+    """Counts the messages in one store's queues. Methods raise StoreUnavailable or
+    OutcomeUnknown.
+    """
+
+    alias: str
+
+    def names(self) -> list[str]:
+        """Return the names of the store's queues."""
+
+    def count(self, queue: str) -> QueueCounts:
+        """Return the counts and totals of a queue, read in one atomic step."""
+
+    def ids(self, queue: str) -> set[str] | None:
+        """Return the ids of all messages in a queue, or None if there are more than `IDS_MAX`."""

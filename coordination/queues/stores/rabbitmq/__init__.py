@@ -1,0 +1,1 @@
+"""Queues in RabbitMQ, with their delivery state in Redis."""

@@ -1,0 +1,207 @@
+"""The state that RabbitMQ cannot keep: each message's attempts, last error and completion.
+
+It is stored by message id in the project's DEFAULT store, together with the queue declarations.
+RabbitMQ's own delivery count includes deliveries that never started and is lost when a message is
+republished, and its acks have no reply. Here, each attempt is counted before the handler runs, and
+an ack is remembered even if RabbitMQ never received it, so that the redelivery is dropped.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from enum import StrEnum
+from secrets import token_hex
+from typing import NamedTuple, Protocol
+
+from coordination.exceptions import InvalidArgument
+from coordination.queues.core import retry_rules
+from coordination.queues.core.types import Declaration, SettleAction, Settlement
+from coordination.queues.stores.rabbitmq import topology
+
+ATTEMPTS_TTL_MS = 14 * 86_400_000
+"""How long a message's attempt count is kept after its last attempt.
+
+The fact that a message was completed is kept for `OP_ID_TTL` instead. Both are kept at least until
+the message's last retry delay has passed.
+"""
+
+
+class Disposition(StrEnum):
+    """What to do with a message that RabbitMQ delivered."""
+
+    STARTED = "begun"
+    DONE = "done"
+    """Drop the message, which was already completed. Either its ack was lost or it was published
+    twice.
+    """
+    DEAD = "dead"
+    """Dead-letter the message, which has used its last attempt."""
+    DUPLICATE = "twin"
+    """Drop the message: it was published twice, and the other copy is in flight."""
+    EARLY = "early"
+    """Delay the message again: a consumer scheduled its retry, but died before RabbitMQ confirmed
+    the delayed copy.
+    """
+    LEASED = "held"
+    """Do not deliver the message yet: its previous consumer lost the connection but still has the
+    lease.
+    """
+
+
+class DeliveredCopy(NamedTuple):
+    """Identifies a message that RabbitMQ delivered. Retries republish a message under the same
+    `id`, so `copy` tells the copies apart.
+    """
+
+    id: str
+    copy: str
+    """Tells this copy apart from other published copies of the same message. A copy that is
+    republished for a delayed retry gets the value from `delayed_copy_id`.
+    """
+
+
+class AttemptStart(NamedTuple):
+    """The decision for one delivered message: whether its handler may start, or the message must be
+    dropped, delayed or dead-lettered.
+    """
+
+    disposition: Disposition
+    attempts: int
+    suspect: bool
+    error: str
+    reserved_by: str = ""
+    """If the message arrived before its retry was due (`Disposition.EARLY`), the op id of its last
+    attempt.
+    """
+    left_ms: int = 0
+    """The time until the message's retry is due (for `Disposition.EARLY`), or until its previous
+    consumer's lease expires (for `Disposition.LEASED`).
+    """
+
+
+class AttemptOutcome(NamedTuple):
+    """How one delivery attempt ended (ack, retry, dead-letter or release), as saved in
+    `DeliveryState`.
+    """
+
+    id: str
+    attempt: int
+    reserved_by: str
+    """The op id of the `reserve` call."""
+    action: SettleAction
+    error: str = ""
+    delay_ms: int = 0
+    """The delay before a retry."""
+
+
+def delayed_copy_id(attempt: int, reserved_by: str) -> str:
+    """Return a unique id for the copy of a message that is republished to retry it after a delay.
+    The id starts with the failed attempt's number and op id.
+    """
+    return f"{attempt}.{reserved_by}.{token_hex(4)}"
+
+
+class AttemptRef(NamedTuple):
+    """One delivery attempt of one message, as parsed from a receipt."""
+
+    id: str
+    number: int
+    reserved_by: str
+    """The op id of the `reserve` call."""
+
+
+def parse_receipt(receipt: str) -> AttemptRef:
+    """Parse a receipt. Raises InvalidArgument if it is malformed."""
+    _, _, rest = receipt.partition(".")
+    reserved_by, _, id_ = rest.partition(".")
+    return AttemptRef(id_, retry_rules.attempts_of(receipt), reserved_by)
+
+
+def outcome_of(settlement: Settlement) -> AttemptOutcome:
+    """Convert a `Settlement` to an `AttemptOutcome`. Raises InvalidArgument if its delay is too
+    long for RabbitMQ.
+    """
+    id_, number, reserved_by = parse_receipt(settlement.receipt)
+    delay_ms = 0
+    if settlement.action is SettleAction.RETRY and settlement.delay_ms:
+        if settlement.delay_ms > topology.DELAY_BUCKET_MS_MAX:
+            raise InvalidArgument(
+                f"delay must be at most {topology.DELAY_BUCKET_MS_MAX // 1000} seconds on RabbitMQ."
+            )
+        delay_ms = topology.delay_bucket_ms(settlement.delay_ms)
+    return AttemptOutcome(id_, number, reserved_by, settlement.action, settlement.error, delay_ms)
+
+
+class DeliveryState(Protocol):
+    """Storage for the per-message state that RabbitMQ cannot keep: attempts, lease, last error and
+    completion.
+
+    Methods raise StoreUnavailable (not applied) or OutcomeUnknown, and can be retried with the same
+    op id.
+    """
+
+    def declare(
+        self, queue: Declaration, *, replace: bool, deadline_ms: int | None = None
+    ) -> Declaration:
+        """Save a queue's options if it has none yet or `replace` is true. Return the options now in
+        effect.
+        """
+
+    def names(self) -> list[str]:
+        """Return the sorted names of the declared queues."""
+
+    def first_digest(
+        self, queue: str, op: str, content: str, result_ttl_ms: int, *, deadline_ms: int | None
+    ) -> str:
+        """Save `content`, the digest of a published batch, unless `op` already has one. Return the
+        saved digest, so that the caller can detect a reused op id.
+        """
+
+    def start_attempts(
+        self,
+        queue: str,
+        messages: Sequence[DeliveredCopy],
+        *,
+        op: str,
+        max_attempts: int,
+        lease_ms: int,
+        deadline_ms: int | None,
+    ) -> list[AttemptStart]:
+        """Count a delivery attempt for each message, and lease the message for `lease_ms`.
+
+        Return one decision per message examined, which may be fewer than were passed: a message
+        whose previous lease expired must be processed alone, so the call stops at such a message.
+        If that message has already had `max_attempts` attempts, the decision is to dead-letter it.
+        With `max_attempts` 0, it is never dead-lettered.
+        """
+
+    def extend(
+        self,
+        queue: str,
+        attempts: Sequence[AttemptRef],
+        *,
+        lease_ms: int,
+        deadline_ms: int | None,
+    ) -> list[bool]:
+        """Extend leases. Return one bool per attempt: False if it has already ended or the message
+        has been delivered again.
+        """
+
+    def settle(
+        self, queue: str, outcomes: Sequence[AttemptOutcome], *, op: str, deadline_ms: int | None
+    ) -> list[bool]:
+        """Record how each attempt ended. Return one bool per attempt: False if it had already ended
+        or the message has been delivered again.
+        """
+
+    def in_flight(self, queue: str, ids: Sequence[str]) -> list[bool]:
+        """Return whether each message is leased, even by a consumer that lost its connection."""
+
+    def mark_done(self, queue: str, ids: Sequence[str], *, op: str) -> None:
+        """Mark messages as completed or moved away, so that redeliveries are dropped."""
+
+    def reset_attempts(self, queue: str, ids: Sequence[str]) -> None:
+        """Delete the state of messages, which resets their attempts."""
+
+    def count_delayed(self, queue: str) -> int:
+        """Return the number of messages that are waiting for a retry."""

@@ -1,0 +1,72 @@
+-- Count an attempt for each delivered message, before its handler starts.
+--
+--   KEYS       the queue's set of delayed messages, then each message's record
+--   ARGV[1]    op id
+--   ARGV[2]    attempts after which a message with an expired lease is dead-lettered; 0 for never
+--   ARGV[3]    the record's time to live, in milliseconds
+--   ARGV[4]    the initial lease, in milliseconds
+--   ARGV[5…]   for each message, its id and its copy id
+--
+-- A record is a hash with these fields. Times are milliseconds of the server's clock.
+--
+--   n          the number of attempts
+--   op, copy   the op id and the copy id of the last attempt
+--   until      when the last attempt's lease expires
+--   open       1 while the last attempt is not settled
+--   suspect    1 if the attempt before it ended with an expired lease
+--   error      the last error
+--   said       the op id of the last settlement other than an ack
+--   due        when the copy that was published for a retry is due
+--   last       when the last of all delayed copies is due
+--   done       the op id that completed the message
+--   dead       present once the message must be dead-lettered
+local op, max_attempts, ttl, lease = ARGV[1], tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARGV[4])
+local clock = redis.call('TIME')
+local now = clock[1] * 1000 + math.floor(clock[2] / 1000)
+local results, started = {}, false
+for number = 2, #KEYS do
+  local key, id, copy = KEYS[number], ARGV[2 * number + 1], ARGV[2 * number + 2]
+  local record = redis.call('HMGET', key, 'n', 'op', 'open', 'suspect', 'error', 'done', 'dead',
+    'copy', 'until', 'due', 'last')
+  local attempts, suspect, error = tonumber(record[1] or '0'), record[3] == '1', record[5] or ''
+  local due, last = tonumber(record[10] or '0'), tonumber(record[11] or '0')
+  local delayed = attempts .. '.' .. (record[2] or '') .. '.'
+  local other = record[8] and record[8] ~= copy
+  if record[6] then
+    results[#results + 1] = {'done', 0, 0, '', 0}
+  elseif record[7] then
+    results[#results + 1] = {'dead', attempts, 0, error, 0}
+  elseif suspect and other and tonumber(record[9]) > now then
+    -- A duplicate: another copy is in flight, and will be redelivered if it is not completed.
+    results[#results + 1] = {'twin', 0, 0, '', 0}
+  elseif suspect and record[2] == op and not other then
+    started = true
+    results[#results + 1] = {'begun', attempts, tonumber(record[4]), error, 0}
+    if record[4] == '1' then break end
+    redis.call('ZREM', KEYS[1], id)
+  elseif suspect and tonumber(record[9]) > now then
+    -- The consumer may be dead or only disconnected. That is unknown until its lease expires.
+    results[#results + 1] = {'held', attempts, 0, '', record[9] - now}
+  elseif due > now and string.sub(copy, 1, #delayed) ~= delayed then
+    -- The consumer that delayed the message may have died before publishing the delayed copy.
+    results[#results + 1] = {'early', attempts, 0, record[2], due - now}
+  else
+    if suspect and started then break end
+    if suspect and max_attempts > 0 and attempts >= max_attempts then
+      results[#results + 1] = {'dead', attempts, 1, error, 0}
+    else
+      started, attempts = true, attempts + 1
+      redis.call('HSET', key, 'n', attempts, 'op', op, 'open', 1, 'suspect', suspect and 1 or 0,
+        'copy', copy, 'until', now + lease)
+      redis.call('HDEL', key, 'due')
+      redis.call('PEXPIRE', key, ttl + math.max(0, last - now))
+      results[#results + 1] = {'begun', attempts, suspect and 1 or 0, error, 0}
+      if suspect then
+        redis.call('ZREM', KEYS[1], id)
+        break
+      end
+    end
+    redis.call('ZREM', KEYS[1], id)
+  end
+end
+return results

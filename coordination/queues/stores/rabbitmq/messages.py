@@ -1,0 +1,150 @@
+"""The AMQP format of messages: the body unchanged, and all metadata in `concord-*` headers."""
+
+import logging
+import re
+from collections.abc import Mapping
+from functools import cache
+from hashlib import blake2b
+from secrets import token_hex
+from typing import Any, NamedTuple
+
+from coordination.connections.rabbitmq.store import AmqpDelivery, AmqpMessage, Channel
+from coordination.queues.core.types import Declaration, OutgoingMessage, ReservedMessage
+from coordination.queues.stores.rabbitmq import topology
+from coordination.runtime import clock
+
+logger = logging.getLogger(__name__)
+
+HEADERS, AT, SOURCE, ERROR = "concord-headers", "concord-at", "concord-source", "concord-error"
+COPY = "concord-copy"
+"""The header that distinguishes a message published twice from one delivered twice."""
+_COPIED_HEADERS = (HEADERS, AT)
+_VALID_ID = re.compile(r"[!-~]{1,255}")
+
+
+class UnackedMessage(NamedTuple):
+    """A message that RabbitMQ delivered to this process and that is not acked yet."""
+
+    channel: Channel
+    message: AmqpDelivery
+    id: str
+    """The message's id in a form that fits in a receipt, from `id_of(message)`."""
+
+
+def envelope(message: OutgoingMessage, queue: Declaration) -> AmqpMessage:
+    """Build the AMQP message for a new message. Its timestamp comes from the publisher's clock,
+    because the broker's timestamps have only whole seconds.
+    """
+    headers: dict[str, Any] = {AT: _now_us(), COPY: token_hex(6)}
+    if message.headers != "{}":
+        headers[HEADERS] = message.headers
+    return AmqpMessage(queue.name, message.id, message.body, headers)
+
+
+def fresh_copy(message: AmqpDelivery, id_: str, *, to: str) -> AmqpMessage:
+    """Build a copy of a message as it was first published, without its failure history."""
+    headers = {name: message.headers[name] for name in _COPIED_HEADERS if name in message.headers}
+    headers.setdefault(AT, _now_us())
+    headers[COPY] = token_hex(6)
+    return AmqpMessage(to, id_, message.body, headers)
+
+
+def exact_copy(message: AmqpDelivery, id_: str, *, to: str, copy: str | None = None) -> AmqpMessage:
+    """Build a copy of a message for republishing. It keeps Concord's dead-letter headers and drops
+    the headers that the broker added.
+
+    `copy` is the value of the `concord-copy` header, which tells copies of one message apart. With
+    None, the copy replaces the original and keeps the original's value.
+    """
+    plain = fresh_copy(message, id_, to=to)
+    extra = {COPY: copy_id_of(message) if copy is None else copy}
+    if failed_in := source_queue(message.headers):
+        extra |= {SOURCE: failed_in, ERROR: str(message.headers.get(ERROR, ""))}
+    return plain._replace(headers={**plain.headers, **extra})
+
+
+def dead_letter_copy(
+    message: AmqpDelivery, id_: str, queue: Declaration, error: str
+) -> AmqpMessage:
+    """Build a copy of a message as a dead letter of `queue`."""
+    assert queue.dead_letter is not None
+    plain = fresh_copy(message, id_, to=queue.dead_letter)
+    return plain._replace(headers={**plain.headers, SOURCE: queue.name, ERROR: error})
+
+
+def id_of(message: AmqpDelivery) -> str:
+    """Return the AMQP message's id in a form that can be embedded in a receipt.
+
+    An id that is not valid in a receipt is replaced by its hash. A message without an id gets a
+    random one.
+    """
+    if not message.id:
+        return f"unnamed-{token_hex(10)}"
+    if _VALID_ID.fullmatch(message.id):
+        return message.id
+    return f"named-{blake2b(message.id.encode(errors='surrogatepass'), digest_size=16).hexdigest()}"
+
+
+@cache
+def warn_missing_id(queue: str) -> None:
+    """Warn, once per queue, that messages have no id, so their redeliveries cannot be
+    recognised.
+    """
+    logger.warning(
+        "queue %r receives messages without a message_id from another program. If a consumer "
+        "loses its connection, such a message is processed twice and the attempt is not "
+        "counted. Make the publisher set message_id.",
+        queue,
+    )
+
+
+def copy_id_of(message: AmqpDelivery) -> str:
+    """Return the `concord-copy` header, which tells copies of one message apart, or '' if another
+    program published the message.
+    """
+    return str(message.headers.get(COPY, ""))
+
+
+def needs_republish(message: AmqpDelivery) -> bool:
+    """Return whether a message must be replaced by a fresh copy before it is processed.
+
+    That is the case if the message is near RabbitMQ's delivery limit, because a copy starts with a
+    new delivery count. It is also the case if the message was redelivered and has no id, because
+    attempts are counted by id.
+    """
+    limit = topology.REPUBLISH_AFTER_DELIVERIES if message.id else 1
+    return int(message.headers.get("x-delivery-count", 0)) >= limit
+
+
+def source_queue(headers: Mapping[str, Any]) -> str:
+    """Return the queue that a dead letter failed in, whether Concord or the broker moved it."""
+    if SOURCE in headers:
+        return str(headers[SOURCE])
+    for death in headers.get("x-death") or ():
+        queue = str(death.get("queue", ""))
+        if queue.startswith(prefix := topology.queue_name("")):
+            return queue.removeprefix(prefix)
+    return ""
+
+
+def to_reserved(
+    message: AmqpDelivery, id_: str, *, receipt: str, attempts: int, suspect: bool, error: str
+) -> ReservedMessage:
+    """Convert an AMQP message to a `ReservedMessage`."""
+    headers = message.headers
+    return ReservedMessage(
+        id_,
+        receipt,
+        attempts,
+        message.body,
+        str(headers.get(HEADERS, "{}")),
+        # Another program's message has no timestamp, so use the time of its arrival.
+        int(headers.get(AT, _now_us())),
+        suspect=suspect,
+        source=source_queue(headers),
+        error=error or str(headers.get(ERROR, "")),
+    )
+
+
+def _now_us() -> int:
+    return clock.time_ns() // 1000

@@ -1,0 +1,446 @@
+"""The RabbitMQ queue store: confirmed publishing, and deliveries leased within this process.
+
+RabbitMQ alone cannot count started attempts, confirm an ack, or delay a single message. The
+delivery state in the project's DEFAULT store does that, by message id. Every settlement is written
+there first, and RabbitMQ is only told afterwards to drop or requeue the message. An ack therefore
+counts even if the connection is lost: the redelivered message is dropped.
+
+To delay a retry or to dead-letter a message, the store publishes a copy and acks the original once
+the copy is confirmed. A crash in between leaves two messages with the same id, never none.
+"""
+
+from __future__ import annotations
+
+import threading
+import weakref
+from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
+from datetime import UTC, datetime
+from types import MappingProxyType
+from typing import Any
+
+from coordination import runtime
+from coordination.connections import per_test_namespace
+from coordination.connections.rabbitmq.store import RabbitMQStore
+from coordination.exceptions import (
+    OutcomeUnknown,
+    StoreUnavailable,
+)
+from coordination.queues.core import declarations, op_id_digests
+from coordination.queues.core.types import (
+    BulkStepResult,
+    Capability,
+    Declaration,
+    OutgoingMessage,
+    PublishResult,
+    QueueStats,
+    ReservedMessage,
+    ReserveResult,
+    SettleAction,
+    Settlement,
+)
+from coordination.queues.stores import defaults
+from coordination.queues.stores.rabbitmq import messages
+from coordination.queues.stores.rabbitmq.bulk_operations import RabbitMQBulkOperations
+from coordination.queues.stores.rabbitmq.delivered_messages import Inbox
+from coordination.queues.stores.rabbitmq.delivery_state import (
+    AttemptStart,
+    DeliveredCopy,
+    DeliveryState,
+    Disposition,
+    delayed_copy_id,
+    outcome_of,
+    parse_receipt,
+)
+from coordination.queues.stores.rabbitmq.messages import UnackedMessage
+from coordination.queues.stores.rabbitmq.publisher import ConfirmingPublisher
+from coordination.queues.stores.rabbitmq.redelivery import Redelivery
+from coordination.queues.stores.rabbitmq.unsupported import UnsupportedOperations
+from coordination.queues.stores.result_codes import LEASE_EXPIRED_ERROR
+from coordination.runtime import clock
+from coordination.runtime.wakeup import Wakeup, WakeupRegistry
+
+POLL_AFTER_MS = 1_000
+LEASE_RECHECK_S = 5.0
+"""How often to recheck whether the previous consumer of a redelivered message still holds it."""
+
+
+class RabbitMQQueues(UnsupportedOperations):
+    """The queues of one RabbitMQ store. `QueueStore` documents the operations."""
+
+    capabilities = frozenset({Capability.EXTEND})
+    database: str | None = None
+
+    def __init__(self, store: RabbitMQStore, state: DeliveryState) -> None:
+        self.alias = store.alias
+        self.deadline_ms = store.deadline_ms
+        self._store = store
+        self._state = state
+        self._publisher = ConfirmingPublisher(store)
+        self._redelivery = Redelivery(self._publisher, state)
+        self._bulk = RabbitMQBulkOperations(store, self._publisher, state)
+        self._reset()
+        _instances.add(self)
+        runtime.register(reset=self._reset)
+
+    def _reset(self) -> None:
+        self._mutex = threading.Lock()
+        self._wakeups = WakeupRegistry()
+        self._inboxes: dict[str, Inbox] = {}
+
+    def declare(
+        self,
+        name: str,
+        given: Mapping[str, Any],
+        *,
+        replace: bool = False,
+        deadline_ms: int | None = None,
+    ) -> Declaration:
+        """Return the queue's saved options, creating the queue on first use."""
+        initial = declarations.initial(name, given, defaults=defaults.default_fields())
+        current = self._state.declare(initial, replace=False, deadline_ms=deadline_ms)
+        if not replace:
+            return declarations.require_match(current, given, store=self.alias)
+        changed = self._state.declare(declarations.with_changes(current, given), replace=True)
+        if current.dead_letter is not None and changed.dead_letter != current.dead_letter:
+            self._publisher.unbind_dead(current)
+        return changed
+
+    def publish(
+        self,
+        queue: Declaration,
+        batch: Sequence[OutgoingMessage],
+        *,
+        op: str,
+        result_ttl_ms: int,
+        digest: str = "",
+        deadline_ms: int | None = None,
+    ) -> list[PublishResult]:
+        """Publish a batch. If only some messages are confirmed, the error states how many."""
+        due = clock.monotonic() + (deadline_ms or self.deadline_ms) / 1000
+        if digest:
+            saved = self._state.first_digest(
+                queue.name, op, digest, result_ttl_ms, deadline_ms=deadline_ms
+            )
+            if saved != digest:
+                raise op_id_digests.op_id_reused(queue=queue.name, store=self.alias)
+        envelopes = [messages.envelope(each, queue) for each in batch]
+        self._publisher.publish(queue, envelopes, op=op, deadline_ms=_left_ms(due))
+        return [PublishResult(each.id) for each in batch]
+
+    def ensure_exists(self, queue: Declaration) -> None:
+        """Declare the queue on the broker, recreating it if it was deleted."""
+        self._publisher.ensure_exists(queue)
+
+    def reserve(
+        self,
+        queue: Declaration,
+        *,
+        op: str,
+        count: int,
+        waiter_ttl_ms: int = 0,
+        result_ttl_ms: int,
+        deadline_ms: int | None = None,
+    ) -> ReserveResult:
+        """Lease up to `count` messages. A message whose previous lease expired is returned alone,
+        because it may have crashed its consumer.
+        """
+        inbox = self._inbox(queue)
+        timeout_ms = self.deadline_ms if deadline_ms is None else deadline_ms
+        due = clock.monotonic() + timeout_ms / 1000
+        while clock.monotonic() < due:
+            lease_ends = clock.monotonic() + queue.visibility_ms / 1000
+            unacked = inbox.take(
+                op, count, waiter_ttl_s=waiter_ttl_ms / 1000, deadline_ms=_left_ms(due)
+            )
+            if not unacked:
+                break
+            if stale := [each for each in unacked if messages.needs_republish(each.message)]:
+                unacked = [each for each in unacked if each not in stale]
+                try:
+                    unacked += self._redelivery.republish(
+                        queue, inbox, stale, deadline_ms=_left_ms(due)
+                    )
+                except BaseException:
+                    inbox.put_back(unacked)
+                    raise
+            starts = self._start_attempts(queue, inbox, unacked, op=op, deadline_ms=_left_ms(due))
+            reserved = self._handle_starts(
+                queue, inbox, unacked, starts, op=op, lease_ends=lease_ends, due=due
+            )
+            if reserved:
+                return ReserveResult(reserved, 0)
+        return ReserveResult([], POLL_AFTER_MS)
+
+    def cancel_wait(self, queue: Declaration, *, op: str) -> None:
+        """Unregister the consumer that is waiting for messages under the op id `op`."""
+        self._inbox(queue).cancel_wait(op)
+
+    def settle(
+        self,
+        queue: Declaration,
+        batch: Sequence[Settlement],
+        *,
+        op: str,
+        result_ttl_ms: int,
+        deadline_ms: int | None = None,
+    ) -> list[bool]:
+        """Ack, retry, dead-letter or release each message. Return one bool per message: False if
+        its receipt is no longer valid.
+        """
+        due = clock.monotonic() + (deadline_ms or self.deadline_ms) / 1000
+        outcomes = [outcome_of(each) for each in batch]
+        unique = list({each.id: each for each in outcomes}.values())
+        accepted = dict(
+            zip(
+                [each.id for each in unique],
+                self._state.settle(queue.name, unique, op=op, deadline_ms=deadline_ms),
+                strict=True,
+            )
+        )
+        inbox, results, seen = self._inbox(queue), [], set[str]()
+        acked, to_requeue = [], []
+        for settlement, outcome in zip(batch, outcomes, strict=True):
+            results.append(accepted[outcome.id] and outcome.id not in seen)
+            seen.add(outcome.id)
+            unacked = inbox.pop_leased(settlement.receipt, outcome.id) if results[-1] else None
+            if unacked is None:
+                continue  # if the connection was lost, the delivery state handles the redelivery
+            left_ms = _left_ms(due)
+            if settlement.action is SettleAction.ACK:
+                acked.append(unacked)
+            elif settlement.action is SettleAction.DEAD:
+                error = settlement.error
+                self._redelivery.try_dead_letter(
+                    queue, inbox, unacked, error, op=op, deadline_ms=left_ms
+                )
+            elif outcome.delay_ms:
+                self._redelivery.delay(queue, inbox, unacked, settlement, deadline_ms=left_ms)
+            else:
+                to_requeue.append(unacked)
+        inbox.ack(acked)
+        inbox.give_back(to_requeue)
+        return results
+
+    def extend(
+        self,
+        queue: Declaration,
+        receipts: Sequence[str],
+        *,
+        lease_ms: int,
+        deadline_ms: int | None = None,
+    ) -> list[bool]:
+        """Extend leases. Return False for each stale receipt."""
+        inbox, until = self._inbox(queue), clock.monotonic() + lease_ms / 1000
+        attempts = [parse_receipt(receipt) for receipt in receipts]
+        extended = self._state.extend(
+            queue.name, attempts, lease_ms=lease_ms, deadline_ms=deadline_ms
+        )
+        for receipt, is_valid in zip(receipts, extended, strict=True):
+            if is_valid:
+                inbox.extend(receipt, until)
+        inbox.schedule_expiry()
+        return extended
+
+    def wakeup(self, queue: Declaration, op: str) -> AbstractContextManager[Wakeup]:
+        """Return a context manager for the `Wakeup` that signals new messages to the consumer
+        waiting under `op`.
+        """
+        runtime.check_fork()
+        return self._wakeups.register(op)
+
+    def move(
+        self,
+        source: Declaration,
+        to: Declaration,
+        *,
+        op: str,
+        limit: int,
+        cursor: str | None,
+        dead_letters_of: str | None = None,
+        metadata: Mapping[str, str],
+        deadline_ms: int | None = None,
+    ) -> BulkStepResult:
+        """Move up to `limit` messages from `source` to `to`, as one step of a redrive.
+
+        With `dead_letters_of`, messages that failed in any other queue are republished at the back
+        of `source`.
+        """
+        self._requeue_prefetched(source, deadline_ms)
+        return self._bulk.move(
+            source,
+            to,
+            limit=limit,
+            cursor=cursor,
+            dead_letters_of=dead_letters_of,
+            deadline_ms=deadline_ms,
+        )
+
+    def purge(
+        self,
+        queue: Declaration,
+        *,
+        op: str,
+        limit: int,
+        cursor: str | None,
+        metadata: Mapping[str, str],
+        deadline_ms: int | None = None,
+    ) -> BulkStepResult:
+        """Run one step of a purge. Messages that are waiting for a retry are not deleted."""
+        self._requeue_prefetched(queue, deadline_ms)
+        return self._bulk.purge(queue, op=op, limit=limit, cursor=cursor, deadline_ms=deadline_ms)
+
+    def stats(self, queue: Declaration) -> QueueStats:
+        """Return the queue's statistics. `ready` comes from the broker, and `in_flight` counts only
+        the messages that this process holds.
+        """
+        ready, in_flight = self._count(queue)
+        delayed = self._state.count_delayed(queue.name)
+        dead = 0
+        if queue.dead_letter is not None:
+            dead = sum(self._count(declarations.for_dead_letters(queue), dead_letters=True))
+        return QueueStats(
+            name=queue.name,
+            store=self.alias,
+            at=datetime.now(UTC),
+            ready=ready,
+            delayed=delayed,
+            in_flight=in_flight,
+            dead=dead,
+            declaration=queue,
+            extra=MappingProxyType({"in_flight": "counts this process only"}),
+        )
+
+    def names(self) -> list[str]:
+        """Return the sorted names of the store's queues."""
+        return self._state.names()
+
+    def _start_attempts(
+        self,
+        queue: Declaration,
+        inbox: Inbox,
+        unacked: Sequence[UnackedMessage],
+        *,
+        op: str,
+        deadline_ms: int,
+    ) -> list[AttemptStart]:
+        max_attempts = 0 if queue.dead_letter is None else queue.max_attempts
+        delivered = [DeliveredCopy(each.id, messages.copy_id_of(each.message)) for each in unacked]
+        try:
+            return self._state.start_attempts(
+                queue.name,
+                delivered,
+                op=op,
+                max_attempts=max_attempts,
+                lease_ms=queue.visibility_ms,
+                deadline_ms=deadline_ms,
+            )
+        except OutcomeUnknown:
+            inbox.claim(op, unacked)
+            raise
+        except BaseException:
+            inbox.put_back(unacked)
+            raise
+
+    def _handle_starts(
+        self,
+        queue: Declaration,
+        inbox: Inbox,
+        unacked: Sequence[UnackedMessage],
+        starts: Sequence[AttemptStart],
+        *,
+        op: str,
+        lease_ends: float,
+        due: float,
+    ) -> list[ReservedMessage]:
+        """Act on the decisions of `start_attempts`: return the messages that may be processed, and
+        drop, delay or dead-letter the others.
+        """
+        inbox.put_back(unacked[len(starts) :])
+        reserved, done, dead = [], [], []
+        for each, start in zip(unacked, starts, strict=False):
+            if start.disposition in (Disposition.DONE, Disposition.DUPLICATE):
+                done.append(each)
+            elif start.disposition is Disposition.EARLY:
+                copy = delayed_copy_id(start.attempts, start.reserved_by)
+                self._redelivery.publish_delayed(
+                    *(queue, inbox, each),
+                    copy=copy,
+                    delay_ms=start.left_ms,
+                    deadline_ms=_left_ms(due),
+                )
+            elif start.disposition is Disposition.LEASED:
+                inbox.withhold(each, clock.monotonic() + min(start.left_ms / 1000, LEASE_RECHECK_S))
+            elif start.disposition is Disposition.DEAD:
+                dead.append((each, LEASE_EXPIRED_ERROR if start.suspect else start.error))
+            else:
+                receipt = f"{start.attempts}.{op}.{each.id}"
+                inbox.hold(receipt, each, lease_ends)
+                reserved.append(
+                    messages.to_reserved(
+                        each.message,
+                        each.id,
+                        receipt=receipt,
+                        attempts=start.attempts,
+                        suspect=start.suspect,
+                        error=start.error,
+                    )
+                )
+        inbox.ack(done)
+        inbox.schedule_expiry()
+        dead_lettered = [
+            self._redelivery.try_dead_letter(
+                queue, inbox, each, error, op=op, deadline_ms=_left_ms(due)
+            )
+            for each, error in dead
+        ]
+        if not reserved and not all(dead_lettered):
+            raise StoreUnavailable(
+                f"Queue {queue.name!r}: its failed messages cannot be published to the "
+                "dead-letter queue at the moment. Check that queue on the broker.",
+                name=queue.name,
+                store=self.alias,
+            )
+        return reserved
+
+    def _count(self, queue: Declaration, *, dead_letters: bool = False) -> tuple[int, int]:
+        inbox = self._inbox(queue, known=not dead_letters)
+        inbox.wait_for_requeue()
+        return inbox.counts()
+
+    def _requeue_prefetched(self, queue: Declaration, deadline_ms: int | None) -> None:
+        timeout_ms = self.deadline_ms if deadline_ms is None else deadline_ms
+        self._inbox(queue).requeue_prefetched(deadline_ms=timeout_ms)
+
+    def _inbox(self, queue: Declaration, *, known: bool = True) -> Inbox:
+        runtime.check_fork()
+        with self._mutex:
+            inbox = self._inboxes.get(queue.name)
+            if inbox is None:
+                inbox = self._inboxes[queue.name] = Inbox(self._store, queue, self._wakeups)
+            elif known:
+                inbox.queue = queue
+            return inbox
+
+
+def _left_ms(due: float) -> int:
+    """Return the milliseconds until `due`, but at least 1, so that a half-finished operation still
+    attempts its remaining calls after the deadline.
+    """
+    return max(1, int((due - clock.monotonic()) * 1000))
+
+
+_instances: weakref.WeakSet[RabbitMQQueues] = weakref.WeakSet()
+
+
+def _disconnect_all() -> None:
+    """Close the connections of every `RabbitMQQueues` object in this process.
+
+    This also drops their consumers and their cached declarations.
+    """
+    for each in list(_instances):
+        each._store.close()
+        each._reset()
+
+
+per_test_namespace.on_switch(_disconnect_all)

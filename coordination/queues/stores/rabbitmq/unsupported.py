@@ -1,0 +1,68 @@
+"""The queue operations that RabbitMQ does not support. They fail without any I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from coordination.exceptions import NotSupportedByStore
+from coordination.queues.core.types import (
+    Capability,
+    Declaration,
+    MessageState,
+    PeekedMessage,
+    ScanPage,
+)
+
+
+class UnsupportedOperations:
+    """Mixin with the `QueueStore` methods that RabbitMQ cannot implement."""
+
+    alias: str
+
+    def peek(self, queue: Declaration, *, state: MessageState, limit: int) -> list[PeekedMessage]:
+        """Raise NotSupportedByStore."""
+        raise self._unsupported(Capability.PEEK, queue)
+
+    def last_seq(self, queue: Declaration) -> int:
+        """Raise NotSupportedByStore."""
+        raise self._unsupported(Capability.PEEK, queue)
+
+    def scan(
+        self, queue: Declaration, *, last_seq: int, cursor: str | None, bodies: bool
+    ) -> ScanPage:
+        """Raise NotSupportedByStore."""
+        raise self._unsupported(Capability.PEEK, queue)
+
+    def first_cursor(self, last_seq: int) -> str:
+        """Raise NotSupportedByStore."""
+        raise NotSupportedByStore(
+            f"Store {self.alias!r} does not number its messages. Omit `last_seq`.", store=self.alias
+        )
+
+    def pick(
+        self,
+        queue: Declaration,
+        message: str,
+        *,
+        to: Declaration | None,
+        op: str,
+        dead_letters_of: str | None = None,
+        metadata: Mapping[str, str],
+        deadline_ms: int | None = None,
+    ) -> bool:
+        """Raise NotSupportedByStore."""
+        raise self._unsupported(Capability.PICK, queue)
+
+    def pause(
+        self, queue: Declaration, *, publishing: bool, consuming: bool, metadata: Mapping[str, str]
+    ) -> None:
+        """Raise NotSupportedByStore."""
+        raise self._unsupported(Capability.PAUSE, queue)
+
+    def _unsupported(self, capability: Capability, queue: Declaration) -> NotSupportedByStore:
+        return NotSupportedByStore(
+            f"Store {self.alias!r} cannot {capability} messages of a queue. Use a store that "
+            "supports this operation.",
+            name=queue.name,
+            store=self.alias,
+        )

@@ -1,0 +1,1 @@
+"""Queues in Redis, implemented with Lua scripts."""

@@ -1,0 +1,63 @@
+"""Reads queue events from Redis: one stream per shard, with entry ids as positions."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from coordination.connections.redis.store import RedisStore
+from coordination.kernel.timestamps import from_us
+from coordination.observing.event_import.redis_streams import read_streams
+from coordination.observing.event_import.streams import entry_checksum
+from coordination.queues.core.events import QueueChange, parse_event
+from coordination.queues.stores.event_source import QueueEventEntry, QueueEventPage
+from coordination.queues.stores.redis.keys import SHARDS, events_key
+
+STREAM_LENGTH = 20_000
+"""The minimum number of events that `lua/prelude.lua` keeps per shard."""
+NUMBER_BITS = 20
+"""The number of low bits that hold the sequence number when a Redis stream entry id
+(`<milliseconds>-<sequence number>`) is packed into one integer. The sequence number stays below
+2^20.
+"""
+
+
+class RedisQueueEvents:
+    """The queue events of one Redis store. Implements `QueueEventSource`."""
+
+    shards = SHARDS
+
+    def __init__(self, store: RedisStore) -> None:
+        self.alias = store.alias
+        self._store = store
+
+    def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, QueueEventPage]:
+        """Read the next queue events from each shard's Redis stream, in one round trip.
+
+        `after` maps each shard to the position of the last event already read.
+        """
+        streams = {
+            shard: (events_key(shard), _id_of(position)) for shard, position in after.items()
+        }
+        return read_streams(self._store, streams, _stream_entry, limit=limit, kept=STREAM_LENGTH)
+
+
+def _id_of(position: int) -> str:
+    return f"{position >> NUMBER_BITS}-{position & ((1 << NUMBER_BITS) - 1)}"
+
+
+def _stream_entry(id_: bytes, packed: bytes) -> QueueEventEntry:
+    stamp, _, number = id_.partition(b"-")
+    return QueueEventEntry(
+        position=int(stamp) << NUMBER_BITS | int(number),
+        checksum=entry_checksum(packed),
+        event=_event(packed),
+    )
+
+
+def _event(packed: bytes) -> QueueChange | None:
+    try:
+        event = parse_event(packed.decode())
+        from_us(event.at_us)
+    except (ValueError, OverflowError):
+        return None
+    return event

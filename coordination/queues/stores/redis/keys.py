@@ -1,0 +1,56 @@
+"""The Redis keys of queues. A queue shares its hash slot with its ".dlq" dead-letter queue."""
+
+import zlib
+from functools import lru_cache
+
+from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
+
+SHARDS = 16
+_QUEUE_KEY_KINDS = (
+    *("config", "messages", "ready", "delayed", "inflight", "taken", "grouped", "busy"),
+    *("expiring", "waiters"),
+)
+
+RESULT_KEY_INDEX = len(_QUEUE_KEY_KINDS)
+"""The index, in the result of `keys_of`, of the key that saves a call's result for retries."""
+
+
+def shard_of(name: str) -> int:
+    """Return the number of the shard that holds a queue's Redis keys, from a hash of its name.
+
+    A ".dlq" dead-letter queue is on the same shard as its source queue.
+    """
+    # CRC-32 only spreads names over shards and has no security role.
+    return zlib.crc32(name.removesuffix(DEAD_LETTER_SUFFIX).encode()) % SHARDS
+
+
+def shard_prefix(number: int) -> str:
+    """Return the prefix of a shard's keys."""
+    return f"concord:{{queue-{number}}}:"
+
+
+def names_key(number: int) -> str:
+    """Return the key of the set of a shard's queue names."""
+    return f"{shard_prefix(number)}names"
+
+
+def events_key(number: int) -> str:
+    """Return the key of a shard's event stream."""
+    return f"{shard_prefix(number)}events"
+
+
+def dedup_key(name: str, dedup: str) -> str:
+    """Return the key that holds the id of the first message with this dedup id."""
+    return f"{shard_prefix(shard_of(name))}dedup:{len(name)}:{name}:{dedup}"
+
+
+@lru_cache(maxsize=4096)
+def keys_of(name: str) -> tuple[str, ...]:
+    """Return a queue's Redis keys in the order that `prelude.lua` expects. The key at
+    `RESULT_KEY_INDEX` is only a prefix, to which the caller appends the op id.
+    """
+    number = shard_of(name)
+    prefix = shard_prefix(number)
+    own = tuple(f"{prefix}{kind}:{name}" for kind in _QUEUE_KEY_KINDS)
+    shared = (f"{prefix}answer:{len(name)}:{name}:", events_key(number), names_key(number))
+    return (*own, *shared, *(f"{prefix}{kind}:{name}" for kind in ("fifo", "held", "blocks")))

@@ -1,0 +1,91 @@
+"""Counts the messages of a Redis queue for the auditor, in one script call."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+from coordination.connections.redis.store import RedisStore
+from coordination.queues.core.message_counts import QueueCounts
+from coordination.queues.stores.protocol import IDS_MAX, QueueStore
+from coordination.queues.stores.redis import codec
+from coordination.queues.stores.redis.keys import RESULT_KEY_INDEX, keys_of
+from coordination.queues.stores.redis.scripts import script_source
+
+BLOCKS_MAX: Final = 40_000
+"""The maximum number of blocks (groups of messages stored as one value) that the script counts one
+by one. Counting this many takes about 30 ms.
+"""
+
+
+class RedisMessageCounter:
+    """Counts the queues of a Redis store with the script `count_messages.lua`."""
+
+    def __init__(self, store: RedisStore, queues: QueueStore) -> None:
+        self.alias = store.alias
+        self._queues = queues
+        self._store = store
+        self._script = store.script(script_source("count_messages"))
+
+    def names(self) -> list[str]:
+        """Return the names of the store's queues."""
+        return self._queues.names()
+
+    def count(self, queue: str) -> QueueCounts:
+        """Return the counts and totals of a queue, read in one atomic step."""
+        keys = keys_of(queue)
+        script_keys = (
+            *keys[:RESULT_KEY_INDEX],
+            keys[RESULT_KEY_INDEX],
+            *keys[RESULT_KEY_INDEX + 1 :],
+        )
+        reply = self._script(script_keys, (queue, "", "", BLOCKS_MAX))
+        return _decode_counts(reply, store=self.alias, queue=queue)
+
+    def ids(self, queue: str) -> set[str] | None:
+        """Return the ids of all messages in a queue, or None if there are too many."""
+        keys = keys_of(queue)
+        sizes = self._store.pipeline(
+            [
+                ("HLEN", keys[1]),
+                ("LLEN", keys[RESULT_KEY_INDEX + 3]),
+                ("HLEN", keys[RESULT_KEY_INDEX + 4]),
+            ]
+        )
+        if sum(sizes) > IDS_MAX:
+            return None
+        single, ready, in_flight = self._store.pipeline(
+            [
+                ("HKEYS", keys[1]),
+                ("LRANGE", keys[RESULT_KEY_INDEX + 3], 0, -1),
+                ("HVALS", keys[RESULT_KEY_INDEX + 4]),
+            ]
+        )
+        return {each.decode() for each in single} | _ids_in_blocks((*ready, *in_flight))
+
+
+def _ids_in_blocks(replies: Sequence[bytes]) -> set[str]:
+    heads = (head for reply in replies for head in reply.decode().split("\n"))
+    return {id_.strip('"') for head in heads for id_ in head.split(" ", 3)[3].split(",") if id_}
+
+
+def _decode_counts(reply: Sequence[Any], *, store: str, queue: str) -> QueueCounts:
+    now, counted, single, placed, ready, in_flight, lines, fifo, held, flat = reply
+    config = {
+        key.decode(): value.decode() for key, value in zip(flat[::2], flat[1::2], strict=True)
+    }
+    reported = int(config.get("fifo", 0)), int(config.get("held", 0))
+    exact = counted == b"1"
+    blocks = fifo + held if exact else sum(reported)
+    # A block head without its lines is lost, and lines without a head are never delivered.
+    intact = not exact or ready + in_flight == lines
+    return QueueCounts(
+        store=store,
+        queue=queue,
+        at_us=int(now),
+        totals=codec.decode_totals(config),
+        held=single + blocks,
+        deliverable=placed + (blocks if intact else blocks - abs(ready + in_flight - lines)),
+        exact=exact,
+        version=int(config.get("v", 0)),
+    )

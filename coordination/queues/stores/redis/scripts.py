@@ -1,0 +1,29 @@
+"""Assembles the queue Lua scripts from their files."""
+
+from functools import cache
+from pathlib import Path
+
+_HERE = Path(__file__).parent / "lua"
+SCRIPT_NAMES = (
+    *(
+        "declare",
+        "publish",
+        "reserve",
+        "cancel_wait",
+        "settle",
+        "extend",
+        "dead_letter",
+        "peek",
+        "move",
+    ),
+    *("purge", "pick_message", "pause", "stats", "scan"),
+)
+
+
+@cache
+def script_source(name: str) -> str:
+    """Return the source of a script, with the prelude and its includes."""
+    script, included = (_HERE / f"{name}.lua").read_text(), (_HERE / "messages.lua").read_text()
+    return (_HERE / "prelude.lua").read_text() + script.replace(
+        "--#include messages.lua\n", included
+    )

@@ -1,0 +1,414 @@
+"""The Redis queue store. Each operation is one Lua script that also records its event.
+
+Leases and delays use the server's clock, and `lua/prelude.lua` documents the keys. A receipt
+contains the attempt number and the op id of the `reserve` call, so each delivery has a different
+one. A batch is one script call and one event.
+"""
+
+import json
+from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
+from typing import Any
+
+from coordination import conf
+from coordination.connections.redis.notifier import RedisNotifier
+from coordination.connections.redis.store import Command, RedisStore
+from coordination.exceptions import NotSupportedByStore
+from coordination.queues.core import declarations, op_id_digests
+from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
+from coordination.queues.core.types import (
+    ALL_CAPABILITIES,
+    RESULT_TTL_MS,
+    SCAN_PAGE_SIZE,
+    BulkStepResult,
+    Capability,
+    Declaration,
+    MessageState,
+    OutgoingMessage,
+    PeekedMessage,
+    PublishResult,
+    QueueStats,
+    ReserveResult,
+    ScanPage,
+    SettleAction,
+    Settlement,
+)
+from coordination.queues.stores import defaults, result_codes
+from coordination.queues.stores.redis import codec
+from coordination.queues.stores.redis.keys import (
+    RESULT_KEY_INDEX,
+    SHARDS,
+    dedup_key,
+    keys_of,
+    names_key,
+)
+from coordination.queues.stores.redis.scripts import SCRIPT_NAMES, script_source
+from coordination.runtime.retry import retry_if_unknown
+from coordination.runtime.wakeup import Wakeup
+
+_LEASE_EXPIRED = result_codes.encode_error(result_codes.LEASE_EXPIRED_ERROR)
+
+
+class RedisQueues:
+    """The queues of one Redis store. `QueueStore` documents the operations."""
+
+    capabilities = ALL_CAPABILITIES - {Capability.JOINS_TRANSACTION}
+    database: str | None = None
+
+    def __init__(self, store: RedisStore, *, node: str) -> None:
+        self.alias = store.alias
+        self.deadline_ms = store.deadline_ms
+        self._store = store
+        self._node = node
+        self._notifiers: dict[None, RedisNotifier] = {}
+        """This process's pub/sub notifier, once it has been created.
+
+        It is stored in a dict with a single key, so that `setdefault` can set it atomically.
+        """
+        self._scripts = {name: store.script(script_source(name)) for name in SCRIPT_NAMES}
+
+    def declare(
+        self,
+        name: str,
+        given: Mapping[str, Any],
+        *,
+        replace: bool = False,
+        deadline_ms: int | None = None,
+    ) -> Declaration:
+        """Return the queue's saved options, creating the queue on first use."""
+        initial = declarations.initial(name, given, defaults=defaults.default_fields())
+        current = self._save_declaration(initial, deadline_ms=deadline_ms)
+        if replace:
+            return self._save_declaration(declarations.with_changes(current, given), replace=True)
+        return declarations.require_match(current, given, store=self.alias)
+
+    def publish(
+        self,
+        queue: Declaration,
+        batch: Sequence[OutgoingMessage],
+        *,
+        op: str,
+        result_ttl_ms: int,
+        digest: str = "",
+        deadline_ms: int | None = None,
+    ) -> list[PublishResult]:
+        """Publish a batch atomically."""
+        args: list[Any] = [result_ttl_ms, "" if queue.max_length is None else queue.max_length]
+        args += (conf.current().queues.dedup_window_ms, op_id_digests.result_suffix(digest))
+        dedup_keys: list[str] = []
+        if all(map(codec.is_plain, batch)):
+            args += codec.encode_blocks(batch)
+        else:
+            args.append("full")
+            for each in batch:
+                args += codec.encode_full(each)
+                if each.dedup:
+                    dedup_keys.append(dedup_key(queue.name, each.dedup))
+        reply = self._run(
+            "publish", queue, op, *args, extra_keys=dedup_keys, deadline_ms=deadline_ms
+        )
+        result = op_id_digests.check_result(
+            reply.decode(), digest, queue=queue.name, store=self.alias
+        )
+        return result_codes.parse_publish_result(result, batch, queue=queue, store=self.alias)
+
+    def reserve(
+        self,
+        queue: Declaration,
+        *,
+        op: str,
+        count: int,
+        waiter_ttl_ms: int = 0,
+        result_ttl_ms: int,
+        deadline_ms: int | None = None,
+    ) -> ReserveResult:
+        """Lease up to `count` messages. A message whose previous lease expired is returned alone,
+        because it may have crashed its consumer.
+        """
+        has_dead_letters = queue.dead_letter is not None
+
+        def call() -> Any:
+            return self._run(
+                *("reserve", queue, op, result_ttl_ms, count, queue.visibility_ms * 1000),
+                *(
+                    queue.max_attempts if has_dead_letters else 0,
+                    f"{self._notifier(queue).channel} {op}",
+                ),
+                waiter_ttl_ms * 1000,
+                deadline_ms=deadline_ms,
+            )
+
+        reply = call()
+        if reply[0] and has_dead_letters:
+            self._dead_letter_expired(queue, op)
+            if len(reply) == 2:
+                reply = call()
+        messages = codec.decode_reserved(reply, op)
+        return ReserveResult(messages, 0 if messages else -(-int(reply[1]) // 1000))
+
+    def cancel_wait(self, queue: Declaration, *, op: str) -> None:
+        """Unregister the consumer that is waiting for messages under the op id `op`."""
+        self._run("cancel_wait", queue, op, f"{self._notifier(queue).channel} {op}")
+
+    def settle(
+        self,
+        queue: Declaration,
+        batch: Sequence[Settlement],
+        *,
+        op: str,
+        result_ttl_ms: int,
+        deadline_ms: int | None = None,
+    ) -> list[bool]:
+        """Ack, retry, dead-letter or release each message. Return one bool per message: False if
+        its receipt is no longer valid.
+        """
+        dead_letter = (
+            any(each.action is SettleAction.DEAD for each in batch) and queue.dead_letter
+        ) or ""
+        args = (result_ttl_ms, *codec.encode_settlements(batch, dead_letter=dead_letter))
+        other = keys_of(dead_letter) if dead_letter else ()
+        reply = self._run("settle", queue, op, *args, extra_keys=other, deadline_ms=deadline_ms)
+        return [digit == ord("1") for digit in reply]
+
+    def extend(
+        self,
+        queue: Declaration,
+        receipts: Sequence[str],
+        *,
+        lease_ms: int,
+        deadline_ms: int | None = None,
+    ) -> list[bool]:
+        """Extend leases. Return False for each stale receipt."""
+        args: list[Any] = [lease_ms * 1000]
+        for receipt in receipts:
+            args += codec.parse_receipt(receipt)
+        reply = self._run("extend", queue, "", *args, deadline_ms=deadline_ms)
+        return [digit == ord("1") for digit in reply]
+
+    def wakeup(self, queue: Declaration, op: str) -> AbstractContextManager[Wakeup]:
+        """Return a context manager for the `Wakeup` that signals new messages to the consumer
+        waiting under `op`.
+        """
+        return self._notifier(queue).register(op)
+
+    def peek(self, queue: Declaration, *, state: MessageState, limit: int) -> list[PeekedMessage]:
+        """Return up to `limit` messages that are in `state`, without reserving them."""
+        return list(codec.decode_peeked(self._run("peek", queue, "", state, limit), state))
+
+    def last_seq(self, queue: Declaration) -> int:
+        """Return the sequence number of the last message that arrived in the queue."""
+        return int(self._store.call("HGET", keys_of(queue.name)[0], "s") or 0)
+
+    def scan(
+        self, queue: Declaration, *, last_seq: int, cursor: str | None, bodies: bool
+    ) -> ScanPage:
+        """Return one page of the messages up to `last_seq`, without reserving them."""
+        args = (last_seq, cursor or "", SCAN_PAGE_SIZE, int(bodies))
+        return codec.decode_scanned(self._run("scan", queue, "", *args))
+
+    def first_cursor(self, last_seq: int) -> str:
+        """Return the cursor with which `walk` of `messages.lua` starts and ends at `last_seq`."""
+        return f"{last_seq}:1:0:"
+
+    def move(
+        self,
+        source: Declaration,
+        to: Declaration,
+        *,
+        op: str,
+        limit: int,
+        cursor: str | None,
+        dead_letters_of: str | None = None,
+        metadata: Mapping[str, str],
+        deadline_ms: int | None = None,
+    ) -> BulkStepResult:
+        """Move up to `limit` messages from `source` to `to`, as one step of a bulk move or
+        redrive.
+        """
+        max_length = "" if to.max_length is None else to.max_length
+        args = (
+            RESULT_TTL_MS,
+            limit,
+            cursor or "",
+            dead_letters_of or "",
+            json.dumps(metadata),
+            to.name,
+            max_length,
+        )
+        reply = self._run(
+            *("move", source, op, *args),
+            extra_keys=keys_of(to.name),
+            deadline_ms=deadline_ms,
+            target=to,
+        )
+        return result_codes.parse_step_result(reply.decode(), to=to, store=self.alias)
+
+    def purge(
+        self,
+        queue: Declaration,
+        *,
+        op: str,
+        limit: int,
+        cursor: str | None,
+        metadata: Mapping[str, str],
+        deadline_ms: int | None = None,
+    ) -> BulkStepResult:
+        """Delete up to `limit` ready or delayed messages, as one step of a purge."""
+        args = (RESULT_TTL_MS, limit, cursor or "", json.dumps(metadata))
+        reply = self._run("purge", queue, op, *args, deadline_ms=deadline_ms)
+        return result_codes.parse_step_result(reply.decode(), to=queue, store=self.alias)
+
+    def pick(
+        self,
+        queue: Declaration,
+        message: str,
+        *,
+        to: Declaration | None,
+        op: str,
+        dead_letters_of: str | None = None,
+        metadata: Mapping[str, str],
+        deadline_ms: int | None = None,
+    ) -> bool:
+        """Move one message by id, or delete it."""
+        max_length = "" if to is None or to.max_length is None else to.max_length
+        where = ("", "") if to is None else (to.name, max_length)
+        reply = self._run(
+            *(
+                "pick_message",
+                queue,
+                op,
+                RESULT_TTL_MS,
+                message,
+                dead_letters_of or "",
+                json.dumps(metadata),
+                *where,
+            ),
+            extra_keys=() if to is None else keys_of(to.name),
+            deadline_ms=deadline_ms,
+            target=to,
+        )
+        return result_codes.parse_pick_result(
+            reply.decode(), message, queue=queue, to=to, store=self.alias
+        )
+
+    def pause(
+        self, queue: Declaration, *, publishing: bool, consuming: bool, metadata: Mapping[str, str]
+    ) -> None:
+        """Set whether publishing and consuming are paused."""
+        self._run("pause", queue, "", int(publishing), int(consuming), json.dumps(metadata))
+
+    def stats(self, queue: Declaration) -> QueueStats:
+        """Return the queue's current statistics."""
+        dead_letter = keys_of(queue.dead_letter) if queue.dead_letter else ()
+        reply = self._run("stats", queue, "", extra_keys=dead_letter)
+        return codec.decode_stats(reply, queue, store=self.alias)
+
+    def names(self) -> list[str]:
+        """Return the sorted names of the store's queues."""
+        replies = self._store.pipeline([("SMEMBERS", names_key(each)) for each in range(SHARDS)])
+        return sorted(name.decode() for names in replies for name in names)
+
+    def _notifier(self, queue: Declaration) -> RedisNotifier:
+        """Return the pub/sub listener that wakes this process's waiting consumers.
+
+        The listener is created on first use, on the Redis node that holds `queue`. In a cluster,
+        PUBLISH counts only the subscribers of its own node, so a queue can detect and skip dead
+        consumers only if they subscribed there. One listener is enough, because most processes wait
+        for only one queue.
+        """
+        if (notifier := self._notifiers.get(None)) is None:
+            created = RedisNotifier(self._store, slot_key=keys_of(queue.name)[0])
+            notifier = self._notifiers.setdefault(None, created)
+        return notifier
+
+    def _run(
+        self,
+        name: str,
+        queue: Declaration,
+        op: str,
+        *args: Any,
+        extra_keys: Sequence[str] = (),
+        deadline_ms: int | None = None,
+        target: Declaration | None = None,
+    ) -> Any:
+        """Run one Lua script. If the queue no longer exists in Redis, for example after a flush,
+        recreate it and run the script again.
+        """
+        keys, argv = self._keys_and_args(queue.name, op, *args, extra_keys=extra_keys)
+        try:
+            reply = self._scripts[name](keys, argv, deadline_ms=deadline_ms)
+        except NotSupportedByStore as error:
+            _explain_cross_slot(error, queue.name, target.name if target else None)
+            raise
+        if reply == b"undeclared":
+            for each in (queue, target):
+                if each is not None:
+                    self._save_declaration(each)
+            reply = self._scripts[name](keys, argv, deadline_ms=deadline_ms)
+        return reply
+
+    def _keys_and_args(
+        self, name: str, op: str, *args: Any, extra_keys: Sequence[str] = ()
+    ) -> tuple[Command, Command]:
+        """Return the keys and arguments in the order that `prelude.lua` documents."""
+        keys = keys_of(name)
+        own = (*keys[:RESULT_KEY_INDEX], keys[RESULT_KEY_INDEX] + op, *keys[RESULT_KEY_INDEX + 1 :])
+        return (*own, *extra_keys), (name, self._node, op, *args)
+
+    def _save_declaration(
+        self, queue: Declaration, *, replace: bool = False, deadline_ms: int | None = None
+    ) -> Declaration:
+        text, dead_letter = json.dumps(declarations.to_fields(queue)), queue.dead_letter
+        # Pass a key of the dead-letter queue, so that a cluster rejects a cross-slot pair now and
+        # not at the first dead letter.
+        keys, argv = self._keys_and_args(
+            queue.name,
+            "",
+            text,
+            int(replace),
+            extra_keys=keys_of(dead_letter)[:1] if dead_letter else (),
+        )
+        try:
+            # Retrying is safe: a retry finds the declaration that the first try saved.
+            reply = retry_if_unknown(
+                lambda left_ms: self._scripts["declare"](keys, argv, deadline_ms=left_ms),
+                deadline_ms=deadline_ms or self.deadline_ms,
+            )
+        except NotSupportedByStore as error:
+            _explain_cross_slot(error, queue.name, dead_letter)
+            raise
+        current = codec.decode_declaration(reply.decode(), queue.name)
+        if current.dead_letter is not None and current == queue:
+            # Declare the dead-letter queue now, before the first dead letter arrives.
+            self._declare_dead_letters(current)
+        return current
+
+    def _declare_dead_letters(self, queue: Declaration) -> None:
+        dead_letters = declarations.for_dead_letters(queue)
+        keys, argv = self._keys_and_args(
+            dead_letters.name, "", json.dumps(declarations.to_fields(dead_letters)), 0
+        )
+        self._scripts["declare"](keys, argv)
+
+    def _dead_letter_expired(self, queue: Declaration, op: str) -> None:
+        """Dead-letter the messages whose lease expired on their last attempt."""
+        assert queue.dead_letter is not None
+        self._run(
+            *("dead_letter", queue, op, queue.max_attempts, queue.dead_letter, _LEASE_EXPIRED),
+            extra_keys=keys_of(queue.dead_letter),
+        )
+
+
+def _explain_cross_slot(error: NotSupportedByStore, name: str, other: str | None) -> None:
+    """Raise a clearer error if `error` is a cluster's CROSSSLOT error for two queues."""
+    if other is None or not (error.reason or "").startswith("CROSSSLOT"):
+        return
+    own = name.removesuffix(DEAD_LETTER_SUFFIX)
+    raise NotSupportedByStore(
+        f"Store {error.store!r} is a cluster, where messages cannot move from queue {name!r} "
+        f"to {other!r} because they are in different slots. Only {own!r} and "
+        f"{own + DEAD_LETTER_SUFFIX!r} are guaranteed to share a slot.",
+        name=name,
+        store=error.store,
+        reason=error.reason,
+    ) from error

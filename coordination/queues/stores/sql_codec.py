@@ -1,0 +1,258 @@
+"""SQL fragments, argument encoding and row decoding shared by the PostgreSQL and SQLite stores."""
+
+import json
+from collections.abc import Sequence
+from types import MappingProxyType
+from typing import Any
+
+from coordination.kernel import typed_values
+from coordination.kernel.timestamps import from_us
+from coordination.queues.core import declarations
+from coordination.queues.core.types import (
+    SCAN_PAGE_SIZE,
+    Declaration,
+    MessageState,
+    OutgoingMessage,
+    PeekedMessage,
+    QueueStats,
+    QueueTotals,
+    ReservedMessage,
+    ScannedMessage,
+    ScanPage,
+    SettleAction,
+    Settlement,
+)
+from coordination.queues.stores.result_codes import decode_error, encode_error
+from coordination.queues.stores.tables import MessageStage
+
+SEQ_DIGITS_MAX = 18
+LINES_PER_MESSAGE = 12
+"""The number of lines that `concord_queue_reserve` returns for each message."""
+
+STATE_CONDITIONS = {
+    # A single range, so that the primary key returns the rows in order.
+    MessageState.READY: f"m.stage < {MessageStage.IN_FLIGHT} AND m.stage <> {MessageStage.DELAYED}",
+    MessageState.DELAYED: f"m.stage = {MessageStage.DELAYED}",
+    MessageState.IN_FLIGHT: f"m.stage = {MessageStage.IN_FLIGHT}",
+}
+PEEK_COLUMNS = (
+    "m.message, m.sort, m.attempts, m.priority, m.grp, m.published_us, m.expires_us, m.source, "
+    "m.error, m.headers, m.body"
+)
+_STATES = {
+    MessageStage.DELAYED: MessageState.DELAYED,
+    MessageStage.IN_FLIGHT: MessageState.IN_FLIGHT,
+}
+TOTAL_COLUMNS = (
+    *("published", "acked", "dead", "expired", "purged", "moved_in", "moved_out", "redriven"),
+    *("delivered", "lapsed"),
+)
+
+
+def _count(*stages: MessageStage, queue: str = "q") -> str:
+    values = ", ".join(str(stage.value) for stage in stages)
+    return (
+        f"(SELECT count(*) FROM concord_queue_message m WHERE m.queue_id = {queue}.id "  # noqa: S608
+        f"AND m.stage IN ({values}))"
+    )
+
+
+def _oldest(sort: int) -> str:
+    # The oldest message of one priority, or the oldest suspect, which the index finds directly.
+    return (
+        "(SELECT m.published_us FROM concord_queue_message m WHERE m.queue_id = q.id "  # noqa: S608
+        f"AND m.stage = 0 AND m.sort = {sort} ORDER BY m.seq LIMIT 1)"
+    )
+
+
+COUNT_COLUMNS = ",\n".join(
+    [
+        _count(MessageStage.READY, MessageStage.ARRIVED, MessageStage.WAITING_FOR_GROUP),
+        _count(MessageStage.ARRIVED, MessageStage.WAITING_FOR_GROUP),
+        _count(MessageStage.DELAYED),
+        _count(MessageStage.IN_FLIGHT),
+        _count(*MessageStage, queue="d"),
+        *(_oldest(sort) for sort in range(-1, 10)),
+        *(
+            f"(SELECT coalesce(sum(t.{column}), 0) FROM concord_queue_tally t "  # noqa: S608
+            "WHERE t.queue_id = q.id)"
+            for column in TOTAL_COLUMNS
+        ),
+    ]
+)
+"""The SQL select list that counts the messages of a queue `q` and its dead-letter queue `d`.
+
+Reading all counts in one statement keeps them consistent with each other.
+"""
+
+
+def encode_batch(batch: Sequence[OutgoingMessage]) -> tuple[str, ...]:
+    """Encode a batch for `concord_queue_publish`: one text per field, with a line per message.
+
+    A field is '' if every message has its default value.
+    """
+
+    def lines(values: list[str], default: str) -> str:
+        return "" if all(value == default for value in values) else "\n".join(values)
+
+    return (
+        "\n".join(each.id for each in batch),
+        lines([each.headers for each in batch], "{}"),
+        "\n".join(each.body for each in batch),
+        lines([str(each.priority) for each in batch], "0"),
+        lines([str(each.delay_ms * 1000) for each in batch], "0"),
+        lines([str(each.due_us) for each in batch], "0"),
+        lines([str(each.expires_ms * 1000) for each in batch], "0"),
+        lines([each.group for each in batch], ""),
+        lines([each.dedup for each in batch], ""),
+    )
+
+
+def decode_reserved(lines: str | None, op: str) -> list[ReservedMessage]:
+    """Decode the lines that `concord_queue_reserve` returns."""
+    if lines is None:
+        return []
+    split = lines.split("\n")
+    return [
+        _decode_message(split[start : start + LINES_PER_MESSAGE], op=op)
+        for start in range(0, len(split), LINES_PER_MESSAGE)
+    ]
+
+
+def _decode_message(line: Sequence[str], *, op: str) -> ReservedMessage:
+    seq, id_, attempts, priority, at, expires, suspect, group, source, error, headers, body = line
+    return ReservedMessage(
+        id_,
+        f"{attempts}.{op}.{seq}.{id_}",
+        int(attempts),
+        body,
+        headers,
+        int(at),
+        int(priority),
+        group,
+        int(expires),
+        suspect == "1",
+        source,
+        decode_error(error),
+    )
+
+
+class ReceiptBatch:
+    """Encodes the receipts of one call for a SQL store, and decodes the store's reply.
+
+    The receipts are sorted by their messages' sequence numbers, so that concurrent calls lock rows
+    in the same order.
+    """
+
+    def __init__(self, receipts: Sequence[str]) -> None:
+        self._first: dict[str, int] = {}
+        """The index of each receipt's first occurrence. A repeated receipt is settled only once."""
+        for index, receipt in enumerate(receipts):
+            self._first.setdefault(receipt, index)
+        self._count = len(receipts)
+        parsed = {receipt: parse_receipt(receipt) for receipt in self._first}
+        self._order = sorted(self._first, key=lambda receipt: parsed[receipt][0])
+        seqs = [parsed[receipt][0] for receipt in self._order]
+        self._each_seq_once = len(set(seqs)) == len(seqs)
+        self.columns = (
+            "\n".join(receipt.replace("\n", " ") for receipt in self._order),
+            "\n".join(map(str, seqs)),
+            "\n".join(parsed[receipt][1].replace("\n", " ") for receipt in self._order),
+        )
+        """Three strings with one line per receipt: the receipts, their messages' sequence numbers,
+        and their message ids.
+        """
+
+    def encode_actions(self, batch: Sequence[Settlement]) -> tuple[str, str, str]:
+        """Return the action, delay in microseconds and error of each message, as three
+        newline-separated strings. All three are empty if the batch consists of acks of distinct
+        messages.
+        """
+        if self._each_seq_once and all(each.action is SettleAction.ACK for each in batch):
+            return "", "", ""
+        ordered = [batch[self._first[receipt]] for receipt in self._order]
+        return (
+            "\n".join(each.action.value for each in ordered),
+            "\n".join(str(each.delay_ms * 1000) for each in ordered),
+            "\n".join(encode_error(each.error) for each in ordered) or "\n",
+        )
+
+    def decode_results(self, digits: str) -> list[bool]:
+        """Convert the store's reply, one digit per receipt (1 if it was valid), to booleans in the
+        order in which the caller passed the receipts.
+        """
+        results = [False] * self._count
+        for receipt, digit in zip(self._order, digits, strict=True):
+            results[self._first[receipt]] = digit == "1"
+        return results
+
+
+def parse_receipt(receipt: str) -> tuple[int, str]:
+    """Return a receipt's sequence number and message id. A malformed receipt gets the number 0,
+    which no message has.
+    """
+    _attempts, _, rest = receipt.partition(".")
+    _op, _, rest_of_receipt = rest.partition(".")
+    seq, _, id_ = rest_of_receipt.partition(".")
+    is_valid = seq.isascii() and seq.isdecimal() and len(seq) <= SEQ_DIGITS_MAX
+    return (int(seq), id_) if is_valid else (0, rest_of_receipt)
+
+
+def decode_peeked(row: Sequence[Any], state: MessageState) -> PeekedMessage:
+    """Decode a row of `PEEK_COLUMNS`."""
+    id_, sort, attempts, priority, group, at, expires, source, error, headers, body = row
+    return PeekedMessage(
+        id=id_,
+        state=state,
+        body=typed_values.unwrap(json.loads(body)),
+        headers=typed_values.unwrap(json.loads(headers)),
+        attempts=int(attempts),
+        priority=int(priority),
+        group=group or None,
+        published_at=from_us(int(at)),
+        at=None if state is MessageState.READY else from_us(int(sort)),
+        expires_at=from_us(int(expires)) if int(expires) else None,
+        source=source or None,
+        error=decode_error(error) or None,
+    )
+
+
+def scan_columns(*, bodies: bool) -> str:
+    """Return the select list that `decode_scanned` reads."""
+    peeked = PEEK_COLUMNS if bodies else PEEK_COLUMNS.replace("m.headers, m.body", "'{}', 'null'")
+    return f"m.seq, m.stage, {peeked}"
+
+
+def decode_scanned(rows: Sequence[Sequence[Any]]) -> ScanPage:
+    """Decode a page of rows of `scan_columns`, which are ordered by sequence number."""
+    messages = [
+        ScannedMessage(
+            int(seq), decode_peeked(rest, _STATES.get(MessageStage(int(stage)), MessageState.READY))
+        )
+        for seq, stage, *rest in rows
+    ]
+    return messages, str(messages[-1].seq) if len(messages) == SCAN_PAGE_SIZE else None
+
+
+def decode_stats(row: Sequence[Any], queue: Declaration, *, store: str) -> QueueStats:
+    """Decode a row of the current time, the queue's own columns and `COUNT_COLUMNS`."""
+    now, declaration, publishing, consuming, *rest = row
+    ready, grouped, delayed, in_flight, dead = (int(each) for each in rest[:5])
+    ages = [int(now) - int(at) for at in rest[5:16] if at is not None]
+    totals = dict(zip(TOTAL_COLUMNS, (int(each) for each in rest[16:]), strict=True))
+    return QueueStats(
+        name=queue.name,
+        store=store,
+        at=from_us(int(now)),
+        ready=ready,
+        delayed=delayed,
+        in_flight=in_flight,
+        dead=dead,
+        grouped=grouped,
+        oldest_age=max(0, *ages) / 1e6 if ages else None,
+        publishing_paused=bool(int(publishing)),
+        consuming_paused=bool(int(consuming)),
+        totals=QueueTotals(**totals),
+        declaration=declarations.from_fields(queue.name, json.loads(declaration)),
+        extra=MappingProxyType({"messages": ready + delayed + in_flight}),
+    )

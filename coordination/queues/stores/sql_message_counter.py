@@ -1,0 +1,50 @@
+"""Counts the messages of a PostgreSQL or SQLite queue for the auditor, in one statement."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from coordination.queues.core import declarations
+from coordination.queues.core.message_counts import QueueCounts
+from coordination.queues.core.types import MessageState
+from coordination.queues.stores.protocol import IDS_MAX, QueueStore
+
+
+class SqlMessageCounter:
+    """Counts the messages in a PostgreSQL or SQLite store's queues, for the auditor.
+
+    It reuses the store's `stats`, which already counts the message rows.
+    """
+
+    def __init__(self, store: QueueStore) -> None:
+        self.alias = store.alias
+        self._store = store
+
+    def names(self) -> list[str]:
+        """Return the names of the store's queues."""
+        return self._store.names()
+
+    def count(self, queue: str) -> QueueCounts:
+        """Return the counts and totals of a queue, read in one atomic step."""
+        stats = self._store.stats(_placeholder_declaration(queue))
+        assert stats.totals is not None
+        return QueueCounts(
+            store=self.alias,
+            queue=queue,
+            at_us=int(stats.at.timestamp() * 1_000_000),
+            totals=stats.totals,
+            held=stats.held,
+            deliverable=stats.held,  # Every row has a stage, and every stage leads to delivery.
+        )
+
+    def ids(self, queue: str) -> set[str] | None:
+        """Return the ids of all messages in a queue, or None if there are too many."""
+        ids: set[str] = set()
+        for state in MessageState:
+            peeked = self._store.peek(_placeholder_declaration(queue), state=state, limit=IDS_MAX)
+            ids |= {each.id for each in peeked}
+        return ids if len(ids) < IDS_MAX else None
+
+
+def _placeholder_declaration(queue: str) -> Any:
+    return declarations.initial(queue, {}, defaults={"visibility_ms": 0, "max_attempts": 0})

@@ -1,0 +1,1 @@
+"""Queues in the project's SQLite database file."""

@@ -1,0 +1,67 @@
+"""Reads queue events from SQLite: a single shard, with row ids as positions."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+
+import django.db
+from django.db import connections, transaction
+
+from coordination.exceptions import StoreUnavailable
+from coordination.kernel.settings.values import StoreSettings
+from coordination.kernel.timestamps import from_us
+from coordination.observing.event_import.streams import page_from_rows
+from coordination.queues.core.events import QueueChange
+from coordination.queues.stores.event_source import QueueEventPage
+
+SHARD = 0
+
+READ_FROM = """
+SELECT id, kind, name, at_us, node, data FROM concord_queue_event
+WHERE id >= %s ORDER BY id LIMIT %s
+"""
+READ_FIRST_ID = "SELECT min(id) FROM concord_queue_event"
+
+_Row = tuple[int, str, str, int, str, str]
+
+
+class SqliteQueueEvents:
+    """The queue events of one SQLite store. Implements `QueueEventSource`.
+
+    It uses a read-only transaction, which does not block writers.
+    """
+
+    shards = 1
+
+    def __init__(self, settings: StoreSettings) -> None:
+        self.alias = settings.alias
+        self._using = settings.using
+
+    def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, QueueEventPage]:
+        """Read the events from the given position, in one transaction."""
+        try:
+            # The transaction makes both queries read the same snapshot.
+            with transaction.atomic(using=self._using), connections[self._using].cursor() as cursor:
+                cursor.execute(READ_FROM, (after[SHARD], limit + 1))
+                rows: list[_Row] = cursor.fetchall()
+                cursor.execute(READ_FIRST_ID)
+                first = cursor.fetchone()[0]
+        except django.db.DatabaseError as error:
+            raise StoreUnavailable(
+                f"Store {self.alias!r} in database {self._using!r} cannot be read: {error}.",
+                store=self.alias,
+                reason=str(error),
+            ) from error
+        return {SHARD: page_from_rows(rows, _event, first=first, limit=limit)}
+
+
+def _event(row: _Row) -> QueueChange | None:
+    _id, kind, queue, at_us, node, packed = row
+    try:
+        from_us(at_us)
+        data = json.loads(packed)
+        op = str(data.pop("op", ""))
+    except (ValueError, OverflowError, TypeError, AttributeError):
+        return None
+    return QueueChange(kind=kind, queue=queue, at_us=at_us, node=node, op=op, version=0, data=data)

@@ -1,0 +1,384 @@
+"""The SQLite queue store, for a single host without a server.
+
+The queues live in the project's own database file and use Django's connection, so publishing inside
+the caller's `atomic()` joins that transaction. Any other call is its own transaction. Inside
+`atomic()`, where no other connection can write, settling also joins the transaction, and reserving
+is rejected because a rollback would undo the counted attempt. Waiters are notified through a pipe
+next to the file.
+"""
+
+import sqlite3
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from functools import partial
+from pathlib import Path
+from random import random
+from typing import Any
+
+from django.db import connections, transaction
+
+from coordination import conf, registry
+from coordination.connections.django_db import testcase
+from coordination.connections.sqlite.django_file import DjangoFile
+from coordination.connections.sqlite.sidecar import DEADLINE_MS
+from coordination.connections.sqlite.wakeup_pipe import WakeupPipe, send_wakeup
+from coordination.exceptions import NotSupportedByStore
+from coordination.kernel.settings.values import StoreSettings
+from coordination.queues.core import declarations, op_id_digests
+from coordination.queues.core.types import (
+    ALL_CAPABILITIES,
+    RESULT_TTL_MS,
+    SCAN_PAGE_SIZE,
+    BulkStepResult,
+    Declaration,
+    MessageState,
+    OutgoingMessage,
+    PeekedMessage,
+    PublishResult,
+    QueueStats,
+    ReserveResult,
+    ScanPage,
+    Settlement,
+)
+from coordination.queues.stores import defaults, result_codes, sql_codec
+from coordination.queues.stores.sqlite import bulk_operations, operations
+from coordination.queues.stores.sqlite.transaction import QueueTransaction
+from coordination.runtime.wakeup import Wakeup, WakeupRegistry
+
+POLL_WITHOUT_PIPE_MS = 250
+"""The polling interval when the notification pipe cannot be created."""
+EVENT_LOG_LENGTH = 100_000
+CLEANUP_SHARE = 0.01
+"""The share of calls that also delete expired rows."""
+
+# Start with a write, which waits for the write lock. After a read, SQLite would fail at once.
+TAKE_WRITE_LOCK = "UPDATE concord_queue SET name = name WHERE name = ?"
+FIND_QUEUE = "SELECT id, declaration FROM concord_queue WHERE name = ?"
+NAMES = "SELECT name FROM concord_queue ORDER BY name"
+PEEK = (
+    f"SELECT {sql_codec.PEEK_COLUMNS} FROM concord_queue_message m WHERE m.queue_id = ? AND {{}} "  # noqa: S608
+    "ORDER BY m.stage, m.sort, m.seq LIMIT ?"
+)
+SCAN = (
+    "SELECT {} FROM concord_queue_message m WHERE m.queue_id = ? AND m.seq > ? AND m.seq <= ? "
+    "ORDER BY m.seq LIMIT ?"
+)
+STATS = (
+    "SELECT ?, q.declaration, q.publishing_paused, q.consuming_paused, "  # noqa: S608
+    f"{sql_codec.COUNT_COLUMNS} FROM concord_queue q LEFT JOIN concord_queue d ON d.name = ? "
+    "WHERE q.id = ?"
+)
+DELETE_EXPIRED = (
+    "DELETE FROM concord_queue_answer WHERE until_us <= ?",
+    "DELETE FROM concord_queue_dedup WHERE until_us <= ?",
+    "DELETE FROM concord_queue_waiter WHERE until_us <= ?",
+)
+TRIM_EVENTS = """
+DELETE FROM concord_queue_event WHERE id <= (SELECT max(id) FROM concord_queue_event) - ?
+"""
+
+
+class SqliteQueues:
+    """The queues of one SQLite store. `QueueStore` documents the operations."""
+
+    capabilities = ALL_CAPABILITIES
+
+    def __init__(self, settings: StoreSettings, *, node: str) -> None:
+        limits: Mapping[str, Any] = settings.options
+        self.alias = settings.alias
+        self.database: str | None = settings.using
+        self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
+        self._settings = settings
+        self._node = node
+        self._file = DjangoFile(settings.using, store=self.alias)
+        self._wakeups = WakeupRegistry()
+        self._pipe = WakeupPipe(
+            self._pipe_directory, on_notify=self._wakeups.notify, waiter_count=self._wakeups.__len__
+        )
+
+    def _pipe_directory(self) -> Path:
+        sidecar = registry.sidecar_path(self._settings)
+        return sidecar.with_name(f"{sidecar.name}-queues")
+
+    def declare(
+        self,
+        name: str,
+        given: Mapping[str, Any],
+        *,
+        replace: bool = False,
+        deadline_ms: int | None = None,
+    ) -> Declaration:
+        """Return the queue's saved options, creating the queue on first use."""
+        initial = declarations.initial(name, given, defaults=defaults.default_fields())
+        with self._transaction(initial, deadline_ms=deadline_ms) as tx:
+            current = operations.read_declaration(tx)
+            if replace:
+                return operations.replace_declaration(tx, declarations.with_changes(current, given))
+        return declarations.require_match(current, given, store=self.alias)
+
+    def publish(
+        self,
+        queue: Declaration,
+        batch: Sequence[OutgoingMessage],
+        *,
+        op: str,
+        result_ttl_ms: int,
+        digest: str = "",
+        deadline_ms: int | None = None,
+    ) -> list[PublishResult]:
+        """Publish a batch atomically, joining the caller's `atomic()` if one is open."""
+        window_ms = conf.current().queues.dedup_window_ms
+        with self._transaction(queue, op, deadline_ms) as tx:
+            saved = operations.publish(
+                tx,
+                queue,
+                batch,
+                result_ttl_ms=result_ttl_ms,
+                suffix=op_id_digests.result_suffix(digest),
+                window_ms=window_ms,
+            )
+        result = op_id_digests.check_result(saved, digest, queue=queue.name, store=self.alias)
+        return result_codes.parse_publish_result(result, batch, queue=queue, store=self.alias)
+
+    def reserve(
+        self,
+        queue: Declaration,
+        *,
+        op: str,
+        count: int,
+        waiter_ttl_ms: int = 0,
+        result_ttl_ms: int,
+        deadline_ms: int | None = None,
+    ) -> ReserveResult:
+        """Lease up to `count` messages. A message whose previous lease expired is returned alone,
+        because it may have crashed its consumer.
+        """
+        if self._file.joined and not testcase.is_innermost(self._settings.using):
+            raise NotSupportedByStore(
+                f"Store {self.alias!r} cannot reserve messages inside atomic() on "
+                f"{self._settings.using!r}, because a rollback would undo the counted attempt. "
+                "Reserve them before entering the block.",
+                name=queue.name,
+                store=self.alias,
+            )
+        with self._transaction(queue, op, deadline_ms) as tx:
+            channel = self._pipe.name
+            result = operations.reserve(
+                tx,
+                queue,
+                count=count,
+                result_ttl_ms=result_ttl_ms,
+                waiter_ttl_ms=waiter_ttl_ms,
+                channel=channel,
+            )
+        if self._pipe.is_available:
+            return result
+        return ReserveResult(result.messages, min(result.poll_after_ms, POLL_WITHOUT_PIPE_MS))
+
+    def cancel_wait(self, queue: Declaration, *, op: str) -> None:
+        """Unregister the consumer that is waiting for messages under the op id `op`."""
+        with self._transaction(queue, op) as tx:
+            operations.cancel_wait(tx)
+
+    def settle(
+        self,
+        queue: Declaration,
+        batch: Sequence[Settlement],
+        *,
+        op: str,
+        result_ttl_ms: int,
+        deadline_ms: int | None = None,
+    ) -> list[bool]:
+        """Ack, retry, dead-letter or release each message. Return one bool per message: False if
+        its receipt is no longer valid.
+        """
+        with self._transaction(queue, op, deadline_ms) as tx:
+            result = operations.settle(tx, queue, batch, result_ttl_ms=result_ttl_ms)
+        return [digit == "1" for digit in result]
+
+    def extend(
+        self,
+        queue: Declaration,
+        receipts: Sequence[str],
+        *,
+        lease_ms: int,
+        deadline_ms: int | None = None,
+    ) -> list[bool]:
+        """Extend leases. Return False for each stale receipt."""
+        with self._transaction(queue, "", deadline_ms) as tx:
+            return operations.extend(tx, receipts, lease_ms=lease_ms)
+
+    @contextmanager
+    def wakeup(self, queue: Declaration, op: str) -> Iterator[Wakeup]:
+        """Yield the `Wakeup` that signals new messages to the consumer waiting under `op`, and
+        start listening on the notification pipe.
+        """
+        with self._wakeups.register(op) as wakeup:
+            if self._pipe.start():
+                wakeup.notify()
+            yield wakeup
+
+    def peek(self, queue: Declaration, *, state: MessageState, limit: int) -> list[PeekedMessage]:
+        """Return up to `limit` messages that are in `state`, without reserving them."""
+        with self._transaction(queue) as tx:
+            rows = tx.db.execute(
+                PEEK.format(sql_codec.STATE_CONDITIONS[state]), (tx.id, limit)
+            ).fetchall()
+        return [sql_codec.decode_peeked(row, state) for row in rows]
+
+    def last_seq(self, queue: Declaration) -> int:
+        """Return the sequence number of the last message that arrived in the queue."""
+        with self._transaction(queue) as tx:
+            return int(tx.db.execute(bulk_operations.LAST_SEQ, (tx.id,)).fetchone()[0])
+
+    def scan(
+        self, queue: Declaration, *, last_seq: int, cursor: str | None, bodies: bool
+    ) -> ScanPage:
+        """Return one page of the messages up to `last_seq`, without reserving them."""
+        sql = SCAN.format(sql_codec.scan_columns(bodies=bodies))
+        with self._transaction(queue) as tx:
+            params = (tx.id, int(cursor or 0), last_seq, SCAN_PAGE_SIZE)
+            rows = tx.db.execute(sql, params).fetchall()
+        return sql_codec.decode_scanned(rows)
+
+    def first_cursor(self, last_seq: int) -> str:
+        """Return a cursor that starts a move or purge of the messages up to `last_seq`."""
+        return str(last_seq)
+
+    def move(
+        self,
+        source: Declaration,
+        to: Declaration,
+        *,
+        op: str,
+        limit: int,
+        cursor: str | None,
+        dead_letters_of: str | None = None,
+        metadata: Mapping[str, str],
+        deadline_ms: int | None = None,
+    ) -> BulkStepResult:
+        """Move up to `limit` messages from `source` to `to`, as one step of a bulk move or
+        redrive.
+        """
+        with self._transaction(source, op, deadline_ms) as tx:
+            other = tx.for_queue(self._queue_id(tx.db, to), to.name)
+            result = bulk_operations.run_step(
+                tx,
+                limit=limit,
+                cursor=cursor,
+                metadata=metadata,
+                result_ttl_ms=RESULT_TTL_MS,
+                dead_letters_of=dead_letters_of,
+                to=other,
+                max_length=to.max_length,
+            )
+        return result_codes.parse_step_result(result, to=to, store=self.alias)
+
+    def purge(
+        self,
+        queue: Declaration,
+        *,
+        op: str,
+        limit: int,
+        cursor: str | None,
+        metadata: Mapping[str, str],
+        deadline_ms: int | None = None,
+    ) -> BulkStepResult:
+        """Delete up to `limit` ready or delayed messages, as one step of a purge."""
+        with self._transaction(queue, op, deadline_ms) as tx:
+            result = bulk_operations.run_step(
+                tx, limit=limit, cursor=cursor, metadata=metadata, result_ttl_ms=RESULT_TTL_MS
+            )
+        return result_codes.parse_step_result(result, to=queue, store=self.alias)
+
+    def pick(
+        self,
+        queue: Declaration,
+        message: str,
+        *,
+        to: Declaration | None,
+        op: str,
+        dead_letters_of: str | None = None,
+        metadata: Mapping[str, str],
+        deadline_ms: int | None = None,
+    ) -> bool:
+        """Move one message by id, or delete it."""
+        with self._transaction(queue, op, deadline_ms) as tx:
+            other = None if to is None else tx.for_queue(self._queue_id(tx.db, to), to.name)
+            result = bulk_operations.pick(
+                tx,
+                message,
+                metadata=metadata,
+                result_ttl_ms=RESULT_TTL_MS,
+                dead_letters_of=dead_letters_of,
+                to=other,
+                max_length=None if to is None else to.max_length,
+            )
+        return result_codes.parse_pick_result(result, message, queue=queue, to=to, store=self.alias)
+
+    def pause(
+        self, queue: Declaration, *, publishing: bool, consuming: bool, metadata: Mapping[str, str]
+    ) -> None:
+        """Set whether publishing and consuming are paused."""
+        with self._transaction(queue) as tx:
+            operations.pause(tx, publishing=publishing, consuming=consuming, metadata=metadata)
+
+    def stats(self, queue: Declaration) -> QueueStats:
+        """Return the queue's current statistics."""
+        with self._transaction(queue) as tx:
+            params = (tx.now_us, queue.dead_letter or "", tx.id)
+            row = tx.db.execute(STATS, params).fetchone()
+        return sql_codec.decode_stats(row, queue, store=self.alias)
+
+    def names(self) -> list[str]:
+        """Return the sorted names of the store's queues."""
+        with self._file.transaction(self.deadline_ms) as db:
+            return [name for (name,) in db.execute(NAMES)]
+
+    # Transactions
+
+    def read_transaction(self) -> AbstractContextManager[sqlite3.Connection]:
+        """Open a transaction for a query that spans all queues."""
+        return self._file.transaction(self.deadline_ms)
+
+    def queue_transaction(
+        self, queue: Declaration, op: str
+    ) -> AbstractContextManager[QueueTransaction]:
+        """Open a transaction on one queue, for `SqliteQueueHolds`."""
+        return self._transaction(queue, op)
+
+    @contextmanager
+    def _transaction(
+        self, queue: Declaration, op: str = "", deadline_ms: int | None = None
+    ) -> Iterator[QueueTransaction]:
+        joined = self._file.joined
+        with self._file.transaction(deadline_ms or self.deadline_ms) as db:
+            if joined:
+                db.execute(TAKE_WRITE_LOCK, (queue.name,))
+            id_ = self._queue_id(db, queue)
+            tx = QueueTransaction(db, id_, queue.name, self._node, op)
+            yield tx
+            if not joined and random() < CLEANUP_SHARE:  # noqa: S311
+                for statement in DELETE_EXPIRED:
+                    db.execute(statement, (tx.now_us,))
+                db.execute(TRIM_EVENTS, (EVENT_LOG_LENGTH,))
+        # Notify after the commit, because a notified waiter reads immediately.
+        if connections[self._settings.using].in_atomic_block:
+            wake = partial(self._notify, tx.to_notify)
+            transaction.on_commit(wake, using=self._settings.using, robust=True)
+        elif not joined:
+            self._notify(tx.to_notify)
+
+    def _queue_id(self, db: Any, queue: Declaration) -> int:
+        """Return the id of a queue's row, creating the row from `queue` if it does not exist."""
+        row = db.execute(FIND_QUEUE, (queue.name,)).fetchone()
+        if row is None:
+            return operations.create_queue(db, queue, node=self._node)
+        return int(row[0])
+
+    def _notify(self, waiters: Sequence[tuple[str, str]]) -> None:
+        for channel, op in waiters:
+            if channel == self._pipe.name:
+                self._wakeups.notify(op)
+            else:
+                send_wakeup(self._pipe_directory(), channel, op)

@@ -1,0 +1,285 @@
+"""Row-level access to one queue within one SQLite transaction.
+
+SQLite admits one writer at a time, so each transaction is serialised. Leases and delays use this
+host's clock, in microseconds. `stores/tables.py` defines the stages and columns.
+"""
+
+import json
+import sqlite3
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from coordination.queues.stores.result_codes import LEASE_EXPIRED_ERROR, encode_error
+from coordination.queues.stores.sql_codec import TOTAL_COLUMNS
+from coordination.queues.stores.tables import MessageStage
+from coordination.runtime import clock
+
+CLEANUP_BATCH_SIZE = 1_000
+"""The maximum number of expired leases, due messages or expired messages handled per query."""
+CLEANUP_ROUNDS_MAX = 20
+"""The most batches of expired messages that one call deletes.
+
+Expired messages block other messages, so one call may delete several batches.
+"""
+COLUMNS = (
+    *("queue_id", "stage", "sort", "seq", "message", "body", "headers", "priority", "grp"),
+    *("published_us", "due_us", "expires_us", "attempts", "taken_by", "suspect", "source", "error"),
+)
+INSERT = (
+    f"INSERT INTO concord_queue_message ({', '.join(COLUMNS)}) "  # noqa: S608
+    f"VALUES ({', '.join('?' * len(COLUMNS))})"
+)
+SELECT = f"SELECT {', '.join(COLUMNS)} FROM concord_queue_message WHERE "  # noqa: S608
+IN_GROUP = "queue_id + 0 = ? AND grp = ? AND NOT (grp = '') AND stage IN "
+
+Row = dict[str, Any]
+
+
+@dataclass(slots=True)
+class QueueTransaction:
+    """Reads and writes the rows of one queue within the SQLite transaction of one store call."""
+
+    db: sqlite3.Connection
+    id: int
+    name: str
+    node: str
+    op: str
+    now_us: int = field(default_factory=lambda: clock.time_ns() // 1_000)
+    to_notify: list[tuple[str, str]] = field(default_factory=list)
+    """The (channel, op id) of each waiter to notify after the commit."""
+
+    def for_queue(self, id_: int, name: str) -> "QueueTransaction":
+        """Return a `QueueTransaction` for another queue that shares this SQLite transaction."""
+        return QueueTransaction(self.db, id_, name, self.node, self.op, self.now_us, self.to_notify)
+
+    # Events, totals, saved results and waiters
+
+    def emit(self, kind: str, ids: Sequence[str] | None, **data: Any) -> None:
+        """Insert a queue event of type `kind` for the messages `ids`.
+
+        Pass None for an event about the queue itself. With an empty list, nothing is inserted.
+        """
+        if ids is not None:
+            if not ids:
+                return
+            data["ids"] = list(ids)
+        encoded = json.dumps({"op": self.op, **data})
+        self.db.execute(
+            "INSERT INTO concord_queue_event (kind, name, at_us, node, data) "
+            "VALUES (?, ?, ?, ?, ?)",
+            (kind, self.name, self.now_us, self.node, encoded),
+        )
+
+    def add_to_total(self, column: str, number: int) -> None:
+        """Add `number` to one of the queue's totals."""
+        if column not in TOTAL_COLUMNS:  # it becomes part of the SQL
+            raise ValueError(f"{column!r} is not a column of the queue totals")
+        if number:
+            self.db.execute(
+                f"UPDATE concord_queue_tally SET {column} = {column} + ? WHERE queue_id = ?",  # noqa: S608
+                (number, self.id),
+            )
+
+    def saved_result(self) -> str | None:
+        """Return the result that an earlier call with the same op id saved, or None."""
+        row = self.db.execute(
+            "SELECT said FROM concord_queue_answer WHERE queue_id = ? AND op = ? AND until_us > ?",
+            (self.id, self.op, self.now_us),
+        ).fetchone()
+        return None if row is None else str(row[0])
+
+    def save_result(self, result: str, result_ttl_ms: int) -> str:
+        """Save `result` so that a retry with the same op id can return it, and return it."""
+        until_us = self.now_us + result_ttl_ms * 1_000
+        self.db.execute(
+            "INSERT OR REPLACE INTO concord_queue_answer VALUES (?, ?, ?, ?)",
+            (self.id, self.op, result, until_us),
+        )
+        return result
+
+    def wake(self, count: int) -> None:
+        """Unregister up to `count` waiting consumers, and add them to `to_notify` to be notified
+        after the commit.
+        """
+        if count <= 0:
+            return
+        rows = self.db.execute(
+            "DELETE FROM concord_queue_waiter WHERE (queue_id, op) IN (SELECT queue_id, op "
+            "FROM concord_queue_waiter WHERE queue_id = ? AND until_us > ? ORDER BY until_us "
+            "LIMIT ?) RETURNING channel, op",
+            (self.id, self.now_us, count),
+        )
+        self.to_notify += rows.fetchall()
+
+    # Messages
+
+    def rows(self, where: str, *values: Any) -> list[Row]:
+        """Return the message rows that match `where`, which must select this queue."""
+        cursor = self.db.execute(SELECT + where, values)
+        return [dict(zip(COLUMNS, row, strict=True)) for row in cursor]
+
+    def length(self) -> int:
+        """Return the length that counts towards `max_length`: all messages, plus reserved
+        capacity.
+        """
+        ((number, reserved),) = self.db.execute(
+            "SELECT count(*), (SELECT coalesce(sum(messages), 0) FROM concord_queue_hold "
+            "WHERE queue_id = ?1) FROM concord_queue_message WHERE queue_id = ?1",
+            (self.id,),
+        )
+        return int(number) + int(reserved)
+
+    def allocate_seqs(self, count: int) -> range:
+        """Allocate the queue's next `count` sequence numbers."""
+        ((last,),) = self.db.execute(
+            "UPDATE concord_queue SET last_seq = last_seq + ? WHERE id = ? RETURNING last_seq",
+            (count, self.id),
+        )
+        return range(last - count + 1, last + 1)
+
+    def enqueue(self, rows: Sequence[Row]) -> None:
+        """Append messages to the queue. A message waits if an earlier message of its group is
+        ready, delayed or in flight.
+        """
+        for given, seq in zip(rows, self.allocate_seqs(len(rows)), strict=True):
+            row = given | {"queue_id": self.id, "seq": seq}
+            if row["grp"] and self._group_is_active(row["grp"]):
+                row |= {"stage": MessageStage.WAITING_FOR_GROUP, "sort": 0}
+            else:
+                row.update(self._ready_or_delayed(row, row["due_us"]))
+            self.db.execute(INSERT, [row[column] for column in COLUMNS])
+
+    def _ready_or_delayed(self, row: Row, due_us: int) -> Row:
+        """Return the column values that make a message ready, or delayed if `due_us` is in the
+        future.
+        """
+        if due_us > self.now_us:
+            return {"stage": MessageStage.DELAYED, "sort": due_us}
+        return {"stage": MessageStage.READY, "sort": 9 - row["priority"]}
+
+    def update(self, row: Row, **changed: Any) -> None:
+        """Update the `changed` columns of a message row."""
+        new = row | changed
+        sets = ", ".join(f"{column} = ?" for column in changed)
+        self.db.execute(
+            f"UPDATE concord_queue_message SET {sets} "  # noqa: S608
+            "WHERE queue_id = ? AND stage = ? AND sort = ? AND seq = ?",
+            [*(new[column] for column in changed), *self._key(row)],
+        )
+
+    def requeue(self, row: Row, *, due_us: int = 0, **changed: Any) -> None:
+        """Make an in-flight message ready again, or delayed until `due_us`."""
+        self.update(
+            row, **self._ready_or_delayed(row, due_us), taken_by="", suspect=False, **changed
+        )
+
+    def release(self, row: Row) -> None:
+        """Restore an unprocessed message to its state before it was reserved."""
+        state = (
+            {"stage": MessageStage.READY, "sort": -1}
+            if row["suspect"]
+            else self._ready_or_delayed(row, 0)
+        )
+        self.update(row, **state, taken_by="", attempts=row["attempts"] - 1)
+
+    def delete(self, rows: Iterable[Row]) -> int:
+        """Delete messages, and unblock the next message of each affected group. Return the number
+        of messages unblocked.
+        """
+        groups = set()
+        for row in rows:
+            self.db.execute(
+                "DELETE FROM concord_queue_message "
+                "WHERE queue_id = ? AND stage = ? AND sort = ? AND seq = ?",
+                self._key(row),
+            )
+            groups.add(row["grp"])
+        return sum(self._advance_group(group) for group in groups if group)
+
+    def _key(self, row: Row) -> tuple[int, int, int, int]:
+        return row["queue_id"], row["stage"], row["sort"], row["seq"]
+
+    def _group_is_active(self, group: str) -> bool:
+        stages = (MessageStage.READY, MessageStage.DELAYED, MessageStage.IN_FLIGHT)
+        return bool(self.rows(f"{IN_GROUP}(?, ?, ?) LIMIT 1", self.id, group, *stages))
+
+    def _advance_group(self, group: str) -> int:
+        if self._group_is_active(group):
+            return 0
+        waiting = self.rows(
+            f"{IN_GROUP}(?) ORDER BY seq LIMIT 1", self.id, group, MessageStage.WAITING_FOR_GROUP
+        )
+        for row in waiting:
+            self.update(row, **self._ready_or_delayed(row, row["due_us"]))
+        return len(waiting)
+
+    def dead_letter(
+        self, rows: Sequence[Row], dead_letters: "QueueTransaction", error: str, **data: Any
+    ) -> int:
+        """Move messages to the dead-letter queue. Return the number of later messages in their
+        groups that this unblocked.
+        """
+        if not rows:
+            return 0
+        ids = [row["message"] for row in rows]
+        freed = self.delete(rows)
+        dead_letters.enqueue(
+            [
+                row
+                | {"attempts": 0, "taken_by": "", "suspect": False, "due_us": 0, "expires_us": 0}
+                | {"source": self.name, "error": error}
+                for row in rows
+            ]
+        )
+        self.add_to_total("dead", len(rows))
+        dead_letters.add_to_total("moved_in", len(rows))
+        self.emit("message.died", ids, error=error, to=dead_letters.name, **data)
+        dead_letters.emit("message.buried", ids, source=self.name)
+        dead_letters.wake(len(ids))
+        return freed
+
+    # Time-based changes
+
+    def apply_timeouts(self, *, max_attempts: int, dead_letters: "QueueTransaction | None") -> None:
+        """Handle expired leases, expired messages, and delays that have ended."""
+        lapsed = self.rows(
+            "queue_id = ? AND stage = ? AND sort <= ? ORDER BY sort LIMIT ?",
+            *(self.id, MessageStage.IN_FLIGHT, self.now_us, CLEANUP_BATCH_SIZE),
+        )
+        exhausted = [each for each in lapsed if dead_letters and each["attempts"] >= max_attempts]
+        retried = [
+            each for each in lapsed if not (dead_letters and each["attempts"] >= max_attempts)
+        ]
+        for row in retried:
+            # Suspects are delivered first and alone, since one may have crashed its consumer.
+            self.update(row, stage=MessageStage.READY, sort=-1, taken_by="", suspect=True)
+        self.add_to_total("lapsed", len(lapsed))
+        self.emit("message.lapsed", [row["message"] for row in retried])
+        if dead_letters is not None:
+            self.dead_letter(
+                exhausted, dead_letters, encode_error(LEASE_EXPIRED_ERROR), lapsed=True
+            )
+        self.expire()
+        for row in self.rows(
+            "queue_id = ? AND stage = ? AND sort <= ? ORDER BY sort LIMIT ?",
+            *(self.id, MessageStage.DELAYED, self.now_us, CLEANUP_BATCH_SIZE),
+        ):
+            self.update(row, stage=MessageStage.READY, sort=9 - row["priority"])
+
+    def expired(self, limit: int = 1) -> list[Row]:
+        """Return up to `limit` expired messages."""
+        return self.rows(
+            "queue_id + 0 = ? AND expires_us > 0 AND taken_by = '' AND expires_us <= ? LIMIT ?",
+            *(self.id, self.now_us, limit),
+        )
+
+    def expire(self) -> None:
+        """Delete expired messages."""
+        for _ in range(CLEANUP_ROUNDS_MAX):
+            expired = self.expired(CLEANUP_BATCH_SIZE)
+            self.delete(expired)
+            self.add_to_total("expired", len(expired))
+            self.emit("message.expired", [row["message"] for row in expired])
+            if len(expired) < CLEANUP_BATCH_SIZE:
+                return

@@ -1,0 +1,220 @@
+"""The tables of queues in a database store.
+
+Only the SQL functions (PostgreSQL) or the store class (SQLite) write them. All times are in
+microseconds of the store's clock.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+
+from django.db import models
+from django.db.models import F, Q
+
+
+class MessageStage(IntEnum):
+    """The state of a message, as stored in `QueueMessage.stage`."""
+
+    READY = 0
+    DELAYED = 1
+    ARRIVED = 2
+    """The message has a group, and the store has not yet checked whether it is the group's
+    first.
+    """
+    WAITING_FOR_GROUP = 3
+    """Waiting for an earlier message of its group, which is ready, delayed or in flight."""
+    IN_FLIGHT = 4
+
+
+class QueueRow(models.Model):
+    """A queue's name, options (`declaration`, as JSON) and pause flags."""
+
+    id = models.BigAutoField(primary_key=True)
+    name = models.TextField(unique=True)
+    declaration = models.TextField()
+    publishing_paused = models.BooleanField(default=False)
+    consuming_paused = models.BooleanField(default=False)
+    # The last sequence number on SQLite. PostgreSQL uses a sequence, which never blocks.
+    last_seq = models.BigIntegerField(db_default=0)
+
+    class Meta:
+        db_table = "concord_queue"
+
+    def __str__(self) -> str:
+        return self.name
+
+
+class QueueMessage(models.Model):
+    """A message that is currently in a queue."""
+
+    pk = models.CompositePrimaryKey("queue_id", "stage", "sort", "seq")
+    queue_id = models.BigIntegerField()
+    stage = models.SmallIntegerField()
+    # The sort key within a stage. READY: 9 - priority, or -1 if the message's previous lease
+    # expired. DELAYED: the due time. IN_FLIGHT: the lease's end.
+    sort = models.BigIntegerField()
+    # Ascending in order of arrival in the current queue.
+    seq = models.BigIntegerField()
+    message = models.TextField()
+    body = models.TextField()
+    headers = models.TextField()
+    priority = models.SmallIntegerField()
+    grp = models.TextField()
+    published_us = models.BigIntegerField()
+    due_us = models.BigIntegerField()
+    expires_us = models.BigIntegerField()
+    attempts = models.IntegerField()
+    # The op id of the `reserve` call that holds the message.
+    taken_by = models.TextField()
+    suspect = models.BooleanField()
+    # For a dead letter, the queue in which it failed.
+    source = models.TextField()
+    # The last error, as a single line of JSON.
+    error = models.TextField()
+
+    class Meta:
+        db_table = "concord_queue_message"
+        # Every state change writes to each index, so indexes for rare cases are partial. All but
+        # the primary key start with an expression, so that each statement selects its index
+        # explicitly: the planner's statistics often describe an empty queue. The group condition is
+        # not `> ''`, which SQLite would treat as a range and scan all groups of the queue.
+        indexes = (
+            models.Index(F("seq") + 0, condition=Q(taken_by__gt=""), name="concord_queue_taken"),
+            models.Index(
+                F("queue_id") + 0,
+                "grp",
+                "stage",
+                "seq",
+                condition=~Q(grp=""),
+                name="concord_queue_group",
+            ),
+            models.Index(
+                F("queue_id") + 0,
+                "expires_us",
+                condition=Q(expires_us__gt=0, taken_by=""),
+                name="concord_queue_expiring",
+            ),
+            models.Index(
+                F("queue_id") + 0,
+                "source",
+                "seq",
+                condition=~Q(source=""),
+                name="concord_queue_source",
+            ),
+        )
+
+    def __str__(self) -> str:
+        return self.message
+
+
+class QueueTally(models.Model):
+    """An increment to a queue's totals. Calls insert separate rows, so that they never block.
+
+    The totals are the sum of the rows, which are merged periodically.
+    """
+
+    id = models.BigAutoField(primary_key=True)
+    queue_id = models.BigIntegerField()
+    published = models.BigIntegerField(db_default=0)
+    acked = models.BigIntegerField(db_default=0)
+    dead = models.BigIntegerField(db_default=0)
+    expired = models.BigIntegerField(db_default=0)
+    purged = models.BigIntegerField(db_default=0)
+    moved_in = models.BigIntegerField(db_default=0)
+    moved_out = models.BigIntegerField(db_default=0)
+    redriven = models.BigIntegerField(db_default=0)
+    delivered = models.BigIntegerField(db_default=0)
+    lapsed = models.BigIntegerField(db_default=0)
+
+    class Meta:
+        db_table = "concord_queue_tally"
+        indexes = (models.Index(fields=("queue_id",), name="concord_queue_tally_queue"),)
+
+    def __str__(self) -> str:
+        return f"queue {self.queue_id}"
+
+
+class QueueAnswer(models.Model):
+    """The saved result (`said`) of an op id, which is returned when the call is retried."""
+
+    pk = models.CompositePrimaryKey("queue_id", "op")
+    queue_id = models.BigIntegerField()
+    op = models.TextField()
+    said = models.TextField()
+    until_us = models.BigIntegerField()
+
+    class Meta:
+        db_table = "concord_queue_answer"
+        indexes = (models.Index(fields=("until_us",), name="concord_queue_answer_until"),)
+
+    def __str__(self) -> str:
+        return self.op
+
+
+class QueueDedup(models.Model):
+    """The first message that was published with a dedup id."""
+
+    pk = models.CompositePrimaryKey("queue_id", "dedup")
+    queue_id = models.BigIntegerField()
+    dedup = models.TextField()
+    message = models.TextField()
+    until_us = models.BigIntegerField()
+
+    class Meta:
+        db_table = "concord_queue_dedup"
+        indexes = (models.Index(fields=("until_us",), name="concord_queue_dedup_until"),)
+
+    def __str__(self) -> str:
+        return self.dedup
+
+
+class QueueWaiter(models.Model):
+    """A `reserve` call that is waiting for a message, and the channel that notifies its process."""
+
+    pk = models.CompositePrimaryKey("queue_id", "op")
+    queue_id = models.BigIntegerField()
+    op = models.TextField()
+    channel = models.TextField()
+    until_us = models.BigIntegerField()
+
+    class Meta:
+        db_table = "concord_queue_waiter"
+
+    def __str__(self) -> str:
+        return self.op
+
+
+class QueueHold(models.Model):
+    """Capacity that a prepared transaction has reserved in a SQLite queue.
+
+    PostgreSQL needs no holds, because its messages are part of the prepared transaction.
+    """
+
+    pk = models.CompositePrimaryKey("queue_id", "branch")
+    queue_id = models.BigIntegerField()
+    branch = models.TextField()
+    messages = models.IntegerField()
+    at_us = models.BigIntegerField()
+
+    class Meta:
+        db_table = "concord_queue_hold"
+
+    def __str__(self) -> str:
+        return f"{self.messages} for {self.branch}"
+
+
+class QueueEvent(models.Model):
+    """One change to a queue on SQLite. PostgreSQL writes to the shared event table instead."""
+
+    id = models.BigAutoField(primary_key=True)
+    kind = models.TextField()
+    name = models.TextField()
+    at_us = models.BigIntegerField()
+    node = models.TextField()
+    data = models.TextField()
+
+    class Meta:
+        db_table = "concord_queue_event"
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.name}"

@@ -1,1 +1,0 @@
-"""Moves, redrives and purges that outlive who began them."""

@@ -1,0 +1,51 @@
+"""The real time, even in a test that freezes or moves Python's clocks.
+
+Leases, deadlines and stored timestamps are compared with the clocks of servers, which freezegun and
+time-machine cannot stop, so Concord reads the time for them here. Times that belong to the caller
+follow the caller's clock and use `datetime.now()` instead: see `datetimes.seconds_until` and the
+results of Django's tasks.
+"""
+
+import sys
+import time
+from collections.abc import Callable
+from datetime import UTC, datetime
+from functools import partial
+from types import BuiltinFunctionType
+from typing import Any
+
+# freezegun replaces `time.monotonic` in every module, but leaves `clock_gettime` alone.
+monotonic: Callable[[], float] = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
+"""Return seconds on the clock of `time.monotonic`."""
+
+
+def time_ns() -> int:
+    """Return nanoseconds since the epoch."""
+    # time-machine also replaces `clock_gettime`, for the wall clock only.
+    if escape_hatch := _time_machine():
+        return int(escape_hatch.time.time_ns())
+    return time.clock_gettime_ns(time.CLOCK_REALTIME)
+
+
+def to_real(moment: datetime) -> datetime:
+    """Convert `moment` from a test's mocked clock to real time, keeping its distance from now."""
+    if not is_frozen() and not _time_machine():
+        return moment
+    return moment + (datetime.fromtimestamp(time_ns() / 1e9, UTC) - datetime.now(UTC))
+
+
+def is_frozen() -> bool:
+    """Return whether a tool such as freezegun has replaced `time.monotonic`.
+
+    Freezing that clock also stops asyncio's timers.
+    """
+    return not isinstance(time.monotonic, BuiltinFunctionType)
+
+
+def _time_machine() -> Any:
+    """Return the time-machine library's `escape_hatch`, which reads the real clock.
+
+    Return None unless that library is currently mocking the time.
+    """
+    module = sys.modules.get("time_machine")
+    return module.escape_hatch if module and module.escape_hatch.is_travelling() else None

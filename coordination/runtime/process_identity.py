@@ -1,0 +1,15 @@
+"""The name under which this process appears in histories."""
+
+import os
+import socket
+from functools import lru_cache
+
+
+def identity() -> str:
+    """Return "host:pid". It is only displayed; no decision depends on it."""
+    return _format_identity(os.getpid())
+
+
+@lru_cache(maxsize=1)
+def _format_identity(pid: int) -> str:
+    return f"{socket.gethostname().split('.')[0][:40]}:{pid}"

@@ -1,0 +1,86 @@
+"""Graceful shutdown of long-running commands: signals set an event that the work loop checks."""
+
+from __future__ import annotations
+
+import os
+import queue
+import signal
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from types import FrameType
+from typing import Any
+
+SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+"""SIGHUP arrives when the terminal is closed, unless `nohup` ignores it."""
+POLL_S = 1.0
+"""How often the main thread wakes up to handle a signal that another thread received."""
+
+
+@contextmanager
+def stop_on_signal(stop: threading.Event | None = None) -> Iterator[threading.Event]:
+    """Yield an event that SIGTERM, SIGINT and SIGHUP set, or the event `stop` if it is given.
+
+    Signal handlers are installed only in the main thread, and only without `stop`. Python runs them
+    in the main thread, and a signal that another thread receives does not wake it. So the main
+    thread must wait at most POLL_S at a time, or use `wait_for_stop`.
+    """
+    if stop is not None or threading.current_thread() is not threading.main_thread():
+        yield stop or threading.Event()
+        return
+    stopped = threading.Event()
+    signalled: queue.SimpleQueue[bool] = queue.SimpleQueue()
+
+    pid = os.getpid()
+
+    def handle_signal(number: int, _frame: FrameType | None) -> None:
+        if os.getpid() != pid:
+            # A forked child has no relay thread, so restore the previous handler and raise the
+            # signal again.
+            signal.signal(number, previous_handlers[signal.Signals(number)])
+            signal.raise_signal(number)
+            return
+        # Not `stopped.set()`, which deadlocks if it interrupts this thread's own wait on the event.
+        signalled.put(True)
+
+    def relay() -> None:
+        if signalled.get():
+            stopped.set()
+
+    relay_thread = threading.Thread(target=relay, name="concord-signals", daemon=True)
+    relay_thread.start()
+    previous_handlers: dict[signal.Signals, Any] = {
+        each: signal.signal(each, handle_signal)
+        for each in SIGNALS
+        if each is not signal.SIGHUP or signal.getsignal(each) is signal.SIG_DFL
+    }
+    try:
+        yield stopped
+    finally:
+        for number, handler in previous_handlers.items():
+            signal.signal(number, handler)
+        signalled.put(False)
+        relay_thread.join()
+
+
+@contextmanager
+def background_thread(
+    run: Callable[[], object], *, name: str, stop: threading.Event
+) -> Iterator[None]:
+    """Run `run` in a thread during the block. Then set `stop`, and wait for the thread to end."""
+    thread = threading.Thread(target=run, name=name, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        stop.set()
+        thread.join()
+
+
+def wait_for_stop(stopped: threading.Event, on_poll: Callable[[], object] = lambda: None) -> None:
+    """Wait until the event is set, even by a signal that arrived while the process was suspended.
+
+    `on_poll` is called every POLL_S.
+    """
+    while not stopped.wait(POLL_S):
+        on_poll()

@@ -1,0 +1,68 @@
+"""Reads the facts about this project from which `roles` chooses its processes."""
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from celery import current_app
+from django.conf import settings as django_settings
+from django.utils.module_loading import import_string
+
+from coordination import conf
+from coordination.celery_support import application
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import UNREACHABLE, Statement, StatementError
+from coordination.supervisor.roles import ProjectFacts
+from coordination.workers import celery_worker
+
+
+def read_facts() -> ProjectFacts:
+    """Collect the Django and Celery settings that decide which processes `concord run` starts.
+
+    When checking whether the project has Celery tasks, only tasks that are already imported count.
+    """
+    settings = conf.current()
+    concurrency = str(current_app.conf.worker_concurrency)
+    caches = _using_backend(django_settings.CACHES, "WriteBackCache")
+    tasks = _using_backend(getattr(django_settings, "TASKS", {}), "QueueBackend")
+    return ProjectFacts(
+        node=settings.node,
+        has_broker=application.has_broker(),
+        has_postgresql=database.is_postgresql(settings.transactions.using),
+        has_peers=bool(settings.peers),
+        has_write_back_cache=bool(list(caches)),
+        task_queues={alias: entry.get("QUEUES", ["default"]) for alias, entry in tasks},
+        has_celery_app=application.project_has_app(),
+        has_celery_tasks=celery_worker.project_has_tasks(),
+        default_queue=current_app.conf.task_default_queue,
+        worker_concurrency=int(concurrency) if concurrency.isdecimal() else None,
+    )
+
+
+def was_never_migrated(using: str) -> bool:
+    """Return whether a PostgreSQL database responds and lacks Concord's tables."""
+    if not database.is_postgresql(using):
+        return False
+    try:
+        (reply,) = database.run(using, Statement("SELECT to_regclass('concord_event') IS NULL"))
+    except (StatementError, *UNREACHABLE):
+        return False  # each process reports an outage and outlasts it
+    return bool(reply.rows[0][0])
+
+
+def _using_backend(
+    setting: Mapping[str, Mapping[str, Any]], class_name: str
+) -> Iterator[tuple[str, Mapping[str, Any]]]:
+    """Yield the (alias, entry) pairs of a setting such as CACHES that use a Concord backend.
+
+    An entry matches if its BACKEND is Concord's class named `class_name`, or a subclass.
+    """
+    for alias, entry in setting.items():
+        try:
+            bases = getattr(import_string(entry.get("BACKEND", "")), "__mro__", ())
+        except ImportError:
+            continue  # Django reports it when the entry is used
+        if any(
+            base.__name__ == class_name and base.__module__.startswith("coordination.")
+            for base in bases
+        ):
+            yield alias, entry

@@ -1,0 +1,215 @@
+"""Decides which background processes a project needs. The functions here are pure."""
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Final
+
+from coordination.workers.types import ProcessKind, ProcessStatus
+
+
+class Role(StrEnum):
+    """One kind of background process."""
+
+    PREPARE = "prepare"
+    FINISH = "finish"
+    CALL = "call"
+    SWEEP = "sweep"
+    OBSERVE = "observe"
+    FLUSH = "flush"
+    TASKS = "tasks"
+
+
+QUEUE_SUFFIXES: Final = {
+    Role.PREPARE: ("prepare",),
+    Role.FINISH: ("finish", "decide"),
+    Role.CALL: ("call",),
+}
+"""For each role that is a Celery worker, the suffixes of the Celery queues that it consumes.
+
+A prepared transaction branch holds locks, so commits and rollbacks have a worker of their own and
+never wait behind prepare tasks.
+"""
+CONCURRENCY: Final = {Role.PREPARE: 4, Role.FINISH: 2, Role.CALL: 2, Role.TASKS: 4}
+STOPPED_FIRST: Final = frozenset({Role.PREPARE, Role.CALL, Role.TASKS})
+"""The roles that take on new work, and so are stopped first at shutdown.
+
+While they drain, the other roles keep running to finish, flush and record that work.
+"""
+PURPOSES: Final = {
+    Role.PREPARE: "runs the participants of transactions",
+    Role.FINISH: "commits and rolls back prepared branches",
+    Role.CALL: "runs Concord's other Celery tasks",
+    Role.SWEEP: "recovers interrupted work and relays outboxes",
+    Role.OBSERVE: "updates the dashboard and audits the guarantees",
+    Role.FLUSH: "writes the changes of write-back caches to the database",
+    Role.TASKS: "runs Django's tasks",
+}
+CHECK_IDS: Final = dict.fromkeys(Role, "concord.W180") | {
+    Role.OBSERVE: "concord.W145",
+    Role.SWEEP: "concord.W148",
+}
+"""The id of the warning about each missing role."""
+_KINDS: Final = {
+    Role.SWEEP: ProcessKind.SWEEP,
+    Role.OBSERVE: ProcessKind.OBSERVE,
+    Role.FLUSH: ProcessKind.FLUSH,
+    Role.TASKS: ProcessKind.PERFORM,
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProjectFacts:
+    """The parts of a project's settings that determine its processes."""
+
+    node: str
+    has_broker: bool = False
+    has_postgresql: bool = False
+    """Whether the coordinator's database is PostgreSQL."""
+    has_peers: bool = False
+    has_write_back_cache: bool = False
+    task_queues: Mapping[str, Collection[str]] = field(default_factory=dict)
+    """The QUEUES of each QueueBackend in TASKS, by alias."""
+    has_celery_app: bool = False
+    has_celery_tasks: bool = False
+    """Whether the project defines Celery tasks of its own."""
+    default_queue: str = "celery"
+    """The queue to which Celery sends the project's own tasks."""
+    worker_concurrency: int | None = None
+    """The value of CELERY_WORKER_CONCURRENCY."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProcessSpec:
+    """One process to keep running."""
+
+    name: str
+    role: Role
+    arguments: tuple[str, ...]
+    """The arguments after `manage.py concord`."""
+    detail: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RunPlan:
+    """The processes that `concord run` will start, and why each other role or task backend is
+    skipped.
+    """
+
+    processes: tuple[ProcessSpec, ...]
+    skipped: Mapping[str, str]
+
+    def describe(self) -> list[str]:
+        """Return lines that give each planned process's purpose, then why each other one is
+        skipped.
+        """
+        rows = [(each.name, f"{PURPOSES[each.role]}{each.detail}") for each in self.processes]
+        rows += [(name, f"not started: {reason}") for name, reason in self.skipped.items()]
+        width = max(len(name) for name, _ in rows)
+        return [f"{name:<{width}}  {text}" for name, text in rows]
+
+
+def why_not_needed(role: Role, facts: ProjectFacts) -> str | None:
+    """Return why the project does not need this kind of background process, or None if it does."""
+    no_postgresql = "the database of transactions and records is not PostgreSQL"
+    if role in QUEUE_SUFFIXES and not facts.has_broker:
+        fallback = "; sweep recovers transactions itself" if facts.has_postgresql else ""
+        return f"Celery has no broker (CELERY_BROKER_URL){'' if role is Role.CALL else fallback}"
+    if role in (Role.PREPARE, Role.FINISH) and not (facts.has_postgresql or facts.has_peers):
+        return no_postgresql
+    if role is Role.OBSERVE and not facts.has_postgresql:
+        return no_postgresql
+    if role is Role.FLUSH and not facts.has_write_back_cache:
+        return "CACHES has no WriteBackCache"
+    if role is Role.TASKS and not facts.task_queues:
+        return "TASKS has no QueueBackend"
+    return None
+
+
+def needed_roles(facts: ProjectFacts) -> list[Role]:
+    """Return the roles whose absence is a problem."""
+    # Without PostgreSQL, many projects have no work for a sweeper.
+    optional = () if facts.has_postgresql else (Role.SWEEP,)
+    return [role for role in Role if why_not_needed(role, facts) is None and role not in optional]
+
+
+def has_role(process: ProcessStatus, role: Role, node: str) -> bool:
+    """Return whether the process does the work of this role."""
+    if role in QUEUE_SUFFIXES:
+        return queues_of(role, node)[0] in process.queues
+    return process.kind is _KINDS[role]
+
+
+def queues_of(role: Role, node: str) -> list[str]:
+    """Return the names of the Celery queues that a worker with this role consumes."""
+    return [f"{node}.{suffix}" for suffix in QUEUE_SUFFIXES[role]]
+
+
+def plan(
+    facts: ProjectFacts,
+    *,
+    instance: str,
+    only: Collection[Role] = (),
+    excluded: Collection[Role] = (),
+    concurrency: Mapping[Role, int] | None = None,
+    extra_queues: Sequence[str] = (),
+) -> RunPlan:
+    """Decide which background processes `concord run` starts for this project.
+
+    `instance` goes into the Celery workers' names, to make them unique to this supervisor.
+    """
+    sizes = dict(CONCURRENCY)
+    if facts.worker_concurrency:
+        sizes |= dict.fromkeys(QUEUE_SUFFIXES, facts.worker_concurrency)
+    sizes |= concurrency or {}
+    processes: list[ProcessSpec] = []
+    skipped: dict[str, str] = {}
+    for role in Role:
+        if only and role not in only:
+            skipped[role] = "not in --only"
+        elif role in excluded:
+            skipped[role] = "in --except"
+        elif (reason := why_not_needed(role, facts)) is not None:
+            skipped[role] = reason
+        elif role in QUEUE_SUFFIXES:
+            processes.append(_celery_worker(role, facts, instance, sizes[role], extra_queues))
+        elif role is Role.TASKS:
+            for alias, queues in facts.task_queues.items():
+                name = role if alias == "default" else f"{role}.{alias}"
+                if queues:
+                    processes.append(_task_worker(name, alias, queues, sizes[role]))
+                else:
+                    skipped[name] = f"TASKS[{alias!r}]['QUEUES'] is empty; list the queues there"
+        else:
+            processes.append(ProcessSpec(name=role, role=role, arguments=(role,)))
+    return RunPlan(processes=tuple(processes), skipped=skipped)
+
+
+def _celery_worker(
+    role: Role, facts: ProjectFacts, instance: str, size: int, extra_queues: Sequence[str]
+) -> ProcessSpec:
+    queues, note = queues_of(role, facts.node), ""
+    if role is Role.CALL:
+        # Without an app of its own, the project has no other way to start a worker for its tasks.
+        if facts.has_celery_tasks and not facts.has_celery_app:
+            queues.append(facts.default_queue)
+        queues += extra_queues
+        if facts.has_celery_app and facts.default_queue not in queues:
+            note = f". Your own tasks need your own worker, or --queues {facts.default_queue}"
+    names = list(dict.fromkeys(queues))
+    options = (f"--queues={','.join(names)}", f"--concurrency={size}")
+    return ProcessSpec(
+        name=role,
+        role=role,
+        arguments=("worker", *options, f"--hostname={role}-{instance}"),
+        detail=f" (queues: {', '.join(names)}; concurrency {size}){note}",
+    )
+
+
+def _task_worker(name: str, alias: str, queues: Collection[str], size: int) -> ProcessSpec:
+    return ProcessSpec(
+        name=name,
+        role=Role.TASKS,
+        arguments=("run-tasks", f"--backend={alias}", f"--concurrency={size}"),
+        detail=f" (queues: {', '.join(sorted(queues))}; concurrency {size} each)",
+    )

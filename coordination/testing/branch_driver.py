@@ -1,0 +1,121 @@
+"""Prepare, commit and cancel a participant's branches directly, for the contract tests.
+
+No rows are created in the coordinator's tables. A worker runs a branch the same way when the
+transaction belongs to another project.
+"""
+
+import json
+import secrets
+import time
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from typing import Any, TypeVar
+
+from coordination import conf
+from coordination.kernel.transaction_ids import make_gid
+from coordination.runtime import clock
+from coordination.transactions.core.types import (
+    BranchBallot,
+    BranchResult,
+    BranchWork,
+    Form,
+    Outcome,
+)
+from coordination.transactions.errors import RETRYABLE
+from coordination.transactions.execution import action_runner, completion
+from coordination.transactions.participants import branch_plan
+from coordination.transactions.participants.branch_plan import Enlistment
+
+T = TypeVar("T")
+
+REMAINING_MS = 30_000
+RETRY_DELAY_S = 0.05
+
+
+@dataclass(slots=True)
+class DrivenBranch:
+    """One branch under test. `open` is true while it may still need to be cancelled."""
+
+    work: BranchWork
+    retry_timeout_s: float
+    """The seconds for which a prepare, commit or cancel is retried while it reports that the branch
+    is busy or in doubt.
+    """
+    open: bool = False
+
+    def prepare(self, *, remaining_ms: int = REMAINING_MS) -> BranchBallot:
+        """Prepare the branch and return its vote."""
+        self.open = True
+        return self._retry(
+            lambda work: action_runner.prepare_branch(replace(work, remaining_ms=remaining_ms))
+        )
+
+    def commit(self) -> BranchResult:
+        """Commit the branch and return the result."""
+        return self._finish(Outcome.COMMITTED)
+
+    def cancel(self) -> BranchResult:
+        """Cancel the branch and return the result."""
+        return self._finish(Outcome.ABORTED)
+
+    def _finish(self, outcome: Outcome) -> BranchResult:
+        result = self._retry(lambda work: completion.finish_branch(work, outcome))
+        self.open = False
+        return result
+
+    def _retry(self, step: Callable[[BranchWork], T]) -> T:
+        """Retry a step while it raises a temporary error, as workers and the sweeper do."""
+        until = clock.monotonic() + self.retry_timeout_s
+        while True:
+            try:
+                return step(self.work)
+            except RETRYABLE as error:
+                if clock.monotonic() > until:
+                    raise AssertionError(
+                        f"{self.work.participant} still failed after {self.retry_timeout_s:g} s of "
+                        f"retries: {type(error).__name__}: {error}"
+                    ) from error
+                time.sleep(RETRY_DELAY_S)
+
+
+@dataclass(slots=True)
+class BranchDriver:
+    """Creates the branches of one participant, and cancels those that a test leaves open."""
+
+    participant: str
+    retry_timeout_s: float
+    branches: list[DrivenBranch] = field(default_factory=list)
+
+    def enlisted(self, args: Mapping[str, Any]) -> Enlistment:
+        """Look up the participant and its database for these arguments, as `enlist` does.
+
+        Raises the same errors as `enlist`.
+        """
+        return branch_plan.make_enlistment(self.participant, args)
+
+    def branch(self, args: Mapping[str, Any]) -> DrivenBranch:
+        """Return a new branch that has not been prepared."""
+        enlisted = self.enlisted(args)
+        work = BranchWork(
+            gid=make_gid(
+                conf.current().node, clock.time_ns() // 1_000_000_000, secrets.token_bytes(8)
+            ),
+            seq=1,
+            participant=enlisted.participant,
+            using=enlisted.using,
+            mode=enlisted.mode,
+            form=Form.PREPARE if enlisted.undoable else Form.PIVOT,
+            args=json.loads(enlisted.args_json),
+            remaining_ms=REMAINING_MS,
+        )
+        branch = DrivenBranch(work, self.retry_timeout_s)
+        self.branches.append(branch)
+        return branch
+
+    def clean_up(self) -> None:
+        """Cancel the branches that are still open, so that no lock outlives its test."""
+        for branch in self.branches:
+            if branch.open:
+                with suppress(Exception):
+                    completion.finish_branch(branch.work, Outcome.ABORTED)

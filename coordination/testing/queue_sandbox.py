@@ -1,0 +1,156 @@
+"""The object that an isolated test uses to inspect and drain its queues."""
+
+import json
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any
+
+from django.db import connections
+
+from coordination.connections.django_db import testcase
+from coordination.connections.per_test_namespace import Namespace
+from coordination.exceptions import InvalidArgument
+from coordination.kernel import typed_values
+from coordination.kernel.callables import require_eager_result, require_sync_function
+from coordination.kernel.reprs import short_repr
+from coordination.queues.api import Delivery, Queue
+from coordination.queues.api import queue as queue_named
+from coordination.queues.core.types import OutgoingMessage
+from coordination.queues.outbox import relay
+from coordination.queues.outbox.relay import has_outbox
+from coordination.queues.stores import published_in_tests
+from coordination.queues.stores.tables import QueueAnswer
+from coordination.testing.isolation import isolated_databases, isolated_servers
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PublishedMessage:
+    """A message with the options that it was published with."""
+
+    id: str
+    body: Any
+    headers: Mapping[str, Any]
+    priority: int
+    group: str | None
+    delay: float
+    """In seconds; 0 if it had no `delay`."""
+
+
+class Sandbox:
+    """A test's helper for inspecting published messages and running queue handlers.
+
+    It is `self.concord` in `ConcordTestMixin`, and the value of the pytest fixture `concord`.
+    """
+
+    def __init__(self, namespace: Namespace) -> None:
+        self._namespace = namespace
+
+    def published(self, queue: str | Queue) -> list[Any]:
+        """Return the bodies of the messages that this test has published to `queue`, oldest first.
+
+        See `messages` for which messages are included.
+        """
+        return [message.body for message in self.messages(queue)]
+
+    def messages(self, queue: str | Queue) -> list[PublishedMessage]:
+        """Return the messages that this test has published to a queue, oldest first.
+
+        Delayed and consumed messages are included. Duplicates and rolled-back messages are not.
+        """
+        queue = _resolve(queue)
+        _relay_outboxes()
+        by_id: dict[str, PublishedMessage] = {}
+        for entry in list(published_in_tests.entries_of(self._namespace)):
+            if (entry.store, entry.queue) == (queue.store.alias, queue.name) and (
+                entry.op is None
+                or QueueAnswer.objects.using(queue.store.database).filter(op=entry.op).exists()
+            ):
+                by_id[entry.message.id] = _decode(entry.message)
+        return list(by_id.values())
+
+    def drain(
+        self,
+        queue: str | Queue,
+        handler: Callable[[Delivery], object],
+        *,
+        raise_errors: bool = True,
+        limit: int = 1_000,
+    ) -> list[Delivery]:
+        """Run `handler` in this thread until no message is ready, and return the deliveries.
+
+        As in `Queue.run`, returning acks the message and raising is a failed attempt. The retry
+        follows without a pause. Messages that were published with a delay are not waited for.
+
+        Args:
+            queue: a queue or its name.
+            handler: a function that takes a `Delivery`.
+            raise_errors: whether an exception of the handler ends the call. If False, the message
+                is retried until it succeeds or goes to the dead-letter queue.
+            limit: the number of deliveries after which the handler is assumed to loop.
+        """
+        queue = _resolve(queue)
+        require_sync_function(handler, what="handler")
+        if type(limit) is not int or limit < 1:
+            raise InvalidArgument(f"limit must be an int of 1 or more, not {short_repr(limit)}.")
+        deliveries: list[Delivery] = []
+        while True:
+            _relay_outboxes()
+            batch = queue.reserve()
+            if not batch:
+                return deliveries
+            if len(deliveries) == limit:
+                raise AssertionError(
+                    f"Queue {queue.name!r} still has messages after {limit} deliveries. Its "
+                    "handler may publish or fail forever; otherwise pass a higher limit."
+                )
+            deliveries += batch
+            _handle(batch[0], handler, raise_errors=raise_errors)
+
+
+@contextmanager
+def sandbox() -> Iterator[Sandbox]:
+    """Isolate the locks, counters, queues and caches that are used inside the block."""
+    with isolated_databases(), isolated_servers() as namespace:
+        yield Sandbox(namespace)
+
+
+def _handle(
+    delivery: Delivery, handler: Callable[[Delivery], object], *, raise_errors: bool
+) -> None:
+    try:
+        require_eager_result(handler(delivery), what="handler")
+    except Exception as error:
+        if not delivery.settled:
+            delivery.nack(delay=0, error=error)
+        if raise_errors:
+            raise
+    else:
+        if not delivery.settled:
+            delivery.ack()
+
+
+def _resolve(queue: str | Queue) -> Queue:
+    return queue if isinstance(queue, Queue) else queue_named(queue)
+
+
+def _relay_outboxes() -> None:
+    """Send the messages that were published inside `atomic()` from the outbox to their queues.
+
+    A TestCase never runs the commit hook that normally does this.
+    """
+    for connection in connections.all(initialized_only=True):
+        if testcase.is_innermost(connection.alias) and has_outbox(connection.alias):
+            while relay.relay(connection.alias):
+                pass
+
+
+def _decode(message: OutgoingMessage) -> PublishedMessage:
+    return PublishedMessage(
+        id=message.id,
+        body=typed_values.unwrap(json.loads(message.body)),
+        headers=typed_values.unwrap(json.loads(message.headers)),
+        priority=message.priority,
+        group=message.group or None,
+        delay=message.delay_ms / 1000,
+    )

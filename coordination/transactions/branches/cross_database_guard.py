@@ -1,0 +1,188 @@
+"""Restrict a participant's writes to its own database, and isolate its reads of the others.
+
+A write to another database would commit whatever the outcome, or would wait for rows that another
+branch keeps locked until the decision. Such a write is an immediate no vote.
+
+If the caller or another branch has a transaction open in this thread, the participant gets a
+separate connection to that database. On the shared connection it would see uncommitted data, and
+could break or end the other transaction.
+"""
+
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from typing import Any, Final, NoReturn
+
+from django.core.cache import caches
+from django.core.cache.backends.db import BaseDatabaseCache
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from coordination.connections.django_db import atomic_blocks, patches, tenants
+from coordination.connections.django_db.deadlines import (
+    cancel_running_statement,
+    close_if_streaming,
+)
+from coordination.connections.django_db.lifecycle import settings_without_pool, without_pool
+from coordination.kernel import sql_write_detection
+from coordination.transactions.core.types import BranchWork, Form
+from coordination.transactions.participants.context import Context
+from coordination.transactions.participants.registry import Participant
+
+_SPARE: Final = "concord_spare"
+"""Name of the connection attribute that caches an unused connection to the same database."""
+
+
+def run(participant: Participant, work: BranchWork, context: Context) -> None:
+    """Run the participant's function, allowing it to write only to its branch's database.
+
+    Raises VotedNo if the function writes to another database. The participant's `autonomous`
+    databases are exempt, and there is no restriction for a saga step after the pivot or for a
+    participant with `external_store`. The function's own exceptions propagate.
+    """
+    if participant.external_store:
+        context.call(participant.body, work.args)
+        return
+    # A step after the pivot cannot vote no; rejecting its write would retry it forever.
+    writable = list(connections) if work.form is Form.FORWARD else participant.autonomous
+    own = connections[work.using]
+    guard = _WriteGuard(context, own.alias)
+    used: list[tuple[BaseDatabaseWrapper, BaseDatabaseWrapper]] = []
+    try:
+        for other in _other_connections(own):
+            substitute = _swap_in_spare(other) if other.in_atomic_block else other
+            if other.alias not in writable:
+                guard.install(substitute)
+            used.append((other, substitute))
+        call(context, participant.body, work.args, own, *(substitute for _, substitute in used))
+    finally:
+        guard.finished = True  # set this first, because a signal may interrupt the rest
+        for other, substitute in used:
+            if other.alias not in writable:
+                guard.uninstall(substitute)
+            if substitute is not other:
+                _swap_back(other, substitute)
+
+
+def call(
+    context: Context, code: Callable[..., Any], args: Mapping[str, Any], *used: BaseDatabaseWrapper
+) -> None:
+    """Run a participant's code, and vote no if it leaves one of the `used` connections
+    mid-operation.
+
+    That means an `atomic()` block that was never exited, or an unfinished psycopg `copy()` or
+    `stream()`.
+    """
+    depths = [len(connection.atomic_blocks) for connection in used]
+    try:
+        context.call(code, args)
+    except BaseException:
+        for connection in used:
+            cancel_running_statement(connection)
+        raise
+    finally:
+        unread = [connection.alias for connection in used if close_if_streaming(connection)]
+        with_depths = zip(used, depths, strict=True)
+        unclosed = [
+            connection.alias
+            for connection, depth in with_depths
+            if atomic_blocks.roll_back_to_depth(connection, depth)
+        ]
+    if unread:
+        context.vote_no(
+            f"the participant started copy() or stream() on {unread[0]!r} and never finished it"
+        )
+    if unclosed:
+        context.vote_no(f"the participant entered atomic() of {unclosed[0]!r} and never left it")
+
+
+def _swap_in_spare(other: BaseDatabaseWrapper) -> BaseDatabaseWrapper:
+    """Replace this thread's connection `other` with a separate one to the same database.
+
+    This keeps a participant out of the transaction that is open on `other`. Return the replacement,
+    which connects on first use.
+    """
+    # Creating a connection object takes about 30 µs and few bodies use it, so it is cached.
+    spare = getattr(other, _SPARE, None) or without_pool(other.alias)
+    spare.settings_dict = settings_without_pool(other)  # a password may have been rotated since
+    if other.alias in tenants.aliases():
+        spare.set_tenant(other.tenant, other.include_public_schema)  # type: ignore[attr-defined,union-attr]
+    patches.set_connection(other.alias, spare)
+    return spare
+
+
+def _swap_back(other: BaseDatabaseWrapper, substitute: BaseDatabaseWrapper) -> None:
+    patches.set_connection(other.alias, other)
+    if substitute.connection is None:
+        setattr(other, _SPARE, substitute)  # never connected, so it can be reused
+    else:
+        setattr(other, _SPARE, None)
+        substitute.close()
+
+
+def _other_connections(own: BaseDatabaseWrapper) -> Iterator[BaseDatabaseWrapper]:
+    for alias in connections:
+        if alias == own.alias:
+            continue
+        try:
+            connection = connections[alias]
+        except ImproperlyConfigured:  # its driver is not installed, so no body can use it
+            continue
+        if connection is not own:  # a test may give two aliases one connection
+            yield connection
+
+
+class _WriteGuard:
+    """Reject writes and on_commit hooks on other databases while a participant's code runs."""
+
+    def __init__(self, context: Context, using: str) -> None:
+        self._context = context
+        self._using = using
+        self.finished = False
+
+    def install(self, connection: BaseDatabaseWrapper) -> None:
+        connection.execute_wrappers.append(self._execute)
+        patches.intercept_on_commit(connection, partial(self._on_commit, connection))
+
+    def uninstall(self, connection: BaseDatabaseWrapper) -> None:
+        connection.execute_wrappers.remove(self._execute)
+        patches.restore_on_commit(connection)
+
+    def _execute(self, execute: Any, text: Any, params: Any, many: bool, context: Any) -> Any:
+        sql_text = _sql_text(text)
+        if (
+            not self.finished
+            and sql_write_detection.writes(sql_text)
+            and not _is_cache_query(sql_text)
+        ):
+            self._reject_write(context["connection"].alias)
+        return execute(text, params, many, context)
+
+    def _on_commit(self, connection: BaseDatabaseWrapper, hook: Any, robust: bool = False) -> None:
+        if not (self.finished or connection.in_atomic_block):
+            self._context.vote_no(
+                f"the participant used transaction.on_commit() on {connection.alias!r}, where no "
+                "transaction is open, so the callback would run at once; use ctx.after_commit()"
+            )
+        type(connection).on_commit(connection, hook, robust)
+
+    def _reject_write(self, alias: str) -> NoReturn:
+        self._context.vote_no(
+            f"the participant writes to {alias!r}, or locks rows there, but only its work in "
+            f"{self._using!r} is part of the transaction: enlist a participant for {alias!r}, or "
+            f"declare autonomous=[{alias!r}] if the write may persist whatever the outcome"
+        )
+
+
+def _is_cache_query(text: str) -> bool:
+    """Return whether the SQL comes from Django's database cache, which deletes rows on reads."""
+    used = caches.all(initialized_only=True)
+    tables = (cache._table for cache in used if isinstance(cache, BaseDatabaseCache))  # type: ignore[attr-defined]
+    return any(table in text for table in tables)
+
+
+def _sql_text(text: Any) -> str:
+    """Return the SQL as a str. psycopg also accepts bytes and composed objects."""
+    if isinstance(text, bytes):
+        return text.decode(errors="replace")
+    return text if isinstance(text, str) else str(text.as_string(None))

@@ -1,0 +1,217 @@
+"""Barrier rows record which steps of a branch took effect in the participant's database.
+
+Each step inserts its row in the same transaction as its work, so both commit or neither does, and
+an existing row stops the step from running again. This works on every database that supports
+`INSERT … ON CONFLICT` (PostgreSQL, SQLite ≥ 3.24).
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from django.db import DatabaseError, InterfaceError, OperationalError, connections, transaction
+from django.utils import timezone
+
+from coordination.connections.django_db import database, deadlines
+from coordination.connections.django_db.database import UNREACHABLE
+from coordination.connections.django_db.errors import SQLITE_BUSY, sqlite_code
+from coordination.transactions.branches import session_state, xa_attempt
+from coordination.transactions.branches.xa_attempt import (
+    TIMEOUT_MS_MAX,
+    MustRollBack,
+    check_can_commit,
+)
+from coordination.transactions.errors import BranchBusy, InDoubt
+
+TRY, CONFIRM, CANCEL = "try", "confirm", "cancel"
+
+FINISH_LOCK_MS = 10_000
+"""How long a confirm or cancel waits for a row lock before it fails and is retried."""
+
+LOCK_BRANCH = f"""
+SELECT pg_try_advisory_xact_lock(hashtextextended(%s, 0)),
+    current_setting('transaction_isolation') = 'serializable', {session_state.COLUMNS},
+    set_config('concord.step', %s, true), set_config('lock_timeout', %s, true),
+    set_config('statement_timeout', %s, true),
+    set_config('idle_in_transaction_session_timeout', coalesce(
+        %s, nullif(current_setting('idle_in_transaction_session_timeout'), '0'), %s), true),
+    {xa_attempt.DISABLE_TRANSACTION_TIMEOUT}"""
+LOCK_SQLITE = "DELETE FROM concord_barrier WHERE false"
+"""Acquires SQLite's single write lock and deletes nothing."""
+INSERT_BARRIER = """
+INSERT INTO concord_barrier (branch_gid, op, reason, after_commit, at)
+VALUES (%s, %s, %s, NULL, %s) ON CONFLICT (branch_gid, op) DO NOTHING"""
+REASON = "SELECT reason, after_commit FROM concord_barrier WHERE branch_gid = %s AND op = %s"
+RESERVED = """
+SELECT reason, after_commit FROM concord_barrier AS b WHERE branch_gid = %s AND op = 'try'
+AND NOT EXISTS (SELECT 1 FROM concord_barrier AS c
+                WHERE c.branch_gid = b.branch_gid AND c.op = 'cancel')"""
+# These are upserts because an upsert finds its row without the predicate lock that a read takes.
+SAVE_SIGNATURES = """
+INSERT INTO concord_barrier (branch_gid, op, reason, after_commit, at)
+VALUES (%s, 'try', 'try', %s, %s)
+ON CONFLICT (branch_gid, op) DO UPDATE SET after_commit = excluded.after_commit"""
+PROBE = """
+INSERT INTO concord_barrier AS b (branch_gid, op, reason, after_commit, at)
+VALUES (%s, %s, '', NULL, now())
+ON CONFLICT (branch_gid, op) DO UPDATE SET reason = b.reason RETURNING nullif(reason, '')"""
+AFTER_BODY = f"SELECT current_setting('concord.step', true), {session_state.COLUMNS}"
+
+
+@dataclass(frozen=True, slots=True)
+class BarrierRows:
+    """Reads and writes a branch's barrier rows, which record the steps that have taken effect.
+
+    A step's row stops that step from running twice, and is accessed inside the step's database
+    transaction. A SERIALIZABLE transaction never reads the rows: a read would conflict with the
+    steps of every other branch that inserts a row into the same index page.
+    """
+
+    using: str
+    gid: str
+    serializable: bool = False
+    saved_state: Sequence[str] = ()
+    """The PostgreSQL session settings from before the step, which are restored if the participant
+    changes them. Empty on other databases.
+    """
+
+    def insert(self, op: str, reason: str) -> bool:
+        """Insert the barrier row that stops the branch's step `op` from running again.
+
+        `reason` is the name of the step that inserts the row. Return False if the row already
+        exists.
+        """
+        return execute(self.using, INSERT_BARRIER, self.gid, op, reason, timezone.now()) == 1
+
+    def reason(self, op: str) -> str | None:
+        """Return the name of the step that inserted the barrier row for the step `op`, or None.
+
+        The two can differ: a cancel inserts the row of the reserve step to block a late reserve.
+        None means that the row does not exist.
+        """
+        if self.serializable:
+            with transaction.atomic(using=self.using):
+                row = fetch_one(self.using, PROBE, self.gid, op)
+                transaction.set_rollback(True, using=self.using)
+        else:
+            row = fetch_one(self.using, REASON, self.gid, op)
+        return row[0] if row else None
+
+    def forbid_reserve(self) -> bool:
+        """Stop any later TCC reserve step from running. Return False if one has already
+        committed.
+        """
+        return self.insert(TRY, CANCEL) or self.reason(TRY) == CANCEL
+
+    def is_reserved(self) -> bool:
+        """Return whether the branch's TCC reserve step has committed and has not been cancelled."""
+        if self.serializable:
+            return self.reason(TRY) == TRY and self.reason(CANCEL) is None
+        row = fetch_one(self.using, RESERVED, self.gid)
+        return row is not None and row[0] == TRY
+
+    def save_signatures(self, signatures: str) -> None:
+        """Store the Celery signatures (as JSON) to send after the transaction commits."""
+        execute(self.using, SAVE_SIGNATURES, self.gid, signatures, timezone.now())
+
+    def check_will_commit(self, op: str) -> None:
+        """Check that the participant's step `op` can commit together with the row that records it.
+
+        Raises MustRollBack if the transaction has failed or the participant ended it. The check is
+        needed because PostgreSQL answers COMMIT of a failed transaction with ROLLBACK and without
+        an error. Also restores any session settings that the participant changed.
+        """
+        check_can_commit(connections[self.using])
+        if self.saved_state:
+            step, *state = fetch_one(self.using, AFTER_BODY) or (None,)
+            if state != list(self.saved_state):
+                for statement in session_state.restore(self.saved_state):
+                    execute(self.using, statement.sql, *statement.params)
+            if step == self.gid:  # still in the transaction that inserted the row
+                return
+        if fetch_one(self.using, REASON, self.gid, op) is None:
+            raise MustRollBack("the participant ended the database transaction by itself")
+
+
+def after_commit(using: str, gid: str) -> list[dict[str, Any]]:
+    """Return the Celery signatures that the branch registered with `ctx.after_commit()`.
+
+    Raises InDoubt if the database does not respond.
+    """
+    row = read(using, REASON, gid, TRY)
+    stored = row[1] if row else None
+    return database.load_json(stored) or []
+
+
+def lock_branch(
+    using: str, gid: str, *, lock_ms: int, statement_ms: int, idle_ms: int | None = None
+) -> BarrierRows:
+    """Lock a branch for the current database transaction, and return its `BarrierRows`.
+
+    The lock stops two attempts to run the branch's steps from overlapping. Raises BranchBusy if
+    another attempt holds the lock.
+
+    On PostgreSQL, this also sets the transaction's timeouts. `idle_ms` is how long the transaction
+    may stay idle; None selects the limit for steps that run after the outcome is decided. On
+    SQLite, this takes the database's write lock up front, because a transaction that reads before
+    it writes fails at once instead of waiting for another writer.
+    """
+    if connections[using].vendor == "sqlite":
+        try:
+            execute(using, LOCK_SQLITE)
+        except OperationalError as error:
+            if sqlite_code(error) != SQLITE_BUSY:
+                raise
+            raise BranchBusy(gid) from error
+    if connections[using].vendor != "postgresql":
+        return BarrierRows(using, gid)
+    lock, statement = (f"{min(limit, TIMEOUT_MS_MAX)}ms" for limit in (lock_ms, statement_ms))
+    idle = None if idle_ms is None else f"{min(idle_ms, TIMEOUT_MS_MAX)}ms"
+    row = fetch_one(
+        using, LOCK_BRANCH, gid, gid, lock, statement, idle, f"{xa_attempt.DECIDED_IDLE_MS}ms"
+    )
+    if row is None or not row[0]:
+        raise BranchBusy(gid)
+    return BarrierRows(
+        using, gid, serializable=row[1], saved_state=row[2 : 2 + session_state.COUNT]
+    )
+
+
+def execute(using: str, sql: str, *params: Any) -> int:
+    with connections[using].cursor() as cursor:
+        cursor.execute(sql, params)
+        return int(cursor.rowcount)
+
+
+def read(using: str, sql: str, *params: Any) -> tuple[Any, ...] | None:
+    """Fetch one row outside any transaction. Raises InDoubt if the database does not respond."""
+    try:
+        with deadlines.statement_deadline(using):
+            return fetch_one(using, sql, *params)
+    except (DatabaseError, InterfaceError) as error:
+        is_connection_lost(using, error)
+        raise InDoubt(str(error)) from error
+
+
+def fetch_one(using: str, sql: str, *params: Any) -> tuple[Any, ...] | None:
+    with connections[using].cursor() as cursor:
+        cursor.execute(sql, params)
+        row: tuple[Any, ...] | None = cursor.fetchone()
+        return row
+
+
+def is_connection_lost(using: str, error: Exception) -> bool:
+    """Return whether `error` means a lost connection, so that a commit's result is unknown.
+
+    A lost connection is closed.
+    """
+    if not isinstance(error, DatabaseError | InterfaceError) or isinstance(error, MustRollBack):
+        return False  # MustRollBack is raised before the commit is sent
+    connection = connections[using]
+    if connection.vendor == "postgresql":
+        # Django may have reconnected when it left atomic(), so only the error shows the loss.
+        return isinstance(database.translate_error(error, connection=connection), UNREACHABLE)
+    if connection.connection is not None and connection.is_usable():
+        return False
+    connection.close()
+    return True

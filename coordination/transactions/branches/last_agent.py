@@ -1,0 +1,80 @@
+"""The last agent optimization: one branch's local COMMIT decides the whole transaction.
+
+That branch runs in the coordinator's database. All other branches have voted yes, so one local
+commit can store their votes, the outcome and this branch's work atomically. That saves a prepare, a
+separate decision and a finish (Gray 1978). The transaction's row remains the only place where the
+outcome is decided.
+"""
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement, StatementBatch
+from coordination.failpoints import hit
+from coordination.transactions.branches.xa_attempt import XaAttempt
+from coordination.transactions.core.types import (
+    ActualOutcome,
+    BranchBallot,
+    BranchWork,
+    TransactionStatus,
+    Vote,
+)
+from coordination.transactions.errors import NoVoteReason
+from coordination.transactions.stores.backends import identity, store
+from coordination.transactions.stores.postgresql.rows import status_of
+
+COMMIT = Statement("COMMIT")
+
+
+class LastAgentCommit(NamedTuple):
+    """A COMMIT that was sent for the deciding branch, and whose reply has not been read yet.
+
+    `vote` is the statement in the same request that records all branches' votes.
+    """
+
+    request: StatementBatch
+    vote: Statement
+
+
+def committed_by_vote(work: BranchWork, *, has_signatures: bool) -> BranchBallot:
+    """Return the yes vote of a branch that has already committed its work.
+
+    The vote also marks the branch as finished, unless `has_signatures` says that the branch still
+    has Celery tasks from `ctx.after_commit()` to send.
+    """
+    actual = None if has_signatures else ActualOutcome.COMMITTED
+    return BranchBallot(seq=work.seq, vote=Vote.YES, actual=actual, after_commit=has_signatures)
+
+
+def start_commit(attempt: XaAttempt, others: Sequence[BranchBallot]) -> LastAgentCommit:
+    """Start the commit that decides the transaction, without waiting for the reply.
+
+    One round trip inserts the row that proves this branch's commit (its witness row), records all
+    votes and runs COMMIT.
+    """
+    ballot = committed_by_vote(attempt.work, has_signatures=bool(attempt.context.signatures))
+    vote = store().vote_statement(
+        attempt.work.gid, (*others, ballot), must_decide=True, by=identity()
+    )
+    hit("branch.commit.before")
+    return LastAgentCommit(attempt.start_seal(vote, COMMIT), vote)
+
+
+def finish_commit(attempt: XaAttempt, commit: LastAgentCommit) -> TransactionStatus | None:
+    """Wait for the reply to `start_commit`, leave `atomic()` and return the transaction's status.
+
+    Return None if nothing was committed; `attempt.refusal` or `attempt.error` then says why. The
+    server rejects the commit if the transaction was already decided.
+    """
+    replies = attempt.finish_seal(database.wait_for(commit.request), commit.vote, COMMIT)
+    if replies and replies[1].status != COMMIT.sql:
+        attempt.persisted = False
+        attempt.refusal = NoVoteReason(
+            f"PostgreSQL answered COMMIT with the status {replies[1].status}"
+        )
+    attempt.close()
+    hit("branch.commit.after")
+    if attempt.persisted:
+        attempt.participant.notify_committed(attempt.work.args)
+    return status_of(replies[0].rows) if attempt.persisted else None

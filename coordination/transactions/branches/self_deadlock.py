@@ -1,0 +1,126 @@
+"""Detect a participant that waits for a dead server, or for a row that another branch of the same
+distributed transaction has locked.
+
+That branch keeps the row locked until the decision. PostgreSQL sees no deadlock, because a prepared
+transaction waits for nothing that the server knows of. The waiting thread therefore inspects the
+locks from a second connection and cancels its own statement.
+"""
+
+from contextlib import AbstractContextManager
+from functools import partial
+from typing import Any
+
+from django.db import DatabaseError, InterfaceError, connections
+
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
+from coordination.connections.django_db.deadlines import custom_deadline
+from coordination.connections.django_db.lifecycle import without_pool
+from coordination.kernel.transaction_ids import parse_branch_gid
+from coordination.transactions.core.types import BranchWork, Form
+from coordination.transactions.participants.context import Context
+from coordination.transactions.stores.backends import store
+
+SERVER_GRACE_MS = 1_000
+"""Extra time for PostgreSQL to time out a statement itself before the server counts as dead."""
+CHECK_TIMEOUT_S = 2
+"""The timeout for connecting and querying when a second connection checks for a deadlock.
+
+It is short because the check blocks the participant, which may have acquired its row lock in the
+meantime.
+"""
+
+# The branch's advisory lock identifies its session. The first session that wants a row waits for
+# the transaction that changed it; later sessions wait for the first one's tuple lock.
+CANCEL = """
+WITH locks AS MATERIALIZED (SELECT * FROM pg_locks), waits AS (
+    SELECT w.* FROM locks own JOIN locks w ON w.pid = own.pid AND NOT w.granted
+    WHERE own.locktype = 'advisory' AND own.objsubid = 1 AND own.granted
+    AND (own.classid::bigint << 32 | own.objid::bigint) = hashtextextended(%s, 0)
+), writers AS (
+    SELECT pid, transactionid FROM waits
+    UNION ALL
+    SELECT w.pid, behind.transactionid FROM waits w
+    JOIN locks first ON w.locktype = 'tuple' AND first.locktype = 'tuple' AND first.granted
+        AND (first.relation, first.page, first.tuple) = (w.relation, w.page, w.tuple)
+    JOIN locks behind ON behind.pid = first.pid AND NOT behind.granted
+)
+SELECT x.gid, pg_cancel_backend(w.pid)
+FROM writers w JOIN pg_prepared_xacts x ON x.transaction = w.transactionid
+WHERE starts_with(x.gid, %s)"""
+PARTICIPANT = "SELECT participant FROM concord_branch WHERE transaction_id = %s AND seq = %s"
+
+TIMEOUT_SQLSTATES = ("57014", "55P03")
+"""The SQLSTATEs of a statement timeout and of a lock timeout."""
+SIBLING_IS_PREPARED = """
+SELECT EXISTS (SELECT FROM pg_prepared_xacts
+               WHERE starts_with(gid, %s) AND database = current_database())"""
+ADVICE = "let one participant make all changes to a row"
+
+
+def guard(work: BranchWork, context: Context, limit_ms: int) -> AbstractContextManager[None]:
+    """Return a context manager that keeps a participant's SQL statements from hanging.
+
+    Inside the block, the server counts as dead if a statement takes longer than `limit_ms` plus a
+    grace period. Before the transaction is decided, a statement is also cancelled if it waits for a
+    lock that another branch of the same transaction holds.
+    """
+    # Sibling branches can stay prepared only before the decision.
+    may_have_siblings = context.remaining_ms is not None and work.form is not Form.ONE_PHASE
+    check = partial(_cancel_if_deadlocked, work, context) if may_have_siblings else None
+    return custom_deadline(connections[work.using], (limit_ms + SERVER_GRACE_MS) / 1000, check)
+
+
+def _cancel_if_deadlocked(work: BranchWork, context: Context) -> None:
+    """Cancel the running statement if it waits for another branch of the same transaction.
+
+    That branch is named in `context.refusal`, the reason for the no vote.
+    """
+    sibling_prefix = f"cc:{work.gid}:"
+    # Run the cheap query first: scanning all locks of a server is expensive.
+    if _query_separately(work.using, SIBLING_IS_PREPARED, sibling_prefix) != (True,):
+        return
+    cancelled = _query_separately(work.using, CANCEL, work.branch_gid, sibling_prefix)
+    holder = parse_branch_gid(cancelled[0]) if cancelled else None
+    if holder is not None:
+        name = f"branch {holder[1]} of the same transaction"
+        # a peer cannot reach the coordinator's tables
+        if row := _query_separately(store().using, PARTICIPANT, *holder):
+            name = f"{row[0]}, {name},"
+        context.refusal = (
+            f"the participant waited for a row that {name} keeps locked until the decision: "
+            f"{ADVICE}"
+        )
+
+
+def _query_separately(using: str, sql: str, *params: Any) -> tuple[Any, ...] | None:
+    """Fetch one row on a separate connection. Return None if the query fails."""
+    connection = without_pool(using)
+    if connection.vendor != "postgresql":  # e.g. the database of a peer that only participates
+        return None
+    connection.settings_dict["OPTIONS"]["connect_timeout"] = CHECK_TIMEOUT_S
+    try:
+        with custom_deadline(connection, CHECK_TIMEOUT_S), connection.cursor() as cursor:
+            cursor.execute(sql, params)
+            row: tuple[Any, ...] | None = cursor.fetchone()
+            return row
+    except (DatabaseError, InterfaceError):
+        return None  # the deadline will end the wait
+    finally:
+        connection.close()
+
+
+def timeout_hint(work: BranchWork, error: Exception) -> str:
+    """Return advice to append to a timeout error if another branch of the same transaction may have
+    held the lock. Otherwise return "".
+    """
+    cause = error.__cause__ if error.__cause__ is not None else error
+    if getattr(cause, "sqlstate", None) not in TIMEOUT_SQLSTATES:
+        return ""
+    query = Statement(SIBLING_IS_PREPARED, (f"cc:{work.gid}:",))
+    if not database.run(work.using, query)[0].rows[0][0]:
+        return ""
+    return (
+        ". Another branch of this transaction keeps the rows it changed in the same database "
+        f"locked until the decision: {ADVICE}"
+    )

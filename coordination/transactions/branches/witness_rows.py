@@ -1,0 +1,66 @@
+"""Witness rows prove, in the participant's PostgreSQL database, how a branch finished.
+
+Every attempt takes the branch's advisory lock. The lock is transactional, so a prepared transaction
+keeps it. A session that gets the lock therefore knows that no attempt is running or prepared, and
+that the witness is final.
+"""
+
+from typing import Any
+
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import ConnectionLost, Statement
+from coordination.transactions.errors import BranchBusy
+
+COMMITTED, TOMBSTONE = "W", "A"
+
+READ = "SELECT kind, after_commit FROM concord_witness WHERE branch_gid = %s"
+IS_PREPARED = """
+SELECT EXISTS (SELECT FROM pg_prepared_xacts WHERE gid = %s AND database = current_database())"""
+WRITE_TOMBSTONE = """
+INSERT INTO concord_witness (branch_gid, kind, at)
+SELECT %s, 'A', clock_timestamp() WHERE pg_try_advisory_xact_lock(hashtextextended(%s, 0))
+ON CONFLICT DO NOTHING"""
+
+
+def read(using: str, branch_gid: str) -> str | None:
+    """Return COMMITTED or TOMBSTONE from the branch's witness row, or None if there is no row.
+
+    `using` must not be a replica.
+    """
+    rows = database.run(using, Statement(READ, (branch_gid,)))[0].rows
+    return rows[0][0] if rows else None
+
+
+def after_commit(using: str, branch_gid: str) -> list[dict[str, Any]]:
+    """Return the Celery signatures that a committed branch registered with `ctx.after_commit()`."""
+    rows = database.run(using, Statement(READ, (branch_gid,)))[0].rows
+    stored = rows[0][1] if rows else None
+    return database.load_json(stored) or []
+
+
+def is_prepared(using: str, branch_gid: str) -> bool:
+    """Return whether the branch is prepared in this database."""
+    exists: bool = database.run(using, Statement(IS_PREPARED, (branch_gid,)))[0].rows[0][0]
+    return exists
+
+
+def write_tombstone(using: str, branch_gid: str) -> str:
+    """Write a tombstone row that marks the branch as aborted and blocks later attempts.
+
+    Return TOMBSTONE, or COMMITTED if the branch had already committed. Raises BranchBusy while an
+    attempt is running or prepared.
+    """
+    statements = (
+        Statement(WRITE_TOMBSTONE, (branch_gid, branch_gid)),
+        Statement(READ, (branch_gid,)),
+    )
+    try:
+        replies = database.run(using, *statements)
+    except ConnectionLost:
+        # Retry now (it is idempotent): a later attempt would find the tombstone, but would not know
+        # why the branch aborted.
+        replies = database.run(using, *statements)
+    if not replies[1].rows:
+        raise BranchBusy(branch_gid)
+    kind: str = replies[1].rows[0][0]
+    return kind

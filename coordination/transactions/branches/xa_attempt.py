@@ -1,0 +1,446 @@
+"""One attempt to run an XA branch: the database transaction around a participant's function (its
+*body*).
+
+The steps (`begin`, `run`, `start_seal`, `finish_seal`, `close`) are separate so that several
+branches can be in flight at once. None of them raises for a failure of the database or the body.
+Between steps the attempt keeps Django's `atomic()` open and blocks its commit. The work may become
+durable only after the *seal*: a call of the SQL function `concord_seal`, which checks that the
+session is still in the original transaction and writes the witness row.
+"""
+
+import json
+import secrets
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import replace
+
+from django.db import DatabaseError, InterfaceError, connections, transaction
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from coordination.connections import tracing
+from coordination.connections.django_db import atomic_blocks, database, isolation, patches, tenants
+from coordination.connections.django_db.database import (
+    UNREACHABLE,
+    Statement,
+    StatementBatch,
+    StatementError,
+)
+from coordination.transactions import spans
+from coordination.transactions.branches import cross_database_guard, self_deadlock, session_state
+from coordination.transactions.branches.nested_enlistment import enlist
+from coordination.transactions.core.types import BranchWork, Form, Vote
+from coordination.transactions.errors import BranchBusy, InDoubt, NoVoteReason
+from coordination.transactions.participants.context import Context, VotedNo
+from coordination.transactions.participants.registry import Participant
+from coordination.transactions.stores.pending_begin import PendingBegin
+
+DISABLE_TRANSACTION_TIMEOUT = """
+    CASE WHEN current_setting('server_version_num')::int >= 170000
+        THEN set_config('transaction_timeout', '0', true) END"""
+"""PostgreSQL 17 can limit the duration of a transaction, and then drops the connection, which
+leaves the result unknown. The limit is turned off, because a body already has a deadline.
+"""
+ENTER = f"""
+SELECT concord_enter(%s, %s, %s), {session_state.COLUMNS},
+    set_config('idle_in_transaction_session_timeout', %s, true), {DISABLE_TRANSACTION_TIMEOUT}"""
+# Reading the witness inside a SERIALIZABLE transaction would conflict with every branch that
+# inserts one, and under REPEATABLE READ the snapshot is older than the lock. At those levels the
+# two halves of `concord_enter` run as separate transactions. If another attempt completes between
+# them, the witness's primary key stops this one.
+CHECK_WITNESS = "SELECT concord_enter(%s, '', %s)"
+ENTER_WITHOUT_READING = f"""
+SELECT CASE WHEN NOT pg_try_advisory_xact_lock(hashtextextended(%s, 0)) THEN 'B' END,
+    {session_state.COLUMNS},
+    set_config('concord.branch', %s, true), set_config('concord.committed', %s, false),
+    set_config('lock_timeout', %s, true), set_config('statement_timeout', %s, true),
+    set_config('idle_in_transaction_session_timeout', %s, true), {DISABLE_TRANSACTION_TIMEOUT}"""
+SEAL = "SELECT concord_seal(%s, %s, %s::jsonb, %s)"
+COMMITTED_ITSELF = "SELECT current_setting('concord.committed', true) = %s"
+
+WROTE_NOTHING = "CC004"
+PREPARED, BUSY = "P", "B"
+TIMEOUT_MS_MAX = 2**31 - 1
+"""The largest timeout that PostgreSQL accepts: 24 days."""
+DECIDED_IDLE_MS = 600_000
+"""The idle-in-transaction timeout for a participant's step that runs after the decision.
+
+The distributed transaction's deadline no longer applies then. A frozen worker holds its row locks
+for this long; then another worker runs the step.
+"""
+DECIDED_STATEMENT_MS = 30_000
+"""The initial statement timeout for a participant's step that runs after the decision.
+
+The timeout doubles with each further attempt.
+"""
+
+
+def decided_timeout_ms(work: BranchWork) -> int:
+    """Return the statement timeout for a step that runs after the decision.
+
+    The timeout doubles with each attempt, because such a step must eventually succeed.
+    """
+    # A peer does not count its attempts, but knows how long the step is overdue.
+    longest_ms = max(DECIDED_STATEMENT_MS << min(work.attempt - 1, 16), -work.remaining_ms)
+    return min(longest_ms, TIMEOUT_MS_MAX)
+
+
+_read_only_participants: set[str] = set()
+"""Participants that wrote nothing the last time they ran. They are checked for writes before
+PREPARE or COMMIT is sent, which avoids an error in the server log.
+"""
+
+
+class MustRollBack(DatabaseError):
+    """Raised to roll back a participant's database transaction, whose work must not commit.
+
+    It is a DatabaseError so that Django rolls back.
+    """
+
+
+class XaAttempt:
+    """One run of a participant's function (its body) inside a PostgreSQL transaction.
+
+    Attributes:
+        persisted: the work has been prepared or committed. Only `finish_seal` sets it to True.
+        prior_state: what an earlier attempt left (a witness kind, or `PREPARED`).
+            The body is not run in that case.
+        refusal: why the branch votes no.
+        error: why the branch cannot vote at all (BranchBusy or InDoubt).
+        wrote: False if the body wrote nothing.
+    """
+
+    def __init__(
+        self,
+        work: BranchWork,
+        participant: Participant,
+        *,
+        pending_begin: PendingBegin | None = None,
+    ) -> None:
+        """Create the attempt.
+
+        `pending_begin` is the insert of the transaction's own rows, if that is still in flight. The
+        attempt waits for it before storing any branch of a nested transaction.
+        """
+        self.work = work
+        self.participant = participant
+        self.branch_gid = work.branch_gid
+        decided = work.form is Form.FORWARD
+        self.context = Context(
+            gid=work.gid,
+            branch=self.branch_gid,
+            remaining_ms=None if decided else work.remaining_ms,
+            after_decision=decided,
+        )
+        self.prior_state: str | None = None
+        self.refusal: NoVoteReason | None = None
+        self.error: BranchBusy | InDoubt | None = None
+        self.ran = False
+        self.wrote = True
+        self.persisted = False
+        self._attempt_id = f"{self.branch_gid}/{secrets.token_hex(6)}"
+        self._enter_request: StatementBatch | None = None
+        self._checks_witness_first = False
+        self._session_state: Sequence[str] = ()
+        self._stack = ExitStack()
+        self._pending_begin = pending_begin
+        self._span: tracing.RecordedSpan | None = None
+
+    @property
+    def can_persist(self) -> bool:
+        """Return whether the participant ran without failing, so its work may be made durable."""
+        return self.ran and self.refusal is None and self.error is None
+
+    # Steps
+
+    def open(self) -> bool:
+        """Enter `atomic()` for the participant. On failure, store the reason and return False."""
+        using = self.work.using
+        if database.in_transaction(using):
+            self.refusal = NoVoteReason(
+                f"database {using!r} is inside atomic() or has autocommit off, so the branch "
+                "cannot be prepared"
+            )
+            return False
+        try:
+            if using in tenants.aliases():  # `enter` may send a statement outside the transaction
+                tenants.reach_public_schema(connections[using])
+            self._stack.enter_context(atomic_blocks.close_if_left_open(using))
+            self._block_commit()
+            self._stack.enter_context(transaction.atomic(using=using, durable=True))
+        except (DatabaseError, *UNREACHABLE) as error:
+            self._mark_in_doubt(error)
+            return False
+        return True
+
+    def enter(self) -> None:
+        """Send the request for the branch's advisory lock, without waiting for the reply.
+
+        The lock keeps other attempts from running the same branch. Call `open` first, which starts
+        the database transaction.
+        """
+        using, (limit, idle) = self.work.using, self._timeouts()
+        enter_request = Statement(ENTER, (self.branch_gid, self._attempt_id, limit, idle))
+        if isolation.atomic_is_read_committed(using):
+            self._enter_request = database.start(using, enter_request)
+        elif self.participant.route is not None:
+            # The built-in counter and queue participants require READ COMMITTED.
+            level = Statement(isolation.SET_READ_COMMITTED)
+            self._enter_request = database.start(using, level, enter_request)
+        else:
+            self._checks_witness_first = True
+            check = Statement(CHECK_WITNESS, (self.branch_gid, limit))
+            self._enter_request = database.start(using, check, own_transaction=True)
+
+    def run(self) -> None:
+        """Wait for the branch's lock, then run the participant's function.
+
+        The function is skipped if another attempt holds the lock, or has already prepared,
+        committed or aborted the branch.
+        """
+        if self._enter_request is None:
+            return
+        database.wait(self._enter_request)
+        try:
+            prior_state = self._read_enter_reply(self._enter_request)
+            if prior_state == BUSY:
+                self.error = BranchBusy(self.branch_gid)
+            elif prior_state is not None:
+                self.prior_state = prior_state
+            else:
+                self.ran = True
+                guard = self_deadlock.guard(self.work, self.context, self._statement_ms)
+                with tracing.use_span(self._span), guard:
+                    cross_database_guard.run(self.participant, self.work, self.context)
+                self._check_body_result()
+                if self.context.enlisted and self._pending_begin is not None:
+                    self._pending_begin.wait()
+                enlist(self.work, self.context)
+                if self.context.joined is not None:
+                    # the enlistment changed the branch's row too
+                    self.work = replace(self.work, form=Form.PREPARE)
+        except Exception as error:  # noqa: BLE001 - any exception of a body is a no vote
+            self._handle_failure(error)
+
+    def begin(self) -> None:
+        """Open the database transaction and request the branch's lock, without waiting.
+
+        A failure is stored in `refusal` or `error`.
+        """
+        self._span = spans.start_prepare_span(self.work)
+        if self.open():
+            self.enter()
+
+    def begin_and_run(self) -> None:
+        """Call `begin` and then `run`, for a branch that does not run alongside others."""
+        self.begin()
+        self.run()
+
+    def start_seal(self, *final_statements: Statement) -> StatementBatch:
+        """Start making the participant's work durable, without waiting for the reply.
+
+        This sends the insert of the row that proves the branch's commit (its witness row), and then
+        `final_statements` (PREPARE or COMMIT). For a participant that usually writes nothing,
+        `final_statements` are held back until `finish_seal` has seen that the participant wrote.
+        Otherwise the server would reject them and log an error.
+        """
+        if not self.can_persist:
+            raise RuntimeError(
+                f"branch {self.branch_gid} cannot be prepared, because its participant has not "
+                "run successfully"
+            )
+        restore_statements = session_state.restore(self._session_state)
+        if self.participant.name in _read_only_participants:
+            return database.start(
+                self.work.using, *restore_statements, self._seal_statement(require_writes=False)
+            )
+        return database.start(
+            self.work.using,
+            *restore_statements,
+            self._seal_statement(require_writes=True),
+            *final_statements,
+        )
+
+    def finish_seal(
+        self, seal_request: StatementBatch, *final_statements: Statement
+    ) -> list[database.StatementResult]:
+        """Read the reply to `start_seal`, and set `persisted`, `wrote`, `refusal` or `error`.
+
+        Return the replies to `final_statements`, or an empty list if nothing was persisted.
+        """
+        try:
+            replies = seal_request.replies()[session_state.RESTORE_STATEMENTS :]
+            if len(replies) == 1:
+                if not replies[0].rows[0][0]:
+                    return self._wrote_nothing()
+                _read_only_participants.discard(self.participant.name)
+                replies += database.run(self.work.using, *final_statements)
+        except StatementError as error:
+            if error.sqlstate == WROTE_NOTHING:
+                return self._wrote_nothing()
+            self._handle_failure(error)
+            return []
+        except UNREACHABLE as error:
+            self._mark_in_doubt(error)  # the work may or may not be durable
+            return []
+        self.persisted = True
+        return replies[1:]
+
+    def close(self) -> None:
+        """Close Django's transaction. Work that was not persisted is rolled back."""
+        if self.persisted:
+            # Django reconnects here if the connection was lost; the work is durable either way.
+            with suppress(DatabaseError, InterfaceError):
+                self._stack.close()
+        else:
+            self.roll_back()
+        if self._span is not None:
+            self._end_span(self._span)
+
+    def roll_back(self) -> None:
+        """Roll back this attempt's database transaction if it is open. Safe to call at any time."""
+        error = MustRollBack("the branch was abandoned")
+        with suppress(DatabaseError, InterfaceError):
+            self._stack.__exit__(MustRollBack, error, None)
+
+    # Internals
+
+    @property
+    def _statement_ms(self) -> int:
+        """The timeout for the participant's SQL statements: the time until the transaction's
+        deadline.
+
+        A saga step that runs after the decision has no deadline, so it gets a timeout that grows
+        with each attempt.
+        """
+        if self.work.form is Form.FORWARD:
+            return decided_timeout_ms(self.work)
+        remaining_ms = int((self.context.remaining or 0) * 1000)
+        return min(max(1, remaining_ms), TIMEOUT_MS_MAX)
+
+    def _timeouts(self) -> tuple[str, str]:
+        """Return the statement and idle-in-transaction timeouts as PostgreSQL values, such as
+        "500ms".
+        """
+        limit = f"{self._statement_ms}ms"
+        return limit, f"{DECIDED_IDLE_MS}ms" if self.work.form is Form.FORWARD else limit
+
+    def _read_enter_reply(self, enter_request: StatementBatch) -> str | None:
+        """Read the reply to the request that `enter` sent to lock the branch.
+
+        Return None if this attempt holds the lock and may run the participant. Otherwise return the
+        branch's state: BUSY, PREPARED, or how an earlier attempt finished (COMMITTED or TOMBSTONE).
+        """
+        row = enter_request.replies()[-1].rows[0]
+        if self._checks_witness_first and row[0] is None:
+            limit, idle = self._timeouts()
+            params = (self.branch_gid, self._attempt_id, self._attempt_id, limit, limit, idle)
+            row = database.run(self.work.using, Statement(ENTER_WITHOUT_READING, params))[0].rows[0]
+        self._session_state = row[1 : 1 + session_state.COUNT]
+        prior_state: str | None = row[0]
+        return prior_state
+
+    def _end_span(self, span: tracing.RecordedSpan) -> None:
+        """Record the result on the OpenTelemetry span and end it."""
+        self._span = None
+        if self.error is not None:
+            span.fail(str(self.error))
+        elif self.refusal is not None:
+            spans.record_vote(span, Vote.NO, self.refusal.reason)
+        elif self.persisted or not self.wrote:
+            spans.record_vote(span, Vote.YES if self.persisted else Vote.READ_ONLY)
+        span.end()
+
+    def _block_commit(self) -> None:
+        connection = connections[self.work.using]
+
+        def commit() -> None:
+            if not self.persisted:
+                raise MustRollBack(
+                    "Concord has not checked the participant's work yet, so the database "
+                    "transaction must not commit"
+                )
+
+        self._stack.callback(patches.restore_commit, connection)
+        patches.intercept_commit(connection, commit)
+
+    def _check_body_result(self) -> None:
+        if self.context.refusal is not None:
+            raise VotedNo(self.context.refusal)
+        if self.context.remaining == 0:
+            raise MustRollBack("the participant returned after the deadline")
+        connection = connections[self.work.using]
+        check_can_commit(connection)
+        if connection.run_on_commit:
+            raise MustRollBack(
+                "the participant used transaction.on_commit(), perhaps through a lock or "
+                "queue.publish(), and the hook would run before the decision; use "
+                "ctx.after_commit(), tx.publish(), or a lock around the whole transaction"
+            )
+
+    def _seal_statement(self, *, require_writes: bool) -> Statement:
+        signatures = json.dumps(self.context.signatures) if self.context.signatures else None
+        return Statement(SEAL, (self.branch_gid, self._attempt_id, signatures, require_writes))
+
+    def _wrote_nothing(self) -> list[database.StatementResult]:
+        _read_only_participants.add(self.participant.name)
+        self.wrote = False
+        return []
+
+    def _handle_failure(self, error: Exception) -> None:
+        """Roll back after an exception in this attempt, and store why the branch votes no.
+
+        The server is asked whether the participant's code had issued its own COMMIT, because that
+        work cannot be rolled back. If the database is unreachable or that query fails, the attempt
+        is marked as in doubt instead.
+        """
+        if isinstance(error, UNREACHABLE) or self._disconnected(error):
+            self._mark_in_doubt(error)
+            return
+        self.roll_back()
+        try:
+            query = Statement(COMMITTED_ITSELF, (self._attempt_id,))
+            rows = database.run(self.work.using, query)[0].rows
+            reason = self.context.refusal or describe_error(error) + self_deadlock.timeout_hint(
+                self.work, error
+            )
+        except (StatementError, *UNREACHABLE) as failure:
+            self._mark_in_doubt(failure)
+            return
+        if rows[0][0]:
+            self.refusal = NoVoteReason(
+                "the participant committed by itself, and that work cannot be rolled back",
+                committed_by_itself=True,
+            )
+        else:
+            self.refusal = NoVoteReason(reason)
+
+    def _mark_in_doubt(self, error: Exception) -> None:
+        self.roll_back()
+        self.error = InDoubt(str(error))
+        self.error.__cause__ = error
+
+    def _disconnected(self, error: Exception) -> bool:
+        if not isinstance(error, DatabaseError | InterfaceError) or isinstance(error, MustRollBack):
+            return False
+        connection = connections[self.work.using]
+        return isinstance(database.translate_error(error, connection=connection), UNREACHABLE)
+
+
+def check_can_commit(connection: BaseDatabaseWrapper) -> None:
+    """Raise MustRollBack if a participant left its transaction in a state that cannot commit."""
+    if connection.closed_in_transaction:
+        raise MustRollBack(
+            "the participant closed its connection, for example by calling close_old_connections()"
+        )
+    if connection.needs_rollback:
+        raise MustRollBack("the participant marked the transaction for rollback")
+
+
+def describe_error(error: Exception) -> str:
+    """Format a participant's exception as the reason for its no vote."""
+    if isinstance(error, VotedNo | MustRollBack | StatementError):
+        return str(error)
+    try:
+        return f"{type(error).__name__}: {error}"
+    except Exception:  # noqa: BLE001 - __str__ itself may raise
+        return type(error).__name__

@@ -1,0 +1,226 @@
+"""Group commit: begin the transactions of several threads with one commit and few messages.
+
+A thread that arrives while no commit is running begins at once, alone. Threads that arrive during a
+commit wait, and the first of them commits for all. The pause between commits grows with the time
+that decisions take (see `core.batching`), so the higher the load, the more transactions share a
+flush, a message and a worker.
+"""
+
+import logging
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+
+from coordination import runtime
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import UNREACHABLE, StatementBatch, StatementError
+from coordination.exceptions import StoreUnavailable
+from coordination.failpoints import hit
+from coordination.runtime import clock
+from coordination.transactions.core.batching import GroupCommitPacing
+from coordination.transactions.core.types import NewTransaction
+from coordination.transactions.messaging import branch_requests
+from coordination.transactions.stores.backends import store
+
+logger = logging.getLogger(__name__)
+
+GROUP_SIZE_MAX = 64
+"""The maximum number of transactions in one commit."""
+LEADER_TIMEOUT_S = 1.0
+"""After waiting this long for a group commit, a thread stores its transaction by itself.
+
+The thread that commits for the group (the leader) may be stuck on a dead server.
+"""
+
+Item = TypeVar("Item")
+
+
+class _GroupMember(Generic[Item]):
+    """A thread that waits for its item to be processed in a group commit.
+
+    The thread wakes when the group's leader (the thread that commits for all) has processed the
+    item, or when it becomes the leader itself.
+    """
+
+    __slots__ = ("done", "is_leader", "item", "wakeup")
+
+    def __init__(self, item: Item) -> None:
+        self.item = item
+        self.is_leader = False
+        self.done: bool | None = None
+        self.wakeup = threading.Lock()
+        self.wakeup.acquire()
+
+
+class GroupCommit(Generic[Item]):
+    """Lets one thread, the leader, process the items of all waiting threads.
+
+    `perform` receives at most `max_size` items and returns whether it succeeded.
+    """
+
+    def __init__(
+        self, perform: Callable[[Sequence[Item]], bool], *, max_size: int, timeout_s: float
+    ) -> None:
+        self._perform = perform
+        self._max_size = max_size
+        self._timeout_s = timeout_s
+        self.reset_after_fork()
+
+    def reset_after_fork(self) -> None:
+        """Empty the queue of waiting threads and reset the lock and pacing, as needed after a fork.
+
+        The threads that were waiting exist only in the parent process.
+        """
+        self._lock = threading.Lock()
+        self._waiting: deque[_GroupMember[Item]] = deque()
+        self._has_leader = False
+        self._last_commit_at = 0.0
+        self.pacing = GroupCommitPacing()
+
+    def join(self, item: Item) -> bool:
+        """Have `item` processed in one batch with other threads' items, and wait for the result.
+
+        Return False if the batch failed or the wait timed out. The caller must then process the
+        item by itself.
+        """
+        runtime.check_fork()
+        member = _GroupMember(item)
+        try:
+            with self._lock:
+                self._waiting.append(member)
+                if not self._has_leader:
+                    self._has_leader = member.is_leader = True
+            if not member.is_leader and not member.wakeup.acquire(timeout=self._timeout_s):
+                if self._withdraw(member):
+                    return False
+                member.wakeup.acquire()
+            return self._lead() if member.done is None else member.done
+        except BaseException:  # a signal handler may raise at any point
+            self._withdraw(member)
+            raise
+
+    def _withdraw(self, member: _GroupMember[Item]) -> bool:
+        """Remove a thread from the wait queue and, if it is the leader, promote the next thread.
+
+        Return False if a leader has already started to process the thread's item.
+        """
+        with self._lock:
+            is_waiting = member in self._waiting
+            if is_waiting:
+                self._waiting.remove(member)
+                if member.is_leader:
+                    self._promote_next()
+        return is_waiting
+
+    def _lead(self) -> bool:
+        """Process the items of the waiting threads as one batch, and return whether that succeeded.
+
+        The batch starts with this thread's own item. The call first waits out the minimum interval
+        between group commits. Afterwards it wakes the batch's threads and makes the next waiting
+        thread the leader.
+        """
+        members: list[_GroupMember[Item]] = []
+        done = False
+        try:
+            early_s = self._last_commit_at + self.pacing.interval_ms / 1000 - clock.monotonic()
+            if early_s > 0:  # even sleep(0) yields the CPU, for a long time on a busy machine
+                time.sleep(early_s)
+            self._last_commit_at = clock.monotonic()
+            with self._lock:
+                while self._waiting and len(members) < self._max_size:
+                    members.append(self._waiting.popleft())
+            done = self._perform([each.item for each in members])
+        finally:
+            if members:
+                with self._lock:
+                    self._promote_next()
+            for each in members:
+                each.done = done
+                each.wakeup.release()
+        return done
+
+    def _promote_next(self) -> None:
+        self._has_leader = bool(self._waiting)
+        if self._has_leader:
+            self._waiting[0].is_leader = True
+            self._waiting[0].wakeup.release()
+
+
+@dataclass(slots=True)
+class _BeginRequest:
+    """One caller's transaction in a group commit."""
+
+    new: NewTransaction
+    maybe_applied: bool = False
+    """Whether the group commit may have written this transaction's rows."""
+
+
+def is_eligible(new: NewTransaction) -> bool:
+    """Return whether the transaction can be stored in one commit together with others.
+
+    It must have no idempotency key and no branch that runs in the caller's process. Protocols with
+    ordered steps, such as sagas, send one request at a time and would gain little.
+    """
+    has_inline = any(branch.inline for branch in new.branches)
+    return new.key is None and not new.protocol.is_ordered and not has_inline
+
+
+def begin(new: NewTransaction) -> None:
+    """Store the transaction, in a group commit if possible, and ask workers to prepare its
+    branches.
+
+    Raises the errors of `CoordinatorStore.begin`.
+    """
+    request = _BeginRequest(new)
+    if not _group_commit.join(request):
+        store().begin(new, maybe_applied=request.maybe_applied)
+        branch_requests.send_first(new, foreign=False)
+        branch_requests.send_first(new, foreign=True)
+
+
+def record_latency(latency_s: float) -> None:
+    """Record how long a thread of this process waited for a decision."""
+    _group_commit.pacing = _group_commit.pacing.with_latency(latency_s * 1000)
+
+
+def _begin_group(requests: Sequence[_BeginRequest]) -> bool:
+    transactions = [request.new for request in requests]
+    hit("tx.begin.before")
+    exchange: StatementBatch | None = None
+    try:
+        exchange = store().start_begin(*transactions)
+        return exchange.error is None and _confirm(exchange, transactions)
+    finally:
+        # This also runs if the leader is interrupted, because the other callers then retry alone.
+        error = None if exchange is None else exchange.error
+        if not isinstance(error, StatementError | StoreUnavailable):
+            for request in requests:
+                request.maybe_applied = True
+
+
+def _confirm(exchange: StatementBatch, transactions: Sequence[NewTransaction]) -> bool:
+    send_early = len(transactions) == 1
+    if send_early:
+        branch_requests.send_first(*transactions, foreign=False)
+    try:
+        database.wait_for(exchange).replies()
+    except (StatementError, *UNREACHABLE) as error:
+        # One transaction may have caused the error, so each caller retries and gets its own result.
+        logger.info(
+            "Group commit of %d transactions failed; beginning them one by one: %s",
+            len(transactions),
+            error,
+        )
+        return False
+    hit("tx.begin.after")
+    if not send_early:
+        branch_requests.send_first(*transactions, foreign=False)
+    branch_requests.send_first(*transactions, foreign=True)
+    return True
+
+
+_group_commit = GroupCommit(_begin_group, max_size=GROUP_SIZE_MAX, timeout_s=LEADER_TIMEOUT_S)
+runtime.register(reset=_group_commit.reset_after_fork)

@@ -1,0 +1,81 @@
+"""`read_fence`: wait until already decided transactions are applied, before reading.
+
+Between the decision and the last branch's commit, one database shows a transaction and another does
+not. Reads after the fence see all effects of every transaction that was decided before it.
+"""
+
+import time
+
+from django.db import connections
+
+from coordination import conf
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
+from coordination.exceptions import InvalidArgument, OutcomeUnknown
+from coordination.kernel import durations
+from coordination.kernel.suggestions import unknown_message
+from coordination.runtime import clock
+from coordination.transactions.client.aio import in_thread
+
+PAUSE_MS, PAUSE_MS_MAX = 2, 100
+NAMED_MAX = 3
+
+# Only unfinished transactions have `next_at`, which limits the scan. A row without an outcome may
+# already be decided: by external registers, or by a pivot that has committed but not voted.
+UNAPPLIED = """
+SELECT t.gid FROM concord_transaction t
+WHERE t.next_at IS NOT NULL AND (%s::text[] IS NULL OR t.gid = ANY(%s::text[]))
+    AND (t.outcome IS NOT NULL
+        OR t.register <> 'database' AND (t.pending = 0 OR t.protocol = 'paxos')
+        OR t.pending = 1 AND EXISTS (SELECT FROM concord_branch b WHERE b.transaction_id = t.gid
+            AND b.form = 'pivot' AND b.vote IS NULL))
+    AND EXISTS (SELECT FROM concord_branch b WHERE b.transaction_id = t.gid AND b.actual IS NULL
+        AND (%s::text[] IS NULL OR b."using" = ANY(%s::text[])))
+ORDER BY t.gid"""
+
+
+def read_fence(*using: str, wait: durations.Seconds = 10) -> None:
+    """Wait until every transaction that was decided before this call is applied.
+
+    Call it before reading, and outside any database transaction that has already read, because that
+    transaction keeps its old snapshot.
+
+    Args:
+        using: the aliases of the databases that will be read; by default, all of them.
+        wait: the timeout, in seconds.
+
+    Raises InvalidArgument for an unknown alias, OutcomeUnknown (naming the transactions) after
+    `wait`, and StoreUnavailable if the coordinator's database is down.
+    """
+    for alias in using:
+        if alias not in connections:
+            raise InvalidArgument(unknown_message("database", alias, connections), store=alias)
+    due = clock.monotonic() + durations.to_ms(wait, what="wait", zero=True) / 1000
+    aliases, pause_ms = list(using) or None, PAUSE_MS
+    pending = _unapplied(None, aliases)
+    while pending:
+        remaining_s = due - clock.monotonic()
+        if remaining_s <= 0:
+            raise _timeout_error(pending)
+        time.sleep(min(pause_ms / 1000, remaining_s))
+        pause_ms = min(2 * pause_ms, PAUSE_MS_MAX)
+        pending = _unapplied(pending, aliases)
+
+
+async def aread_fence(*using: str, wait: durations.Seconds = 10) -> None:
+    """Async version of `read_fence`."""
+    await in_thread(lambda: read_fence(*using, wait=wait))
+
+
+def _unapplied(gids: list[str] | None, aliases: list[str] | None) -> list[str]:
+    """Return the decided transactions (among `gids`, if given) that have unfinished branches."""
+    statement = Statement(UNAPPLIED, (gids, gids, aliases, aliases))
+    return [row[0] for row in database.run(conf.current().transactions.using, statement)[0].rows]
+
+
+def _timeout_error(pending: list[str]) -> OutcomeUnknown:
+    names = ", ".join(pending[:NAMED_MAX]) + (", ..." if len(pending) > NAMED_MAX else "")
+    return OutcomeUnknown(
+        f"Timed out waiting for {len(pending)} decided transactions to be applied: {names}. The "
+        "dashboard page of each shows what it waits for."
+    )

@@ -1,0 +1,74 @@
+"""The pure engine: computes what must happen next to one transaction.
+
+The same `step` drives the vote handler, the sweeper, operator actions and the model checker. It
+uses only a snapshot of the rows. The runner performs its effects, and the next step repeats any
+effect that was lost.
+"""
+
+from dataclasses import dataclass
+
+from coordination.transactions.core.protocols import paxos, saga, three_phase, two_phase
+from coordination.transactions.core.types import Outcome, Phase, Protocol, TransactionSnapshot
+
+PROTOCOLS = {
+    Protocol.TWO_PHASE: two_phase,
+    Protocol.THREE_PHASE: three_phase,
+    Protocol.PAXOS: paxos,
+    Protocol.SAGA: saga,
+    Protocol.LAST_RESOURCE: saga,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Decide:
+    """An engine action: try to store `outcome` (commit or abort) as the transaction's outcome.
+
+    The outcome's register can be written only once, so an outcome that is already stored wins.
+    """
+
+    outcome: Outcome
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class SendPhase:
+    """An engine action: ask branch number `seq` to prepare, pre-commit or finish (`phase`).
+
+    The request is safe to repeat at any time.
+    """
+
+    phase: Phase
+    seq: int
+
+
+@dataclass(frozen=True, slots=True)
+class StartContinuation:
+    """Send the Celery signature that the caller passed as `then=`, to run after the decision."""
+
+
+EngineEffect = Decide | SendPhase | StartContinuation
+
+
+def step(snapshot: TransactionSnapshot) -> tuple[EngineEffect, ...]:
+    """Return the actions that advance the transaction, or an empty tuple if nothing is due."""
+    if snapshot.ended:
+        return ()
+    if snapshot.outcome is not None:
+        return _finish(snapshot)
+    protocol = PROTOCOLS[snapshot.protocol]
+    decision = protocol.decision(snapshot)
+    if decision is not None:
+        return (Decide(*decision),)
+    wanted = [(Phase.PREPARE, branch) for branch in protocol.to_prepare(snapshot)]
+    if snapshot.protocol is Protocol.THREE_PHASE:
+        wanted += [(Phase.PRECOMMIT, branch) for branch in three_phase.to_precommit(snapshot)]
+    return tuple(SendPhase(phase, branch.seq) for phase, branch in wanted if branch.due)
+
+
+def _finish(snapshot: TransactionSnapshot) -> tuple[EngineEffect, ...]:
+    sends = tuple(
+        SendPhase(Phase.FINISH, branch.seq)
+        for branch in PROTOCOLS[snapshot.protocol].to_finish(snapshot)
+        if branch.due
+    )
+    return (*sends, StartContinuation()) if snapshot.continue_due else sends

@@ -1,0 +1,81 @@
+"""Sagas: ordered steps that commit immediately and are undone by compensations.
+
+The order is a graph in which each branch lists its predecessors. With a pivot, the commit is
+decided as soon as the pivot has acted. Steps after the pivot (`Form.FORWARD`) run after the
+decision and are retried until they succeed. Without a pivot, the last vote decides.
+
+Sources: Garcia-Molina & Salem, "Sagas" (1987); for the pivot, Mehrotra et al. (1992).
+"""
+
+from coordination.transactions.core.protocols import two_phase
+from coordination.transactions.core.types import (
+    BranchSnapshot,
+    Form,
+    Outcome,
+    TransactionSnapshot,
+    Vote,
+)
+
+APPROVING_VOTES = (Vote.YES, Vote.READ_ONLY)
+
+
+def decision(snapshot: TransactionSnapshot) -> tuple[Outcome, str] | None:
+    """Return the outcome to propose and its reason, or None while votes may still arrive."""
+    voted_no = [branch for branch in snapshot.branches if branch.vote is Vote.NO]
+    if voted_no:
+        return Outcome.ABORTED, f"{voted_no[0].participant} voted no"
+    missing = _missing_votes(snapshot)
+    if not missing:
+        return Outcome.COMMITTED, "every step that votes is done"
+    # Once the pivot has been requested it may have acted, so only its own vote can decide.
+    if not snapshot.expired or [branch.form for branch in missing] == [Form.PIVOT]:
+        return None
+    return Outcome.ABORTED, two_phase.deadline_reason(snapshot, missing, to_prepare(snapshot))
+
+
+def to_prepare(snapshot: TransactionSnapshot) -> tuple[BranchSnapshot, ...]:
+    """Return the saga steps that may run now, before the decision.
+
+    A step may run if it has not voted and all its predecessors have voted yes or read-only.
+    """
+    return tuple(
+        branch
+        for branch in _missing_votes(snapshot)
+        if all(before.vote in APPROVING_VOTES for before in _predecessors(snapshot, branch))
+    )
+
+
+def to_finish(snapshot: TransactionSnapshot) -> tuple[BranchSnapshot, ...]:
+    """Return the steps to finish now.
+
+    After an abort, a step is due when all its successors have finished. After a commit, a step
+    after the pivot is due when its predecessors have finished, and all others are due at once.
+    """
+    unfinished = (branch for branch in snapshot.branches if not branch.finished)
+    return tuple(
+        b for b in unfinished if all(other.finished for other in _must_finish_first(snapshot, b))
+    )
+
+
+def _must_finish_first(
+    snapshot: TransactionSnapshot, branch: BranchSnapshot
+) -> tuple[BranchSnapshot, ...]:
+    """Return the saga steps that must finish before `branch` may finish.
+
+    After an abort these are its successors, because compensations run in reverse order. After a
+    commit, a step that follows the pivot waits for its predecessors, and other steps wait for
+    nothing.
+    """
+    if snapshot.outcome is Outcome.ABORTED:
+        return tuple(other for other in snapshot.branches if branch.seq in other.after)
+    return _predecessors(snapshot, branch) if branch.form is Form.FORWARD else ()
+
+
+def _missing_votes(snapshot: TransactionSnapshot) -> tuple[BranchSnapshot, ...]:
+    return tuple(b for b in snapshot.branches if b.vote is None and b.form is not Form.FORWARD)
+
+
+def _predecessors(
+    snapshot: TransactionSnapshot, branch: BranchSnapshot
+) -> tuple[BranchSnapshot, ...]:
+    return tuple(snapshot.branches[seq - 1] for seq in branch.after)

@@ -1,0 +1,62 @@
+"""Two-phase commit with a write-once register (Gray 1978; register form after Gray & Lamport 2006).
+
+The register is the place that stores the outcome, and the first outcome written to it is final.
+Abort is never presumed: a missing vote leads to an abort only by writing that outcome to the
+register, which also settles the race with a vote that arrives at the same time.
+"""
+
+from collections.abc import Sequence
+
+from coordination.transactions.core.types import (
+    BranchSnapshot,
+    Form,
+    Outcome,
+    Phase,
+    TransactionSnapshot,
+    Vote,
+)
+
+
+def decision(snapshot: TransactionSnapshot) -> tuple[Outcome, str] | None:
+    """Return the outcome to propose and its reason, or None while votes may still arrive."""
+    voted_no = [branch for branch in snapshot.branches if branch.vote is Vote.NO]
+    if voted_no:
+        return Outcome.ABORTED, f"{voted_no[0].participant} voted no"
+    missing = [branch for branch in snapshot.branches if branch.vote is None]
+    if not missing:
+        return Outcome.COMMITTED, "every participant voted yes"
+    if not snapshot.expired or any(branch.form is Form.ONE_PHASE for branch in missing):
+        return None
+    return Outcome.ABORTED, deadline_reason(snapshot, missing, to_prepare(snapshot))
+
+
+def deadline_reason(
+    snapshot: TransactionSnapshot,
+    missing: Sequence[BranchSnapshot],
+    requested: Sequence[BranchSnapshot],
+) -> str:
+    """Return the reason text for a transaction that aborts because its deadline has passed.
+
+    `missing` are the branches that have not voted, and `requested` those that were due to prepare.
+    """
+    names = ", ".join(branch.participant for branch in missing)
+    reason = f"deadline {snapshot.deadline_ms / 1000:g} s passed before {names} voted"
+    # Another node may be another project, which does not record its attempts in our rows.
+    if any(branch.node == snapshot.node and not branch.begun for branch in requested):
+        reason += f"; no worker had started it: is one consuming {snapshot.node}.{Phase.PREPARE}?"
+    return reason
+
+
+def to_prepare(snapshot: TransactionSnapshot) -> tuple[BranchSnapshot, ...]:
+    """Return the branches to prepare now: all that have not voted.
+
+    A `Form.LAST` branch waits for all other votes, because its commit decides the outcome.
+    """
+    missing = tuple(branch for branch in snapshot.branches if branch.vote is None)
+    others = tuple(branch for branch in missing if branch.form is not Form.LAST)
+    return others or missing
+
+
+def to_finish(snapshot: TransactionSnapshot) -> tuple[BranchSnapshot, ...]:
+    """Return the branches to finish now: every unfinished one."""
+    return tuple(branch for branch in snapshot.branches if not branch.finished)

@@ -1,0 +1,126 @@
+"""The order of a saga's steps: their dependencies, the pivot, and the steps after it. Pure.
+
+A step can depend only on steps that were enlisted before it, so there are no cycles.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from coordination.exceptions import InvalidArgument
+from coordination.kernel.reprs import short_repr
+from coordination.transactions.core.types import Form
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """A handle to an enlisted branch, for use in `after=`. Branches are numbered from 1."""
+
+    gid: str
+    number: int
+
+
+@dataclass(frozen=True, slots=True)
+class Rank:
+    """A step's place in a saga: the steps that it waits for, and whether it is the pivot (`form`).
+
+    Do not rename this class, its fields or `Form`: their repr is part of the stored digest of a
+    transaction with an idempotency key.
+    """
+
+    after: tuple[int, ...]
+    form: Form
+
+
+def last_resource_ranks(number: int, last: int) -> list[Rank]:
+    """Order `number` branches so that the one at index `last` runs after all the others.
+
+    That branch, the last resource, cannot be undone, so its commit decides the transaction.
+    """
+    others = tuple(seq for seq in range(1, number + 1) if seq != last + 1)
+    ranks = [Rank((), Form.PREPARE)] * number
+    ranks[last] = Rank(others, Form.PIVOT)
+    return ranks
+
+
+class SagaOrder:
+    """The steps of one saga, validated as they are enlisted."""
+
+    def __init__(self, gid: str) -> None:
+        self._gid = gid
+        self._after: list[tuple[int, ...]] = []
+        self._pivot: int | None = None
+        self._after_pivot: set[int] = set()
+
+    def check(self, after: Iterable[Step] | None, *, pivot: bool) -> tuple[int, ...]:
+        """Validate the next step's `after` and `pivot`, and return the numbers of its predecessors.
+
+        By default, the only predecessor is the previous step. Raises InvalidArgument for a second
+        pivot (the step whose commit decides the saga), or for a value that is not a step of this
+        saga.
+        """
+        if not isinstance(pivot, bool):
+            raise InvalidArgument(f"pivot must be True or False, not {short_repr(pivot)}.")
+        numbers = self._numbers(after)
+        if pivot and self._pivot is not None:
+            raise InvalidArgument(
+                "a saga has only one pivot (the step whose commit decides it), and step "
+                f"{self._pivot} is already the pivot."
+            )
+        return numbers
+
+    def add(self, numbers: tuple[int, ...], *, pivot: bool) -> Step:
+        """Add the next step, after `check` has accepted it."""
+        self._after.append(numbers)
+        number = len(self._after)
+        if pivot:
+            self._pivot = number
+        elif self.is_after_pivot(numbers):
+            self._after_pivot.add(number)
+        return Step(self._gid, number)
+
+    def is_after_pivot(self, numbers: tuple[int, ...]) -> bool:
+        """Return whether a saga step with the predecessors `numbers` would run after the pivot."""
+        return any(number == self._pivot or number in self._after_pivot for number in numbers)
+
+    def ranks(self, effects: int) -> list[Rank]:
+        """Return each step's predecessors and role (`Rank`), then those of `effects` extra
+        branches.
+
+        The extra branches add to counters and publish to queues. They run as late as possible,
+        because other transactions wait for their locks and reservations: after every voting step,
+        but before the pivot. The pivot, whose commit decides the saga, comes after everything that
+        may vote no.
+        """
+        voting = [
+            number
+            for number in range(1, len(self._after) + 1)
+            if number != self._pivot and number not in self._after_pivot
+        ]
+        has_successor = {before for number in voting for before in self._after[number - 1]}
+        final_steps = tuple(number for number in voting if number not in has_successor)
+        others = tuple(range(len(self._after) + 1, len(self._after) + 1 + effects))
+        ranks = [
+            Rank(after, Form.FORWARD if number in self._after_pivot else Form.PREPARE)
+            for number, after in enumerate(self._after, start=1)
+        ]
+        if self._pivot is not None:
+            ranks[self._pivot - 1] = Rank(others or final_steps, Form.PIVOT)
+        return ranks + [Rank(final_steps, Form.PREPARE)] * effects
+
+    def _numbers(self, after: Iterable[Step] | None) -> tuple[int, ...]:
+        if after is None:
+            return (len(self._after),) if self._after else ()
+        if isinstance(after, Step | str) or not isinstance(after, Iterable):
+            raise InvalidArgument(
+                "`after` takes a list of the steps that enlist() returned, not "
+                f"{short_repr(after)}; pass [] to start the step immediately."
+            )
+        steps = list(after)
+        for step in steps:
+            if not isinstance(step, Step):
+                raise InvalidArgument(
+                    f"`after` takes steps that enlist() returned, not {short_repr(step)}."
+                )
+            if step.gid != self._gid:
+                raise InvalidArgument(f"{short_repr(step, 120)} is a step of another transaction.")
+        return tuple(sorted({step.number for step in steps}))

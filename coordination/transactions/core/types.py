@@ -1,0 +1,338 @@
+"""The value types of distributed transactions. Pure: no Django, client library or clock."""
+
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+from typing import Any
+
+from coordination.kernel.transaction_ids import QuorumSpec
+from coordination.kernel.transaction_ids import branch_gid as gid_of_branch
+
+SKIPPED_REASON = "not run, because "
+"""How the reason begins for a branch that was skipped after another participant voted no.
+
+The SQL function `concord_vote` recognizes it too.
+"""
+
+
+class Outcome(StrEnum):
+    """A transaction's final decision: committed or aborted."""
+
+    COMMITTED = "committed"
+    ABORTED = "aborted"
+
+
+class Vote(StrEnum):
+    """A participant's reply to a prepare request."""
+
+    YES = "yes"
+    NO = "no"
+    READ_ONLY = "read_only"
+    """The branch changed nothing, has released its locks and does not need to be finished."""
+
+
+class ActualOutcome(StrEnum):
+    """How a branch really finished. The heuristic values contradict the transaction's outcome."""
+
+    COMMITTED = "committed"
+    ABORTED = "aborted"
+    READ_ONLY = "read_only"
+    HEURISTIC_COMMIT = "heuristic_commit"
+    HEURISTIC_ROLLBACK = "heuristic_rollback"
+    HEURISTIC_HAZARD = "heuristic_hazard"
+
+    @property
+    def heuristic(self) -> bool:
+        return self.value.startswith("heuristic_")
+
+
+class Heuristic(StrEnum):
+    """Whether and how a transaction's branches finished against its outcome, for example by
+    hand.
+    """
+
+    NONE = ""
+    COMMIT = "commit"
+    ROLLBACK = "rollback"
+    MIXED = "mixed"
+    HAZARD = "hazard"
+
+
+class Mode(StrEnum):
+    """The mechanism by which a participant takes part."""
+
+    XA = "xa"
+    """One database transaction, prepared by PostgreSQL."""
+    TCC = "tcc"
+    """Reserve, then confirm or cancel. Works on PostgreSQL and SQLite."""
+    HTTP = "http"
+    """Prepare, then commit or cancel, in a service that is called over HTTP."""
+    SAGA = "saga"
+    """Commit immediately, and compensate after an abort. Works wherever `tcc` does."""
+
+
+class Form(StrEnum):
+    """The role of a branch in the protocol."""
+
+    PREPARE = "prepare"
+    """Prepares, votes, and is finished after the decision."""
+    LAST = "last"
+    """Runs after all other branches have voted, and writes the transaction's outcome in its own
+    commit (the "last agent" optimization).
+    """
+    ONE_PHASE = "one_phase"
+    """The transaction's only branch, so its own commit is the decision. A witness row, written in
+    that commit, proves that the commit happened.
+    """
+    PIVOT = "pivot"
+    """A saga's point of no return: once all other votes are in, only its vote can decide."""
+    FORWARD = "forward"
+    """A saga step after the pivot: has no vote, and runs after the commit is decided."""
+
+
+class Phase(StrEnum):
+    PREPARE = "prepare"
+    PRECOMMIT = "precommit"
+    FINISH = "finish"
+
+
+ROW_REGISTER = "database"
+"""The `register` value that means: the outcome is decided in the transaction's own row."""
+QUORUM_REGISTER = "paxos"
+"""The `register` value that means: the outcome is decided by the Paxos acceptors in
+COORDINATION["CONSENSUS"].
+"""
+
+
+class Protocol(StrEnum):
+    TWO_PHASE = "2pc"
+    THREE_PHASE = "3pc"
+    PAXOS = "paxos"
+    SAGA = "saga"
+    LAST_RESOURCE = "2pc-last"
+    """A "2pc" transaction with one branch that cannot prepare (the last resource).
+
+    That branch commits after all others have voted yes, and its commit decides the outcome.
+    """
+
+    @property
+    def is_ordered(self) -> bool:
+        """Whether this protocol runs branches in a defined order: a saga, or 2PC with a last
+        resource.
+        """
+        return self in (Protocol.SAGA, Protocol.LAST_RESOURCE)
+
+
+def quorum_spec(
+    protocol: str, register: str, branches: int, period: int | None
+) -> QuorumSpec | None:
+    """Return which Paxos registers (write-once values) hold the transaction's outcome.
+
+    Return None if the Paxos quorum alone is not enough to finish the transaction. That is always so
+    for a saga: the order of its steps and the vote of its deciding step (the pivot) are only in the
+    coordinator's database.
+    """
+    if register != QUORUM_REGISTER or period is None or protocol == Protocol.SAGA:
+        return None
+    return QuorumSpec(branches=branches if protocol == Protocol.PAXOS else 0, period=period)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NewBranch:
+    """A branch as it was enlisted, before it is stored."""
+
+    seq: int
+    participant: str
+    node: str
+    using: str
+    mode: Mode
+    form: Form
+    inline: bool
+    args: dict[str, Any]
+    after: tuple[int, ...] = ()
+    """In a saga, the numbers of the branches that this one comes after."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class NewTransaction:
+    """A new transaction with its branches, as `CoordinatorStore.begin` stores it in one statement.
+
+    Durations are in milliseconds.
+    """
+
+    gid: str
+    name: str
+    protocol: Protocol
+    node: str
+    key: str | None
+    digest: str
+    deadline_ms: int
+    resend_after_ms: int
+    mailbox: str
+    then_signature: dict[str, Any] | None
+    branches: tuple[NewBranch, ...]
+    by: str
+    register: str = ROW_REGISTER
+    period: int | None = None
+    """The day (counted from 1970) under which an outcome that is decided outside the coordinator's
+    database is stored. Those external registers are pruned a day at a time.
+    """
+
+    @property
+    def quorum(self) -> QuorumSpec | None:
+        return quorum_spec(self.protocol, self.register, len(self.branches), self.period)
+
+    def first_attempt(self, branch: NewBranch) -> "BranchWork":
+        """Return the `BranchWork` for a branch's first attempt, without reading the database."""
+        return BranchWork(
+            gid=self.gid,
+            seq=branch.seq,
+            participant=branch.participant,
+            using=branch.using,
+            mode=branch.mode,
+            form=branch.form,
+            args=branch.args,
+            remaining_ms=self.deadline_ms,
+            protocol=self.protocol,
+            quorum=self.quorum,
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BranchSnapshot:
+    """The state of one branch as read from its row: input for `engine.step`."""
+
+    seq: int
+    participant: str
+    node: str
+    using: str
+    mode: Mode
+    form: Form
+    vote: Vote | None = None
+    actual: ActualOutcome | None = None
+    after_commit: bool = False
+    precommitted: bool = False
+    after: tuple[int, ...] = ()
+    due: bool = True
+    begun: bool = True
+    """Whether a worker has started an attempt to run the branch, or has reported an error for
+    it.
+    """
+
+    @property
+    def finished(self) -> bool:
+        return self.actual is not None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TransactionSnapshot:
+    """One transaction as read from its rows. Times come from the database's clock."""
+
+    gid: str
+    protocol: Protocol
+    outcome: Outcome | None
+    expired: bool
+    ended: bool
+    continue_due: bool
+    branches: tuple[BranchSnapshot, ...]
+    deadline_ms: int = 0
+    remaining_ms: int = 0
+    node: str = ""
+    register: str = ROW_REGISTER
+    period: int | None = None
+
+    @property
+    def quorum(self) -> QuorumSpec | None:
+        return quorum_spec(self.protocol, self.register, len(self.branches), self.period)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BranchBallot:
+    """A branch's vote, ready to be recorded. `actual` is set if the vote also finishes the
+    branch.
+    """
+
+    seq: int
+    vote: Vote
+    actual: ActualOutcome | None = None
+    reason: str = ""
+    after_commit: bool = False
+    enlisted: tuple[int, ...] | None = None
+    """The numbers of the branches that a nested transaction added to run in the same process. None
+    if this attempt added no branches.
+    """
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BranchResult:
+    """How a branch finished, to be recorded after the decision."""
+
+    seq: int
+    actual: ActualOutcome
+    reason: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TransactionStatus:
+    """A transaction's state, as returned by an operation on the coordinator's database.
+
+    It includes the outcome, if any, and how many branches have not voted (`pending`) or not
+    finished (`unfinished`).
+    """
+
+    outcome: Outcome | None
+    reason: str = ""
+    decided_now: bool = False
+    mailbox: str = ""
+    pending: int = 0
+    unfinished: int = 0
+    ended: bool = False
+    register: str = ROW_REGISTER
+    period: int | None = None
+    quorum: QuorumSpec | None = None
+    due: Outcome | None = None
+    """The outcome that must now be proposed to the external register, if any. That register is the
+    write-once value outside the coordinator's database that decides the transaction.
+    """
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BeginResult:
+    """The result of storing a transaction with `CoordinatorStore.begin`.
+
+    `created` is False if the transaction already existed. The other fields then describe the stored
+    transaction.
+    """
+
+    created: bool
+    digest: str
+    outcome: Outcome | None = None
+    reason: str = ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BranchWork:
+    """Everything needed for one attempt to run a branch. `remaining_ms` may be zero or negative."""
+
+    gid: str
+    seq: int
+    participant: str
+    using: str
+    mode: Mode
+    form: Form
+    args: dict[str, Any] = field(default_factory=dict)
+    remaining_ms: int = 0
+    attempt: int = 1
+    protocol: Protocol = Protocol.TWO_PHASE
+    outcome: Outcome | None = None
+    vote: Vote | None = None
+    actual: ActualOutcome | None = None
+    after_commit: bool = False
+    quorum: QuorumSpec | None = None
+
+    @property
+    def branch_gid(self) -> str:
+        return gid_of_branch(self.gid, self.seq, self.quorum)
+
+    def after_ms(self, elapsed_ms: int) -> "BranchWork":
+        """Return a copy with `elapsed_ms` less time until the deadline."""
+        return replace(self, remaining_ms=self.remaining_ms - elapsed_ms)

@@ -1,0 +1,84 @@
+"""Find what a prepared branch blocks in its database: other sessions, and vacuum.
+
+PostgreSQL lists the locks of a prepared transaction without a pid, under a virtual transaction id
+that varies with the version and with restarts. The query takes that id from the lock on the
+transaction's own xid. Among a session's blockers, a prepared transaction appears as pid 0.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import UNREACHABLE, Statement, StatementError
+from coordination.transactions.diagnostics.explanation import BlockedSession, BlockingBranch
+
+logger = logging.getLogger(__name__)
+
+DEADLINE_MS = 2_000
+SESSIONS_MAX = 20
+# Call `pg_blocking_pids` only for waiting sessions, because it locks the whole lock table.
+BLOCKED_SESSIONS = """
+WITH prepared AS (
+    SELECT x.gid, x.prepared, x.transaction AS xid, o.virtualtransaction AS holder
+    FROM pg_prepared_xacts x LEFT JOIN pg_locks o ON o.locktype = 'transactionid'
+        AND o.transactionid = x.transaction AND o.mode = 'ExclusiveLock' AND o.pid IS NULL
+    WHERE x.database = current_database() AND x.gid = ANY(%s::text[])
+), held AS MATERIALIZED (
+    SELECT p.gid, h.* FROM prepared p
+    JOIN pg_locks h ON h.virtualtransaction = p.holder AND h.pid IS NULL AND h.granted
+), waits AS MATERIALIZED (
+    SELECT w.*, pg_blocking_pids(w.pid) AS blockers FROM pg_locks w WHERE NOT w.granted
+), held_up AS (
+    SELECT DISTINCT ON (h.gid, w.pid) h.gid, w.pid,
+        extract(epoch FROM clock_timestamp() - coalesce(w.waitstart, clock_timestamp()))::float8
+            AS waited_s, left(coalesce(a.query, ''), 120) AS query
+    FROM held h JOIN waits w ON 0 = ANY (w.blockers) AND w.locktype = h.locktype
+        AND (w.database, w.relation, w.page, w.tuple, w.transactionid, w.classid, w.objid)
+            IS NOT DISTINCT FROM
+            (h.database, h.relation, h.page, h.tuple, h.transactionid, h.classid, h.objid)
+    LEFT JOIN pg_stat_activity a ON a.pid = w.pid
+    ORDER BY h.gid, w.pid
+)
+SELECT p.gid, extract(epoch FROM clock_timestamp() - p.prepared)::float8, age(p.xid),
+    (SELECT count(*) FROM held h WHERE h.gid = p.gid),
+    (SELECT coalesce(array_agg(DISTINCT c.relname::text), '{}') FROM held h
+        JOIN pg_class c ON c.oid = h.relation AND c.relkind IN ('r', 'p')
+        WHERE h.gid = p.gid AND c.relname NOT LIKE 'concord\\_%%'),
+    (SELECT coalesce(array_agg(s.pid ORDER BY s.waited_s DESC), '{}') FROM held_up s
+        WHERE s.gid = p.gid),
+    (SELECT coalesce(array_agg(s.waited_s ORDER BY s.waited_s DESC), '{}') FROM held_up s
+        WHERE s.gid = p.gid),
+    (SELECT coalesce(array_agg(s.query ORDER BY s.waited_s DESC), '{}') FROM held_up s
+        WHERE s.gid = p.gid)
+FROM prepared p ORDER BY p.prepared
+"""
+
+
+def read(using: str, branch_gids: Sequence[str]) -> list[BlockingBranch]:
+    """Return the locks and blocked sessions of each given branch that is prepared in `using`.
+
+    Return [] if the query fails.
+    """
+    statement = Statement(BLOCKED_SESSIONS, (list(branch_gids),))
+    try:
+        rows = database.run(using, statement, deadline_ms=DEADLINE_MS)[0].rows
+    except (StatementError, *UNREACHABLE) as error:
+        logger.warning("Cannot inspect the prepared transactions in database %s: %s", using, error)
+        return []
+    return [
+        BlockingBranch(
+            branch_gid=gid,
+            using=using,
+            prepared_s=prepared_s,
+            transactions=age,
+            locks=locks,
+            tables=tuple(tables),
+            sessions=tuple(
+                BlockedSession(pid=pid, waited_s=waited_s, query=query)
+                for pid, waited_s, query in zip(pids, waits, queries, strict=True)
+            )[:SESSIONS_MAX],
+        )
+        for gid, prepared_s, age, locks, tables, pids, waits, queries in rows
+    ]

@@ -1,0 +1,278 @@
+"""Explain what a transaction waits for, who must act, what blocks it and when it is retried.
+
+The dashboard, `concord doctor` and the status task all show this text. `explain()` writes it in the
+active language.
+"""
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import reduce
+
+from django.utils.translation import gettext as _
+
+from coordination.kernel.transaction_ids import QuorumSpec
+from coordination.transactions.core.types import ROW_REGISTER, Form, Mode, Outcome, Phase, Vote
+
+NAMED_MAX = 3
+UNCONSUMED_MS = 2_000
+"""How long a request to a branch may wait for a worker before it is reported as not consumed."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BlockedSession:
+    """A database session that waits for a lock held by a prepared branch."""
+
+    pid: int
+    waited_s: float
+    query: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BlockingBranch:
+    """A prepared branch, with its locks and the sessions that it blocks."""
+
+    branch_gid: str
+    using: str
+    prepared_s: float
+    transactions: int
+    """How many database transactions have started since the branch was prepared. Their dead rows
+    cannot be vacuumed.
+    """
+    locks: int
+    tables: tuple[str, ...]
+    sessions: tuple[BlockedSession, ...]
+
+    @property
+    def sentence(self) -> str:
+        """Return a one-line summary."""
+        tables = f" on {', '.join(self.tables)}" if self.tables else ""
+        waiting = f"{len(self.sessions)} sessions wait for it"
+        if self.sessions:
+            waiting += f", the longest for {self.sessions[0].waited_s:.0f} s"
+        return (
+            f"{self.branch_gid} has been prepared on {self.using} for {self.prepared_s:.0f} s "
+            f"and holds {self.locks} locks{tables}; {waiting}; its age is {self.transactions} "
+            "database transactions"
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BranchProgress:
+    """The state of one branch's row. Times are in milliseconds from now, or None if not set."""
+
+    seq: int
+    participant: str
+    node: str
+    using: str
+    mode: Mode
+    form: Form
+    vote: Vote | None = None
+    ended: bool = False
+    attempts: int = 0
+    error: str = ""
+    retry_ms: int | None = None
+    peer: bool = False
+    """Whether the branch runs in another project, whose attempts are not counted here."""
+
+    @property
+    def label(self) -> str:
+        """Return the participant's name, with its database if that is known."""
+        if not self.using:
+            return self.participant
+        message = _("{participant} on {database}")
+        return message.format(participant=self.participant, database=self.using)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TransactionProgress:
+    """The state of one transaction's rows. Times are in milliseconds, by the database's clock."""
+
+    gid: str
+    name: str
+    outcome: Outcome | None
+    reason: str
+    ended: bool
+    heuristic: str
+    acknowledged: bool
+    age_ms: int
+    remaining_ms: int
+    """Time until the deadline; negative once the deadline has passed."""
+    decided_age_ms: int | None
+    next_sweep_ms: int | None
+    """Time until the next sweep; negative if the sweep is overdue."""
+    continuation_pending: bool
+    """Whether the transaction's `then` Celery task still has to be sent."""
+    branches: tuple[BranchProgress, ...]
+    register: str = ROW_REGISTER
+    quorum: QuorumSpec | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Explanation:
+    """A readable explanation of what a transaction waits for. `next` is empty if nothing is due."""
+
+    gid: str
+    stuck: bool
+    """Whether the transaction is taking too long and needs an operator's attention."""
+    since_ms: int
+    """How long the transaction has been waiting for the next step."""
+    next: str
+    who: str
+    blocks: tuple[str, ...]
+    retry_ms: int | None
+    radius: tuple[BlockingBranch, ...] = ()
+    """The locks held and the sessions blocked by its prepared branches."""
+
+    @property
+    def sentence(self) -> str:
+        """Return a one-line summary."""
+        if not self.next:
+            return "Nothing is due."
+        when = "" if self.retry_ms is None else f"; next retry in {self.retry_ms / 1000:.0f} s"
+        blocks = f": {'; '.join(self.blocks)}" if self.blocks else ""
+        return (
+            f"Waiting for {self.since_ms / 1000:.0f} s for {self.next}; handled by "
+            f"{self.who}{when}{blocks}."
+        )
+
+
+def explain(progress: TransactionProgress, *, stuck_ms: int, resend_after_ms: int) -> Explanation:
+    """Explain what a transaction waits for, and whether it is stuck.
+
+    Args:
+        progress: the state of the transaction's rows.
+        stuck_ms: the time after the decision by which every branch should have finished.
+        resend_after_ms: the time after the deadline by which a sweeper should have
+            decided the transaction.
+    """
+    if progress.ended:
+        return _explain_ended(progress)
+    if progress.outcome is not None:
+        return _explain_decided(progress, stuck_ms=stuck_ms)
+    return _explain_undecided(progress, resend_after_ms=resend_after_ms)
+
+
+def _explain_ended(progress: TransactionProgress) -> Explanation:
+    due = bool(progress.heuristic) and not progress.acknowledged
+    todo = _("its heuristic outcome ({kind}) to be acknowledged")
+    return Explanation(
+        gid=progress.gid,
+        stuck=due,
+        since_ms=progress.decided_age_ms or 0,
+        next=todo.format(kind=progress.heuristic) if due else "",
+        who=_("an operator, after repairing the branches that ended against the outcome")
+        if due
+        else "",
+        blocks=(),
+        retry_ms=None,
+    )
+
+
+def _explain_decided(progress: TransactionProgress, *, stuck_ms: int) -> Explanation:
+    waiting = [branch for branch in progress.branches if not branch.ended]
+    since_ms = progress.decided_age_ms or 0
+    if waiting:
+        committed = progress.outcome is Outcome.COMMITTED
+        action = _("{branches} to be committed") if committed else _("{branches} to be rolled back")
+        todo, actor = action.format(branches=_join_names(waiting)), _actors(waiting, Phase.FINISH)
+        blocks = _blockers(waiting, Phase.FINISH, since_ms)
+    else:
+        todo = _("its continuation to be sent")
+        actor = _("a sweeper (concord sweep), through the broker")
+        blocks = ()
+    return Explanation(
+        gid=progress.gid,
+        stuck=since_ms >= stuck_ms,
+        since_ms=since_ms,
+        next=todo,
+        who=actor,
+        blocks=(*blocks, *_sweeper_warning(progress)),
+        retry_ms=_retry_ms(progress, waiting),
+    )
+
+
+def _explain_undecided(progress: TransactionProgress, *, resend_after_ms: int) -> Explanation:
+    waiting = [b for b in progress.branches if b.vote is None and b.form is not Form.FORWARD]
+    voted_no = any(branch.vote is Vote.NO for branch in progress.branches)
+    late_ms = max(0, -progress.remaining_ms)
+    decides_alone = len(waiting) == 1 and waiting[0].form in (Form.ONE_PHASE, Form.PIVOT)
+    blocks: tuple[str, ...] = ()
+    if voted_no or not waiting:
+        # Votes decide the row's register at once, but an external register may not respond.
+        todo, actor = _("the decision to be recorded"), _("a sweeper (concord sweep)")
+        if progress.register != ROW_REGISTER:
+            todo = _("its register on {store} to return the outcome").format(
+                store=repr(progress.register)
+            )
+    elif late_ms and not decides_alone:
+        todo, actor = _("the abort after its deadline"), _("a sweeper (concord sweep)")
+    else:
+        action = (
+            _("{branches} to report whether it has committed")
+            if late_ms
+            else _("{branches} to vote")
+        )
+        todo, actor = action.format(branches=_join_names(waiting)), _actors(waiting, Phase.PREPARE)
+        blocks = _blockers(waiting, Phase.PREPARE, progress.age_ms)
+    return Explanation(
+        gid=progress.gid,
+        stuck=late_ms > resend_after_ms,
+        since_ms=late_ms or progress.age_ms,
+        next=todo,
+        who=actor,
+        blocks=(*blocks, *_sweeper_warning(progress)),
+        retry_ms=_retry_ms(progress, waiting),
+    )
+
+
+def _join_names(branches: Sequence[BranchProgress]) -> str:
+    names = [branch.label for branch in branches[:NAMED_MAX]]
+    if len(branches) <= NAMED_MAX:
+        return _join(names)
+    return _("{first} and {count} more").format(first=_join(names), count=len(branches) - NAMED_MAX)
+
+
+def _join(names: Sequence[str]) -> str:
+    pair = _("{first} and {second}")
+    return reduce(lambda first, second: pair.format(first=first, second=second), names)
+
+
+def _actors(branches: Sequence[BranchProgress], phase: Phase) -> str:
+    queues = sorted({f"{branch.node}.{phase}" for branch in branches})
+    swept = phase is Phase.FINISH and all(
+        branch.mode is Mode.XA and not branch.peer for branch in branches
+    )
+    actors = _("a worker of {queues}, or a sweeper") if swept else _("a worker of {queues}")
+    return actors.format(queues=_join(queues))
+
+
+def _blockers(branches: Sequence[BranchProgress], phase: Phase, since_ms: int) -> tuple[str, ...]:
+    blockers = []
+    for branch in branches:
+        if branch.error:
+            blockers.append(f"{branch.label}: {branch.error}")
+        elif branch.peer and since_ms > UNCONSUMED_MS:
+            message = _("{branch}: no answer from the project {node}")
+            blockers.append(message.format(branch=branch.label, node=repr(branch.node)))
+        elif branch.attempts == 0 and branch.form is not Form.LAST and since_ms > UNCONSUMED_MS:
+            message = _("{branch}: no worker has received its message; is one consuming {queue}?")
+            blockers.append(message.format(branch=branch.label, queue=f"{branch.node}.{phase}"))
+    return tuple(dict.fromkeys(blockers))
+
+
+def _sweeper_warning(progress: TransactionProgress) -> tuple[str, ...]:
+    if progress.next_sweep_ms is None or progress.next_sweep_ms > -5 * UNCONSUMED_MS:
+        return ()
+    message = _("the sweep is {seconds} s overdue: is `concord sweep` running?")
+    return (message.format(seconds=round(-progress.next_sweep_ms / 1000)),)
+
+
+def _retry_ms(progress: TransactionProgress, waiting: Sequence[BranchProgress]) -> int | None:
+    """Return the milliseconds until the sweeper next retries one of the `waiting` branches.
+
+    Return None if no sweep of the transaction is scheduled.
+    """
+    if progress.next_sweep_ms is None:
+        return None
+    due = [branch.retry_ms or 0 for branch in waiting]
+    return max(0, progress.next_sweep_ms, min(due, default=0))

@@ -1,0 +1,62 @@
+"""Internal exceptions that a branch raises when it cannot return a vote or a result."""
+
+from dataclasses import dataclass
+
+from coordination.connections.django_db.database import UNREACHABLE, StatementError
+from coordination.transactions.core.types import ActualOutcome, BranchBallot
+
+
+class BranchBusy(Exception):
+    """Another attempt is running this branch, so this delivery has nothing to do."""
+
+
+class InDoubt(Exception):
+    """The result of the attempt is unknown, or the server cannot report it now. Retry later."""
+
+
+class StepFailed(InDoubt):
+    """The participant is reachable, but its code or the broker failed. Retry later."""
+
+
+class RetryLater(Exception):
+    """An HTTP service did not respond or asked for more time. Retry after `retry_ms`."""
+
+    def __init__(self, reason: str, *, retry_ms: int = 0) -> None:
+        super().__init__(reason)
+        self.retry_ms = retry_ms
+
+
+class ServiceNotReady(RetryLater):
+    """An HTTP service asked for more time."""
+
+
+class StoreUnresponsive(Exception):
+    """A store that the participant uses did not respond. `ballot` is the resulting no vote."""
+
+    def __init__(self, reason: str, ballot: BranchBallot) -> None:
+        super().__init__(reason)
+        self.ballot = ballot
+
+
+class OutcomeContradicted(Exception):
+    """A store reports that a branch finished against its transaction's outcome.
+
+    It is also raised if the store no longer knows the branch. `actual` is the result to record for
+    the branch.
+    """
+
+    def __init__(self, actual: ActualOutcome, reason: str) -> None:
+        super().__init__(reason)
+        self.actual = actual
+
+
+RETRYABLE = (BranchBusy, InDoubt, RetryLater, StatementError, *UNREACHABLE)
+"""Errors after which a retry is safe and will obtain the branch's vote or result."""
+
+
+@dataclass(frozen=True, slots=True)
+class NoVoteReason:
+    """Why a branch voted no, and whether the participant's code had issued its own COMMIT."""
+
+    reason: str
+    committed_by_itself: bool = False

@@ -1,0 +1,239 @@
+"""Commit or roll back branches after the decision, and record their results.
+
+If a branch's result is uncertain, nothing is recorded and the sweeper retries it.
+"""
+
+import logging
+from collections.abc import Iterator, Sequence
+from functools import partial
+
+from django.db import connections
+
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import StatementBatch
+from coordination.exceptions import UnknownParticipant
+from coordination.failpoints import hit
+from coordination.kernel.backoff import backoff_ms
+from coordination.runtime import clock
+from coordination.transactions import spans
+from coordination.transactions.branches import (
+    http,
+    idempotency_barrier,
+    saga,
+    tcc,
+    witness_rows,
+    xa,
+)
+from coordination.transactions.core.types import (
+    ActualOutcome,
+    BranchResult,
+    BranchWork,
+    Form,
+    Mode,
+    Outcome,
+    Phase,
+)
+from coordination.transactions.errors import RETRYABLE, BranchBusy, InDoubt, RetryLater, StepFailed
+from coordination.transactions.messaging import dispatch
+from coordination.transactions.participants import breakers
+from coordination.transactions.participants.registry import Participant, find, lookup
+from coordination.transactions.stores.backends import identity, store
+
+logger = logging.getLogger(__name__)
+
+RETRY_BASE_MS, RETRY_CAP_MS = 500, 30_000
+
+
+def finish_and_record(works: Sequence[BranchWork], outcome: Outcome) -> list[BranchResult]:
+    """Commit or roll back branches according to `outcome`, and return their results.
+
+    The branches may belong to several transactions. The results are sent to the coordinator's
+    database without waiting for the reply. A branch that could not be finished has no result, and
+    is retried later.
+    """
+    finished = [*_finish_all(works, outcome)]
+    results: dict[str, list[BranchResult]] = {}
+    for work, result in finished:
+        results.setdefault(work.gid, []).append(result)
+    if results:
+        hit("branch.ack.before")
+        # Do not wait for the reply: if it is lost, the branches are just finished again.
+        store().post_finish(results, by=identity())
+        hit("branch.ack.after")
+    return [result for _, result in finished]
+
+
+def _finish_all(
+    works: Sequence[BranchWork], outcome: Outcome
+) -> Iterator[tuple[BranchWork, BranchResult]]:
+    """Commit or roll back branches, and yield each finished branch with its result.
+
+    XA branches are finished concurrently, and HTTP services last. For each branch that fails,
+    record the reason and when it will be retried.
+    """
+    ready = [work for work in works if _can_try(work)]
+    sent_ns = clock.time_ns()
+    started = [(work, _start(work, outcome)) for work in ready if work.mode is not Mode.HTTP]
+    database.wait(*(request for _, request in started if request is not None))
+    for work, request in started:
+        complete = partial(_complete, work, outcome, request)
+        since_ns = None if request is None else sent_ns
+        try:
+            with breakers.track(work):
+                result = spans.traced_finish(work, outcome, complete, since_ns=since_ns)
+        except (UnknownParticipant, *RETRYABLE) as error:
+            record_delay(work, Phase.FINISH, error)
+        else:
+            yield work, result
+    # HTTP services come last, because only the other branches hold database locks.
+    if services := [work for work in ready if work.mode is Mode.HTTP]:
+        yield from _finish_services(services, outcome)
+
+
+def _finish_services(
+    works: Sequence[BranchWork], outcome: Outcome
+) -> Iterator[tuple[BranchWork, BranchResult]]:
+    for _ in works:
+        hit("branch.finish.before")
+    for work, response in zip(works, http.finish_all(works, outcome), strict=True):
+        try:
+            with breakers.track(work):
+                if not isinstance(response, BranchResult):
+                    raise response
+        except RetryLater as error:
+            record_delay(work, Phase.FINISH, error)
+        else:
+            hit("branch.finish.after")
+            yield work, response
+
+
+def _can_try(work: BranchWork) -> bool:
+    """Return whether the branch's database is configured and its circuit breaker allows a call.
+
+    If not, record the reason and when the branch will be retried.
+    """
+    if work.using and work.using not in connections:
+        reason = f"database {work.using!r} is not configured in this process"
+        record_delay(work, Phase.FINISH, InDoubt(reason))
+        return False
+    open_circuit = breakers.check(work)
+    if open_circuit is not None:
+        record_delay(
+            work, Phase.FINISH, InDoubt(open_circuit.reason), wait_ms=open_circuit.retry_ms
+        )
+    return open_circuit is None
+
+
+def finish_branch(work: BranchWork, outcome: Outcome) -> BranchResult:
+    """Finish one branch. Raises BranchBusy or InDoubt if its result is not known yet."""
+    open_circuit = breakers.check(work)
+    if open_circuit is not None:
+        raise InDoubt(open_circuit.reason)
+
+    def complete() -> BranchResult:
+        request = _start(work, outcome)
+        if request is not None:
+            database.wait(request)
+        return _complete(work, outcome, request)
+
+    with breakers.track(work):
+        return spans.traced_finish(work, outcome, complete)
+
+
+def _start(work: BranchWork, outcome: Outcome) -> StatementBatch | None:
+    """Send COMMIT PREPARED or ROLLBACK PREPARED for an XA branch, without waiting for the reply.
+
+    Return None, and send nothing, if the branch is not XA, has no known database, or is a saga step
+    that has yet to run after the commit decision.
+    """
+    hit("branch.finish.before")
+    if work.mode is not Mode.XA or not work.using or _is_forward(work, outcome):
+        return None
+    return xa.start_finish(work, outcome)
+
+
+def _complete(work: BranchWork, outcome: Outcome, request: StatementBatch | None) -> BranchResult:
+    """Finish a branch: read the reply to `_start`, or call its participant or HTTP service.
+
+    Raises the same errors as `finish_branch`.
+    """
+    if work.mode is Mode.HTTP:
+        result = http.finish(work, outcome)
+    elif request is None:
+        # A branch has no database alias until a process knows its participant; `lookup` raises
+        # then.
+        result = _finish_with_participant(work, outcome, lookup(work.participant))
+    else:
+        result = xa.read_finish_reply(work, outcome, request)
+        participant = find(work.participant)
+        if result.actual is ActualOutcome.COMMITTED and participant is not None:
+            participant.notify_committed(work.args)
+    hit("branch.finish.after")
+    if result.actual is ActualOutcome.COMMITTED and (
+        work.after_commit or _is_forward(work, outcome)
+    ):
+        send_after_commit(work)
+    return result
+
+
+def _is_forward(work: BranchWork, outcome: Outcome) -> bool:
+    """Return whether this saga step had to wait for the commit decision and must run now.
+
+    Such steps come after the pivot, the step whose vote decides the saga.
+    """
+    return work.form is Form.FORWARD and outcome is Outcome.COMMITTED
+
+
+def _finish_with_participant(
+    work: BranchWork, outcome: Outcome, participant: Participant
+) -> BranchResult:
+    if _is_forward(work, outcome):
+        return saga.run_forward_step(work, participant)
+    finish = saga.finish if work.mode is Mode.SAGA else tcc.finish
+    return finish(work, outcome, participant)
+
+
+def send_after_commit(work: BranchWork) -> None:
+    """Send the Celery tasks that the branch registered with `ctx.after_commit()`.
+
+    They are sent before the branch's result is recorded, so each is sent at least once. Raises
+    StepFailed if the broker rejects one, so that the branch is finished again.
+    """
+    gid = work.branch_gid
+    read = witness_rows.after_commit if work.mode is Mode.XA else idempotency_barrier.after_commit
+    for index, payload in enumerate(read(work.using, gid)):
+        if not dispatch.send_signature(payload, task_id=f"{gid}-{index}"):
+            raise StepFailed("the broker did not accept an after_commit task")
+
+
+def record_delay(work: BranchWork, phase: Phase, error: Exception, *, wait_ms: int = 0) -> None:
+    """Record why a branch could not complete a phase, and when it will be retried."""
+    retry_ms = backoff_ms(work.attempt, base_ms=RETRY_BASE_MS, cap_ms=RETRY_CAP_MS, uniform=0.5)
+    retry_ms = max(retry_ms, wait_ms)
+    reason = f"{type(error).__name__}: {error}"[:500]
+    if isinstance(error, RetryLater):
+        retry_ms = max(retry_ms, error.retry_ms)
+    level = logging.INFO if isinstance(error, BranchBusy) else logging.WARNING
+    logger.log(
+        level,
+        "Branch %s:%s could not %s and will be retried: %s",
+        work.gid,
+        work.seq,
+        phase,
+        reason,
+    )
+    store().append_event(
+        work.gid,
+        "branch.delayed",
+        seq=work.seq,
+        data={
+            "seq": work.seq,
+            "phase": phase,
+            "error": reason,
+            "attempt": work.attempt,
+            "retry_in_ms": retry_ms,
+        },
+        by=identity(),
+        error=reason,
+        retry_ms=retry_ms,
+    )

@@ -1,0 +1,173 @@
+"""Run a saga's steps in this process, in the engine's order, for as long as they are local.
+
+Steps of other processes are requested by message. Each process handles only the steps that its own
+work has unblocked, so a step is normally requested once. The sweeper resends lost requests.
+"""
+
+import logging
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+from coordination import conf
+from coordination.exceptions import UnknownParticipant
+from coordination.runtime import clock
+from coordination.transactions.core.engine import Decide, SendPhase, StartContinuation, step
+from coordination.transactions.core.types import (
+    BranchSnapshot,
+    BranchWork,
+    Phase,
+    TransactionSnapshot,
+    TransactionStatus,
+)
+from coordination.transactions.errors import RETRYABLE
+from coordination.transactions.execution import action_runner, completion
+from coordination.transactions.execution.branch_group import BranchGroup
+from coordination.transactions.messaging import branch_requests
+from coordination.transactions.participants.registry import find, lookup
+from coordination.transactions.stores.backends import store
+
+logger = logging.getLogger(__name__)
+
+
+def with_local_route(work: BranchWork) -> BranchWork:
+    """Return `work` with the database alias and mode that its participant has in this process.
+
+    `work` is returned unchanged if it already names a database, or if the participant is not
+    registered here.
+    """
+    if work.using:
+        return work
+    try:
+        participant = lookup(work.participant)
+    except UnknownParticipant:
+        return work
+    return replace(work, using=participant.using, mode=participant.mode)
+
+
+@dataclass(slots=True, kw_only=True)
+class SagaRunner:
+    """Runs the steps of one saga that belong to this process, and asks workers to run the rest."""
+
+    gid: str
+    local_seqs: Collection[int] | None = None
+    """The numbers of the saga steps to run in this process.
+
+    None means every step of this node whose participant is registered in this process.
+    """
+    first_attempts: Mapping[int, BranchWork] = field(default_factory=dict)
+    """The steps that the caller runs in its own process, by number. Their first attempt needs no
+    read from the coordinator's database.
+    """
+    changed: set[int] = field(default_factory=set)
+    """The steps that this process just voted for or finished. Their neighbours may now be due."""
+    recheck_all: bool = False
+    """Whether to check every saga step for work, not only the neighbours of `changed`.
+
+    This is needed after the saga's outcome is decided, for example.
+    """
+    handled: set[SendPhase] = field(default_factory=set)
+    status: TransactionStatus | None = None
+    started: float = field(default_factory=clock.monotonic)
+
+    def advance(self) -> TransactionStatus | None:
+        """Run the saga's steps until it ends or this process can do no more, and return its
+        status.
+        """
+        while not (self.status and self.status.ended) and self._run_round():
+            pass
+        if self.status is None or self.status.outcome is None:
+            self.status = store().status(self.gid)
+        return self.status
+
+    def _run_round(self) -> bool:
+        """Read the saga's rows once and run the actions that are due. Return whether any
+        progressed.
+        """
+        changed, recheck_all = self.changed, self.recheck_all
+        self.changed, self.recheck_all = set(), False
+        for snapshot in store().snapshots([self.gid]):
+            sends: list[SendPhase] = []
+            for effect in step(snapshot):
+                if isinstance(effect, Decide):
+                    return self._decide(snapshot, effect)
+                if isinstance(effect, StartContinuation):
+                    action_runner.start_continuation(self.gid)
+                elif recheck_all or _is_adjacent(snapshot, effect.seq, changed):
+                    sends.append(effect)
+            self._run_or_request(snapshot, [send for send in sends if send not in self.handled])
+        return self.recheck_all or bool(self.changed)
+
+    def _decide(self, snapshot: TransactionSnapshot, effect: Decide) -> bool:
+        self.status = action_runner.apply_decision(snapshot, effect)
+        self.recheck_all = self.status is not None and self.status.outcome is not None
+        return self.recheck_all
+
+    def _run_or_request(self, snapshot: TransactionSnapshot, sends: Sequence[SendPhase]) -> None:
+        """Run the due saga steps that belong to this process, and ask workers to run the others.
+
+        At most `branches_per_message` steps run here; any further ones also go to workers.
+        """
+        self.handled.update(sends)
+        due = [(send, snapshot.branches[send.seq - 1]) for send in sends]
+        local = [send for send, branch in due if self._is_local(branch)]
+        local = local[: conf.current().transactions.branches_per_message]
+        others = [(send.phase, branch) for send, branch in due if send not in local]
+        branch_requests.send(snapshot, others, resend=False)
+        if not local:
+            return
+        seqs = [send.seq for send in local]
+        if local[0].phase is Phase.FINISH:
+            self.finish(self._claim(seqs))
+        elif all(seq in self.first_attempts for seq in seqs):
+            elapsed_ms = int((clock.monotonic() - self.started) * 1000)
+            self.prepare([self.first_attempts[seq].after_ms(elapsed_ms) for seq in seqs])
+        else:
+            self.prepare(self._claim(seqs))
+
+    def _is_local(self, branch: BranchSnapshot) -> bool:
+        if self.local_seqs is not None:
+            return branch.seq in self.local_seqs
+        return branch.node == conf.current().node and find(branch.participant) is not None
+
+    def _claim(self, seqs: Sequence[int]) -> list[BranchWork]:
+        return [with_local_route(work) for work in store().claim(self.gid, seqs)]
+
+    def prepare(self, works: Sequence[BranchWork]) -> None:
+        """Run the given saga steps and record their votes.
+
+        Steps that have already voted, or whose saga is decided, are skipped. A step that cannot run
+        now is left for a retry.
+        """
+        waiting = [work for work in works if work.vote is None and work.outcome is None]
+        if not waiting:
+            return
+        group = BranchGroup(gid=self.gid, works=waiting)
+        try:
+            group.prepare()
+        except RETRYABLE as error:
+            logger.warning("Could not run the steps of %s; will retry: %s", self.gid, error)
+        if group.status is not None:
+            self.status = group.status
+            self.changed |= {ballot.seq for ballot in group.ballots}
+            self.recheck_all = self.recheck_all or group.status.decided_now
+
+    def finish(self, works: Sequence[BranchWork]) -> None:
+        """Finish the given steps of a decided saga: complete them after a commit, or undo them.
+
+        Steps that have already finished are skipped.
+        """
+        unfinished = [work for work in works if work.actual is None and work.outcome is not None]
+        if unfinished and unfinished[0].outcome is not None:
+            results = completion.finish_and_record(unfinished, unfinished[0].outcome)
+            self.changed |= {result.seq for result in results}
+
+
+def _is_adjacent(snapshot: TransactionSnapshot, seq: int, changed: Collection[int]) -> bool:
+    """Return whether saga step `seq` is in `changed`, or is a direct neighbour of such a step.
+
+    `changed` holds the steps that this process just ran or finished, which may have unblocked their
+    predecessors or successors.
+    """
+    if seq in changed or any(before in changed for before in snapshot.branches[seq - 1].after):
+        return True
+    return any(seq in snapshot.branches[other - 1].after for other in changed)

@@ -1,0 +1,1 @@
+"""Messages between processes: Celery requests, signed peer messages and outcome notifications."""

@@ -1,0 +1,139 @@
+"""Group requests to branches into Celery messages, by node and phase.
+
+A node listed in `PEERS` is another project and cannot read the coordinator's tables. Its messages
+carry a signed *brief*: everything that its worker needs to run any phase of the branches.
+"""
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Any, TypeVar
+
+from coordination import conf
+from coordination.kernel.transaction_ids import QuorumSpec
+from coordination.transactions.core.batching import pack_messages
+from coordination.transactions.core.types import (
+    BranchSnapshot,
+    NewBranch,
+    NewTransaction,
+    Phase,
+    TransactionSnapshot,
+)
+from coordination.transactions.messaging import dispatch, peer_signatures
+from coordination.transactions.messaging.backpressure import worker_backlog
+from coordination.transactions.stores.backends import identity, store
+
+AnyBranch = TypeVar("AnyBranch", NewBranch, BranchSnapshot)
+Args = Mapping[int, Mapping[str, Any]]
+
+
+def send_first(*transactions: NewTransaction, foreign: bool) -> None:
+    """Ask workers to prepare the branches of new transactions that can start at once.
+
+    Branches that run in the caller's process or wait for another branch are skipped. If `foreign`
+    is true, only other nodes' branches are requested; otherwise only this node's.
+
+    A worker of this node acts only on the coordinator's rows, so its message may be sent before
+    those rows are durable. A worker of another node may act on the message alone, so its message
+    must be sent afterwards.
+    """
+    requests = [
+        (Phase.PREPARE, new.gid, branch)
+        for new in transactions
+        for branch in new.branches
+        if not branch.inline and (branch.node != new.node) == foreign and not branch.after
+    ]
+    new_by_gid = {new.gid: new for new in transactions}
+
+    def brief(gid: str, branches: Sequence[NewBranch]) -> dict[str, Any]:
+        return _brief(
+            branches,
+            {branch.seq: branch.args for branch in branches},
+            remaining_ms=new_by_gid[gid].deadline_ms,
+            quorum=new_by_gid[gid].quorum,
+        )
+
+    for phase, node, message in _messages(requests):
+        _send(phase, node, message, brief)
+
+
+def send(
+    snapshot: TransactionSnapshot, wanted: Sequence[tuple[Phase, BranchSnapshot]], *, resend: bool
+) -> None:
+    """Send workers the Celery messages that ask them to run the `wanted` (phase, branch) pairs.
+
+    With `resend`, each request is recorded in the history, and queues with a backlog are skipped.
+    """
+
+    def brief(gid: str, branches: Sequence[BranchSnapshot]) -> dict[str, Any]:
+        return _brief(
+            branches,
+            store().arguments(gid, [branch.seq for branch in branches]),
+            remaining_ms=snapshot.remaining_ms,
+            outcome=snapshot.outcome,
+            quorum=snapshot.quorum,
+        )
+
+    requests = [(phase, snapshot.gid, branch) for phase, branch in wanted]
+    for phase, node, message in _messages(requests):
+        if resend and worker_backlog.is_long(dispatch.queue_of(phase, node)):
+            continue
+        if _send(phase, node, message, brief) and resend:
+            for branch in message[snapshot.gid]:
+                data = {"seq": branch.seq, "phase": phase}
+                store().append_event(
+                    snapshot.gid, "branch.sent", seq=branch.seq, data=data, by=identity()
+                )
+
+
+def _messages(
+    wanted: Sequence[tuple[Phase, str, AnyBranch]],
+) -> Iterator[tuple[Phase, str, dict[str, Sequence[AnyBranch]]]]:
+    """Group requests by phase and node, and split each group into messages."""
+    size = conf.current().transactions.branches_per_message
+    grouped: dict[tuple[Phase, str], dict[str, list[AnyBranch]]] = {}
+    for phase, gid, branch in wanted:
+        grouped.setdefault((phase, branch.node), {}).setdefault(gid, []).append(branch)
+    for (phase, node), by_gid in grouped.items():
+        for message in pack_messages(by_gid, size=size):
+            yield phase, node, message
+
+
+def _send(
+    phase: Phase,
+    node: str,
+    message: Mapping[str, Sequence[AnyBranch]],
+    brief: Callable[[str, Sequence[AnyBranch]], Mapping[str, Any]],
+) -> bool:
+    by_gid = {gid: [branch.seq for branch in branches] for gid, branches in message.items()}
+    if not peer_signatures.is_peer(node):
+        return dispatch.send(phase, by_gid, node=node)
+    # Each transaction is signed separately for a peer.
+    sent = [
+        dispatch.send(phase, {gid: by_gid[gid]}, node=node, brief=brief(gid, branches))
+        for gid, branches in message.items()
+    ]
+    return all(sent)
+
+
+def _brief(
+    branches: Sequence[NewBranch] | Sequence[BranchSnapshot],
+    args: Args,
+    *,
+    remaining_ms: int,
+    outcome: str | None = None,
+    quorum: QuorumSpec | None = None,
+) -> dict[str, Any]:
+    return {
+        "electorate": None if quorum is None else [quorum.branches, quorum.period],
+        "remaining_ms": remaining_ms,
+        "outcome": outcome,
+        "branches": [
+            {
+                "seq": branch.seq,
+                "participant": branch.participant,
+                "args": args[branch.seq],
+                "form": branch.form,
+                "after_commit": isinstance(branch, BranchSnapshot) and branch.after_commit,
+            }
+            for branch in branches
+        ],
+    }

@@ -1,0 +1,1 @@
+"""Read models built from transaction events, and the atomicity audit."""

@@ -1,0 +1,122 @@
+"""Read completed transactions, with their branches and a summary of their events, for checking."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
+from coordination.transactions.core.types import quorum_spec
+from coordination.transactions.observe.checker import (
+    CompletedBranch,
+    CompletedTransaction,
+    EventSummary,
+)
+
+_HEAD = (
+    "t.gid, t.outcome, t.heuristic, t.version, t.decided_at, t.protocol, t.register, t.period,"
+    " extract(epoch FROM clock_timestamp() - t.ended_at)::float8"
+)
+
+# Oldest first. Skips transactions with a branch of this node in an unreachable database.
+UNAUDITED = f"""
+SELECT {_HEAD} FROM concord_transaction t
+WHERE t.ended_at IS NOT NULL AND t.audited_at IS NULL AND NOT EXISTS (
+    SELECT FROM concord_branch b
+    WHERE b.transaction_id = t.gid AND b.node = %s AND b."using" = ANY(%s::text[]))
+ORDER BY t.ended_at LIMIT %s
+"""  # noqa: S608
+BY_GID = f"""
+SELECT {_HEAD} FROM concord_transaction t
+WHERE t.ended_at >= clock_timestamp() - %s * interval '1 millisecond' AND t.gid = ANY(%s::text[])
+"""  # noqa: S608
+PAGE = f"""
+SELECT {_HEAD} FROM concord_transaction t
+WHERE t.ended_at >= clock_timestamp() - %s * interval '1 millisecond' AND t.gid > %s
+ORDER BY t.gid LIMIT %s
+"""  # noqa: S608
+BRANCHES = """
+SELECT transaction_id, seq, participant, node, "using", mode, form, vote, actual, reason,
+    finished_at
+FROM concord_branch WHERE transaction_id = ANY(%s::text[]) ORDER BY transaction_id, seq
+"""
+HISTORIES = """
+SELECT name, count(*), min(version), max(version),
+    coalesce(array_agg(data->>'outcome' ORDER BY version)
+        FILTER (WHERE kind IN ('transaction.decided', 'transaction.ended')), '{}')
+FROM concord_event WHERE object = 'transaction' AND name = ANY(%s::text[]) GROUP BY name
+"""
+NO_HISTORY = EventSummary(events=0, first=0, last=0, outcomes=())
+
+
+def unaudited(
+    using: str, *, node: str, skip_databases: Sequence[str], limit: int
+) -> list[CompletedTransaction]:
+    """Return unaudited transactions, oldest first, except those that use `skip_databases`."""
+    return _load(using, Statement(UNAUDITED, (node, list(skip_databases), limit)))
+
+
+def named(using: str, gids: Sequence[str], *, within_ms: int) -> list[CompletedTransaction]:
+    """Return the transactions among `gids` that ended within the last `within_ms`.
+
+    The time limit excludes transactions so old that they could be pruned while being checked.
+    """
+    return _load(using, Statement(BY_GID, (within_ms, list(gids))))
+
+
+def page(using: str, *, after: str, limit: int, within_ms: int) -> list[CompletedTransaction]:
+    """Return a page, in gid order, of the transactions that ended within the last `within_ms`.
+
+    A transaction older than the retention period could be pruned while it is being checked.
+    """
+    return _load(using, Statement(PAGE, (within_ms, after, limit)))
+
+
+def _load(using: str, heads: Statement) -> list[CompletedTransaction]:
+    rows = database.run(using, heads)[0].rows
+    if not rows:
+        return []
+    gids = [row[0] for row in rows]
+    branches, histories = database.run(
+        using, Statement(BRANCHES, (gids,)), Statement(HISTORIES, (gids,))
+    )
+    branches_by_gid: dict[str, list[CompletedBranch]] = {}
+    for gid, *rest in branches.rows:
+        branches_by_gid.setdefault(gid, []).append(_branch(rest))
+    history_by_gid = {row[0]: _history(row[1:]) for row in histories.rows}
+    return [
+        CompletedTransaction(
+            gid=gid,
+            outcome=outcome,
+            heuristic=heuristic,
+            version=version,
+            decided_at=decided_at,
+            ended_age_s=age_s,
+            branches=tuple(branches_by_gid.get(gid, ())),
+            quorum=quorum_spec(protocol, register, len(branches_by_gid.get(gid, ())), period),
+            history=history_by_gid.get(gid, NO_HISTORY),
+        )
+        for gid, outcome, heuristic, version, decided_at, protocol, register, period, age_s in rows
+    ]
+
+
+def _branch(row: Sequence[Any]) -> CompletedBranch:
+    seq, participant, node, using, mode, form, vote, actual, reason, finished_at = row
+    return CompletedBranch(
+        seq=seq,
+        participant=participant,
+        node=node,
+        using=using,
+        mode=mode,
+        form=form,
+        vote=vote,
+        actual=actual,
+        reason=reason,
+        finished_at=finished_at,
+    )
+
+
+def _history(row: Sequence[Any]) -> EventSummary:
+    events, first, last, outcomes = row
+    return EventSummary(events=events, first=first, last=last, outcomes=tuple(outcomes))

@@ -1,0 +1,306 @@
+"""The live atomicity auditor: checks each completed transaction once and stores the verdict.
+
+Several auditors may run at once; the one that marks a transaction as audited counts it. The verdict
+is HOLDS only on evidence. It becomes UNPROVEN if a database is unreachable, or if it is not
+refreshed in time (see `Verdict`).
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from django.db import connections
+
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
+from coordination.kernel.transaction_ids import parse_branch_gid
+from coordination.observing.audit.queries import PERIOD_S
+from coordination.observing.audit.violations import ViolationRow, save_violations
+from coordination.observing.verdict_state import VerdictState
+from coordination.runtime import clock
+from coordination.transactions.observe import audit_queries
+from coordination.transactions.observe.branch_evidence import PreparedXact
+from coordination.transactions.observe.checker import AtomicityFinding, AtomicityViolationKind
+from coordination.transactions.observe.verifier import (
+    LEFT_PREPARED_S,
+    AtomicityVerifier,
+    VerificationResult,
+)
+
+VERDICT = "atomicity"
+BATCH_MAX = 200
+LAG_MAX_S = 15
+"""The auditor is lagging if an unaudited transaction ended more than this many seconds ago."""
+UNREACHABLE_RETRY_S = 3.0
+IN_DOUBT_AGE_S = 60
+IN_DOUBT_SHOWN_MAX = 20
+
+RECENT_DATABASES = """
+SELECT DISTINCT b."using" FROM concord_branch b WHERE b.node = %s AND b.transaction_id IN (
+    SELECT gid FROM concord_transaction ORDER BY created_at DESC LIMIT 1000)
+"""
+# The outcome of each prepared branch's transaction. Ages use this database's clock.
+PREPARED_ROWS = """
+SELECT x.branch_gid, t.gid IS NOT NULL, t.outcome,
+    extract(epoch FROM clock_timestamp() - x.at)::float8,
+    extract(epoch FROM clock_timestamp() - t.ended_at)::float8
+FROM unnest(%s::text[], %s::text[], %s::timestamptz[]) AS x(branch_gid, gid, at)
+LEFT JOIN concord_transaction t ON t.gid = x.gid
+"""
+
+# Mark transactions as audited and count them. Rows that another auditor has locked are skipped, so
+# each transaction is counted once.
+MARK_AUDITED = """
+WITH given (gids, name, state, reason, period_s, unseen, evidence) AS (
+    VALUES (%s::text[], %s, %s, %s, %s::float8, %s::bigint, %s::jsonb)
+), mine AS (
+    SELECT t.gid FROM concord_transaction t
+    WHERE t.gid = ANY((SELECT gids FROM given)::text[])
+        AND t.ended_at IS NOT NULL AND t.audited_at IS NULL
+    ORDER BY t.gid FOR NO KEY UPDATE SKIP LOCKED
+), marked AS (
+    UPDATE concord_transaction t SET audited_at = clock_timestamp()
+    FROM mine WHERE t.gid = mine.gid RETURNING t.ended_at
+), fresh AS (
+    SELECT count(*) AS audited, min(ended_at) AS since FROM marked
+), waiting AS (
+    SELECT count(*) AS ended FROM concord_transaction
+    WHERE ended_at IS NOT NULL AND audited_at IS NULL
+), standing AS (
+    SELECT count(*) FILTER (WHERE acknowledged_at IS NULL) AS violations,
+        count(acknowledged_at) AS acknowledged
+    FROM concord_violation, given WHERE verdict = given.name
+)
+INSERT INTO concord_verdict AS v (name, state, reason, checked, violations, acknowledged,
+    window_start, checked_at, period_s, evidence)
+SELECT name, state, reason, audited, violations, acknowledged, since, clock_timestamp(), period_s,
+    evidence || jsonb_build_object(
+        'unaudited', waiting.ended - audited, 'unseen_branches', unseen)
+FROM given, fresh, waiting, standing
+ON CONFLICT (name) DO UPDATE SET
+    state = excluded.state, reason = excluded.reason, checked = v.checked + excluded.checked,
+    violations = excluded.violations, acknowledged = excluded.acknowledged,
+    window_start = coalesce(v.window_start, excluded.window_start),
+    checked_at = excluded.checked_at, period_s = excluded.period_s,
+    evidence = excluded.evidence || jsonb_build_object('unseen_branches',
+        coalesce((v.evidence->>'unseen_branches')::bigint, 0)
+        + (excluded.evidence->>'unseen_branches')::bigint)
+"""
+# The verdict is never HOLDS without evidence, and any open violation makes it VIOLATED.
+CORRECT_VERDICT_STATE = """
+UPDATE concord_verdict SET
+    state = CASE WHEN violations > 0 THEN 'VIOLATED'
+        WHEN state = 'HOLDS' AND checked = 0 THEN 'UNPROVEN' ELSE state END,
+    reason = CASE WHEN state = 'HOLDS' AND checked = 0 AND violations = 0
+        THEN 'nothing has ended yet' ELSE reason END
+WHERE name = %s
+"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class InDoubtBranch:
+    """A prepared branch and the state of its transaction's row. Ages are in seconds."""
+
+    branch_gid: str
+    using: str
+    has_row: bool
+    outcome: str | None
+    age_s: float
+    ended_age_s: float | None
+
+
+class AtomicityAuditor:
+    """Audit the transactions of `node` whose tables are in the database alias `using`."""
+
+    def __init__(self, using: str, *, node: str) -> None:
+        self._using, self._node = using, node
+        self._verifier = AtomicityVerifier(node=node)
+        self._databases: set[str] = set()
+        # For each unreachable database: the error, and when to retry (monotonic seconds).
+        self._unreachable: dict[str, tuple[str, float]] = {}
+
+    def step(self) -> int:
+        """Check the atomicity of one batch of completed transactions, and update the verdict.
+
+        The checked transactions are marked as audited. Return the batch size if the batch was full
+        and at least one transaction could be checked, because more may be waiting; otherwise return
+        0. Raises the errors of `database.run` for the coordinator's database.
+        """
+        if not self._databases:
+            self._databases = self._known_databases()
+        backing_off = self._backing_off()
+        batch = audit_queries.unaudited(
+            self._using, node=self._node, skip_databases=sorted(backing_off), limit=BATCH_MAX
+        )
+        self._databases |= {
+            branch.using
+            for transaction in batch
+            for branch in transaction.branches
+            if self._verifier.visible(branch)
+        }
+        verification = self._verifier.verify(batch, extra_databases=self._databases - backing_off)
+        self._record_unreachable(verification)
+        in_doubt_branches = self._find_in_doubt(verification.prepared)
+        full = len(batch) == BATCH_MAX
+        lagging = full and batch[0].ended_age_s > LAG_MAX_S
+        self._save_verdict(verification, in_doubt_branches, lagging=lagging)
+        return len(batch) if full and verification.checked else 0
+
+    def _known_databases(self) -> set[str]:
+        rows = database.run(self._using, Statement(RECENT_DATABASES, (self._node,)))[0].rows
+        return {row[0] for row in rows if row[0] in connections.databases}
+
+    def _backing_off(self) -> set[str]:
+        """Return the unreachable databases whose retry time has not come yet."""
+        now = clock.monotonic()
+        return {using for using, (_reason, retry_at) in self._unreachable.items() if now < retry_at}
+
+    def _record_unreachable(self, verification: VerificationResult) -> None:
+        for using in verification.queried:
+            self._unreachable.pop(using, None)
+        retry_at = clock.monotonic() + UNREACHABLE_RETRY_S
+        self._unreachable |= {
+            using: (error, retry_at) for using, error in verification.unreachable.items()
+        }
+
+    def _find_in_doubt(self, prepared: Sequence[PreparedXact]) -> list[InDoubtBranch]:
+        """Return the prepared branches that need attention: old ones, and those whose transaction
+        has no row or ended long ago.
+        """
+        parsed_branches = [
+            (branch, parsed[0])
+            for branch in prepared
+            if (parsed := parse_branch_gid(branch.branch_gid))
+        ]
+        if not parsed_branches:
+            return []
+        statement = Statement(
+            PREPARED_ROWS,
+            (
+                [branch.branch_gid for branch, _ in parsed_branches],
+                [gid for _, gid in parsed_branches],
+                [branch.at for branch, _ in parsed_branches],
+            ),
+        )
+        database_of = {branch.branch_gid: branch.using for branch, _ in parsed_branches}
+        in_doubt_branches = [
+            InDoubtBranch(
+                branch_gid=gid,
+                using=database_of[gid],
+                has_row=known,
+                outcome=outcome,
+                age_s=age_s,
+                ended_age_s=ended_age_s,
+            )
+            for gid, known, outcome, age_s, ended_age_s in database.run(self._using, statement)[
+                0
+            ].rows
+        ]
+        return sorted(
+            filter(_needs_attention, in_doubt_branches), key=lambda in_doubt: -in_doubt.age_s
+        )
+
+    def _save_verdict(
+        self,
+        verification: VerificationResult,
+        in_doubt_branches: Sequence[InDoubtBranch],
+        *,
+        lagging: bool,
+    ) -> None:
+        violations = [
+            *map(_as_violation, verification.findings),
+            *map(_left_prepared_violation, filter(_outlived_transaction, in_doubt_branches)),
+        ]
+        state, reason = self._state(lagging=lagging)
+        values = (
+            [transaction.gid for transaction in verification.checked],
+            VERDICT,
+            state.value,
+            reason,
+            PERIOD_S,
+            verification.unverifiable_branches,
+            json.dumps(self._evidence(verification, in_doubt_branches)),
+        )
+        database.run(
+            self._using,
+            *save_violations(VERDICT, violations),
+            Statement(MARK_AUDITED, values),
+            Statement(CORRECT_VERDICT_STATE, (VERDICT,)),
+        )
+
+    def _state(self, *, lagging: bool) -> tuple[VerdictState, str]:
+        if self._unreachable:
+            reasons = [error for error, _retry_at in self._unreachable.values()]
+            return VerdictState.UNPROVEN, "cannot see " + "; ".join(sorted(reasons))
+        if lagging:
+            return VerdictState.CHECKING, (
+                f"transactions that ended more than {LAG_MAX_S} s ago are not audited yet"
+            )
+        return VerdictState.HOLDS, ""
+
+    def _evidence(
+        self, verification: VerificationResult, in_doubt_branches: Sequence[InDoubtBranch]
+    ) -> dict[str, Any]:
+        prepared: dict[str, int] = dict.fromkeys(self._databases, 0)
+        for branch in verification.prepared:
+            prepared[branch.using] = prepared.get(branch.using, 0) + 1
+        return {
+            "databases": {
+                using: {
+                    "seen": using not in self._unreachable,
+                    "reason": self._unreachable[using][0] if using in self._unreachable else "",
+                    "prepared": count,
+                }
+                for using, count in sorted(prepared.items())
+            },
+            "in_doubt_total": len(in_doubt_branches),
+            "in_doubt": [
+                _as_evidence(in_doubt) for in_doubt in in_doubt_branches[:IN_DOUBT_SHOWN_MAX]
+            ],
+        }
+
+
+def _needs_attention(in_doubt: InDoubtBranch) -> bool:
+    return (
+        in_doubt.age_s > IN_DOUBT_AGE_S or not in_doubt.has_row or _outlived_transaction(in_doubt)
+    )
+
+
+def _outlived_transaction(in_doubt: InDoubtBranch) -> bool:
+    return in_doubt.ended_age_s is not None and in_doubt.ended_age_s > LEFT_PREPARED_S
+
+
+def _as_evidence(in_doubt: InDoubtBranch) -> dict[str, Any]:
+    return {
+        "branch_gid": in_doubt.branch_gid,
+        "database": in_doubt.using,
+        "age_s": round(in_doubt.age_s, 1),
+        "transaction": (in_doubt.outcome or "undecided") if in_doubt.has_row else "unknown",
+        "ended": in_doubt.ended_age_s is not None,
+    }
+
+
+def _left_prepared_violation(in_doubt: InDoubtBranch) -> ViolationRow:
+    parsed = parse_branch_gid(in_doubt.branch_gid)
+    assert parsed is not None
+    gid, seq = parsed
+    return ViolationRow(
+        subject=gid,
+        ordinal=seq,
+        kind=AtomicityViolationKind.LEFT_PREPARED.value,
+        sentence=f"branch {seq} is still prepared on {in_doubt.using} long after the end",
+        evidence=_as_evidence(in_doubt),
+    )
+
+
+def _as_violation(finding: AtomicityFinding) -> ViolationRow:
+    return ViolationRow(
+        subject=finding.gid,
+        ordinal=finding.seq,
+        kind=finding.kind.value,
+        sentence=finding.sentence,
+        evidence=finding.evidence,
+    )

@@ -1,0 +1,107 @@
+"""Read the evidence about branches from a participant's database.
+
+The evidence is its witnesses, barriers and prepared transactions. Reading takes one round trip for
+any number of branches.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+
+import django.db
+from django.db import connections
+
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import UNREACHABLE, Statement, StatementError
+from coordination.transactions.observe.checker import BranchEvidence
+from coordination.transactions.stores.tables import Barrier, Witness
+
+DEADLINE_MS = 3_000
+
+WITNESSES = "SELECT branch_gid, kind FROM concord_witness WHERE branch_gid = ANY(%s::text[])"
+BARRIERS = "SELECT branch_gid, op, reason FROM concord_barrier WHERE branch_gid = ANY(%s::text[])"
+# pg_prepared_xacts covers the whole cluster, so filter by database.
+PREPARED = """
+SELECT gid, prepared FROM pg_prepared_xacts
+WHERE database = current_database() AND gid LIKE 'cc:%' ORDER BY prepared
+"""
+
+
+class EvidenceUnavailable(Exception):
+    """The database cannot be queried now. The message gives the reason."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PreparedXact:
+    """A prepared branch as listed in pg_prepared_xacts."""
+
+    branch_gid: str
+    using: str
+    at: datetime
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DatabaseEvidence:
+    """The evidence read from one database."""
+
+    witnesses: Sequence[tuple[str, str]]
+    barriers: Sequence[tuple[str, str, str]]
+    prepared: Sequence[PreparedXact]
+
+
+def read(using: str, branch_gids: Sequence[str]) -> DatabaseEvidence:
+    """Read the rows in the database `using` that show how the branches `branch_gids` finished.
+
+    These are their witness rows and their barrier rows (the record of each TCC or saga step). All
+    prepared branches in that database are listed too. Raises EvidenceUnavailable if the database
+    cannot be queried.
+    """
+    try:
+        if connections[using].vendor == "postgresql":
+            return _read_postgresql(using, list(branch_gids))
+        return _read_with_orm(using, branch_gids)
+    except (StatementError, django.db.Error, *UNREACHABLE) as error:
+        connections[using].close()
+        raise EvidenceUnavailable(f"{using}: {str(error).strip().splitlines()[0]}") from error
+
+
+def _read_postgresql(using: str, gids: list[str]) -> DatabaseEvidence:
+    witnesses, barriers, prepared = database.run(
+        using,
+        Statement(WITNESSES, (gids,)),
+        Statement(BARRIERS, (gids,)),
+        Statement(PREPARED),
+        deadline_ms=DEADLINE_MS,
+    )
+    return DatabaseEvidence(
+        witnesses=[(gid, kind) for gid, kind in witnesses.rows],
+        barriers=[(gid, op, reason) for gid, op, reason in barriers.rows],
+        prepared=[PreparedXact(branch_gid=gid, using=using, at=at) for gid, at in prepared.rows],
+    )
+
+
+def _read_with_orm(using: str, gids: Sequence[str]) -> DatabaseEvidence:
+    witnesses = Witness.objects.using(using).filter(branch_gid__in=gids)
+    barriers = Barrier.objects.using(using).filter(branch_gid__in=gids)
+    return DatabaseEvidence(
+        witnesses=list(witnesses.values_list("branch_gid", "kind")),
+        barriers=list(barriers.values_list("branch_gid", "op", "reason")),
+        prepared=[],
+    )
+
+
+def combine(databases: Iterable[DatabaseEvidence]) -> BranchEvidence:
+    """Merge what was read from several participant databases into the input of
+    `check_atomicity`.
+    """
+    witnesses: dict[str, str] = {}
+    barriers: dict[str, dict[str, str]] = {}
+    prepared: set[str] = set()
+    for evidence in databases:
+        witnesses.update(evidence.witnesses)
+        prepared.update(branch.branch_gid for branch in evidence.prepared)
+        for gid, op, reason in evidence.barriers:
+            barriers.setdefault(gid, {})[op] = reason
+    return BranchEvidence(witnesses=witnesses, barriers=barriers, prepared=frozenset(prepared))

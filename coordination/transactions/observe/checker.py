@@ -1,0 +1,352 @@
+"""Check the atomicity of a completed transaction against its participants' databases. Pure.
+
+A branch that finished against the outcome breaks atomicity and produces exactly one finding,
+`heuristic`. The caller's `is_visible` excludes branches whose database it cannot query, and the
+caller must count those as unverified.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+from enum import StrEnum
+from typing import Any
+
+from coordination.kernel.transaction_ids import QuorumSpec, branch_gid
+from coordination.transactions.core.types import ActualOutcome, Form, Mode, Outcome, Vote
+
+
+class AtomicityViolationKind(StrEnum):
+    """The atomicity rule that was broken."""
+
+    HEURISTIC = "heuristic"
+    """A branch is recorded as finished against the outcome, or with an unknown result."""
+    MISSING_WITNESS = "missing_witness"
+    """The transaction committed, but a branch's database has no witness row proving its commit."""
+    WITNESS_ON_ABORT = "witness_on_abort"
+    """The transaction aborted, but a witness row in a branch's database shows that it committed."""
+    LEFT_PREPARED = "left_prepared"
+    """Ended, but the branch is still prepared and holds its locks."""
+    VOTE_MISSING = "vote_missing"
+    """Committed without a yes vote from every branch."""
+    OUTCOME_MISMATCH = "outcome_mismatch"
+    """A branch's recorded result is missing or differs from the outcome."""
+    CONFIRM_MISSING = "confirm_missing"
+    """Committed, but a TCC branch was not confirmed after its try."""
+    CANCEL_ON_COMMIT = "cancel_on_commit"
+    """Committed, but a TCC branch was cancelled or a saga step was compensated."""
+    CONFIRM_ON_ABORT = "confirm_on_abort"
+    """Aborted, but a TCC branch was confirmed."""
+    CANCEL_MISSING = "cancel_missing"
+    """Aborted, but the try of a TCC branch was not cancelled."""
+    ACTION_MISSING = "action_missing"
+    """Committed, but the action of a saga step is missing."""
+    COMPENSATION_MISSING = "compensation_missing"
+    """Aborted, but the action of a saga step was not compensated."""
+    DECIDED_AFTER_COMMIT = "decided_after_commit"
+    """A branch committed before the outcome was decided."""
+    OUTCOME_CHANGED = "outcome_changed"
+    """The events contain no outcome, several outcomes, or one that differs from the row."""
+    HISTORY_GAP = "history_gap"
+    """Some of the transaction's events are missing: their version numbers are not consecutive."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CompletedBranch:
+    """A branch as it is stored in the coordinator's table."""
+
+    seq: int
+    participant: str
+    node: str
+    using: str
+    mode: str
+    form: str
+    vote: str | None
+    actual: str | None
+    reason: str
+    finished_at: datetime | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EventSummary:
+    """A summary of a transaction's events."""
+
+    events: int
+    first: int
+    last: int
+    outcomes: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CompletedTransaction:
+    """A transaction as stored in the coordinator's tables. `history` is None if it was not read."""
+
+    gid: str
+    outcome: str | None
+    heuristic: str
+    version: int
+    decided_at: datetime | None
+    ended_age_s: float
+    branches: tuple[CompletedBranch, ...]
+    history: EventSummary | None = None
+    quorum: QuorumSpec | None = None
+
+    def branch_gid(self, seq: int) -> str:
+        return branch_gid(self.gid, seq, self.quorum)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BranchEvidence:
+    """The evidence in the participants' databases, by branch gid."""
+
+    witnesses: Mapping[str, str] = field(default_factory=dict)
+    """Each branch's witness row, which proves how the branch finished: `W` (committed) or `A`
+    (aborted, a tombstone).
+    """
+    barriers: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+    """Each TCC or saga branch's barrier rows, which keep a step from running twice. Maps the
+    operation (try, confirm or cancel) to the step that wrote its row.
+    """
+    prepared: frozenset[str] = frozenset()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AtomicityFinding:
+    """One broken rule and the rows that show it. `seq` is 0 for the transaction itself."""
+
+    gid: str
+    seq: int
+    kind: AtomicityViolationKind
+    sentence: str
+    evidence: Mapping[str, Any]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _BranchCase:
+    """The input for checking one branch: its rows, and the evidence from its own database."""
+
+    transaction: CompletedTransaction
+    branch: CompletedBranch
+    gid: str
+    witness: str | None
+    barrier: Mapping[str, str]
+    prepared: bool
+
+    @property
+    def must_have_work(self) -> bool:
+        """Return whether the branch's work must be present after a commit."""
+        after_pivot = (
+            self.branch.form == Form.FORWARD and self.branch.actual == ActualOutcome.COMMITTED
+        )
+        return self.branch.vote == Vote.YES or after_pivot
+
+    @property
+    def label(self) -> str:
+        branch = self.branch
+        return f"{branch.participant} on {branch.using}" if branch.using else branch.participant
+
+
+_BrokenRule = tuple[AtomicityViolationKind, str]
+
+
+def check_atomicity(
+    transaction: CompletedTransaction,
+    proofs: BranchEvidence,
+    *,
+    is_visible: Callable[[CompletedBranch], bool] = lambda _branch: True,
+) -> tuple[AtomicityFinding, ...]:
+    """Return every rule that a completed transaction breaks, as far as the evidence shows.
+
+    Args:
+        transaction: the coordinator's rows.
+        proofs: the evidence from the databases of its branches.
+        is_visible: returns whether `proofs` covers a branch's database.
+    """
+    findings = list(_check_history(transaction))
+    for branch in transaction.branches:
+        case = _case(transaction, branch, proofs)
+        broken = list(_check_rows(case))
+        heuristic = any(kind is AtomicityViolationKind.HEURISTIC for kind, _ in broken)
+        if is_visible(branch) and not heuristic:
+            broken += _check_evidence(case)
+        findings += [_finding(case, kind, summary) for kind, summary in broken]
+    return tuple(findings)
+
+
+def _case(
+    transaction: CompletedTransaction, branch: CompletedBranch, proofs: BranchEvidence
+) -> _BranchCase:
+    gid = transaction.branch_gid(branch.seq)
+    return _BranchCase(
+        transaction=transaction,
+        branch=branch,
+        gid=gid,
+        witness=proofs.witnesses.get(gid),
+        barrier=proofs.barriers.get(gid, {}),
+        prepared=gid in proofs.prepared,
+    )
+
+
+def _finding(case: _BranchCase, kind: AtomicityViolationKind, summary: str) -> AtomicityFinding:
+    branch, transaction = case.branch, case.transaction
+    evidence = {
+        "database": branch.using,
+        "branch_gid": case.gid,
+        "participant": branch.participant,
+        "mode": branch.mode,
+        "form": branch.form,
+        "outcome": transaction.outcome,
+        "decided_at": _iso(transaction.decided_at),
+        "vote": branch.vote,
+        "actual": branch.actual,
+        "reason": branch.reason,
+        "finished_at": _iso(branch.finished_at),
+        "witness": case.witness,
+        "barrier": dict(case.barrier),
+        "prepared": case.prepared,
+    }
+    return AtomicityFinding(
+        gid=transaction.gid, seq=branch.seq, kind=kind, sentence=summary, evidence=evidence
+    )
+
+
+def _check_history(transaction: CompletedTransaction) -> Iterator[AtomicityFinding]:
+    history = transaction.history
+    if history is None:
+        return
+    broken: list[_BrokenRule] = []
+    gapless = history.first == 1 and history.last == history.events
+    if not gapless or history.last < transaction.version:
+        summary = (
+            f"it has {history.events} events with versions {history.first} to {history.last}, "
+            f"but the transaction is at version {transaction.version}"
+        )
+        broken.append((AtomicityViolationKind.HISTORY_GAP, summary))
+    if set(history.outcomes) != {transaction.outcome}:
+        recorded = " and ".join(sorted(set(history.outcomes))) or "no outcome"
+        summary = f"its events record {recorded}, but its row records {transaction.outcome}"
+        broken.append((AtomicityViolationKind.OUTCOME_CHANGED, summary))
+    for kind, summary in broken:
+        evidence = {
+            "outcome": transaction.outcome,
+            "version": transaction.version,
+            "events": history.events,
+            "first_version": history.first,
+            "last_version": history.last,
+            "outcomes_in_events": list(history.outcomes),
+        }
+        yield AtomicityFinding(
+            gid=transaction.gid, seq=0, kind=kind, sentence=summary, evidence=evidence
+        )
+
+
+def _check_rows(case: _BranchCase) -> Iterator[_BrokenRule]:
+    """Check the rules that the coordinator's own rows must satisfy."""
+    branch, outcome = case.branch, case.transaction.outcome
+    committed = outcome == Outcome.COMMITTED
+    if branch.actual is not None and ActualOutcome(branch.actual).heuristic:
+        yield (
+            AtomicityViolationKind.HEURISTIC,
+            f"{case.label} ended as {branch.actual}, outcome {outcome}",
+        )
+        return
+    after_pivot = branch.form == Form.FORWARD  # a step after the pivot has no vote
+    if committed and not after_pivot and branch.vote not in (Vote.YES, Vote.READ_ONLY):
+        yield (
+            AtomicityViolationKind.VOTE_MISSING,
+            f"committed though {case.label} voted {branch.vote or 'nothing'}",
+        )
+    if branch.actual not in _allowed(outcome):
+        yield (
+            AtomicityViolationKind.OUTCOME_MISMATCH,
+            f"{case.label} is recorded as {branch.actual or 'unfinished'}, outcome {outcome}",
+        )
+    if committed and branch.actual == ActualOutcome.COMMITTED and _committed_early(case):
+        yield (
+            AtomicityViolationKind.DECIDED_AFTER_COMMIT,
+            f"{case.label} committed at {_iso(branch.finished_at)}, before it was decided",
+        )
+
+
+def _allowed(outcome: str | None) -> tuple[ActualOutcome, ...]:
+    if outcome is None:
+        return ()
+    return (ActualOutcome.READ_ONLY, ActualOutcome(outcome))
+
+
+def _committed_early(case: _BranchCase) -> bool:
+    if case.branch.form not in (Form.PREPARE, Form.FORWARD):
+        return False  # Its commit is the decision, which the register only copies.
+    decided_at, finished_at = case.transaction.decided_at, case.branch.finished_at
+    return decided_at is None or finished_at is None or finished_at < decided_at
+
+
+def _check_evidence(case: _BranchCase) -> Iterator[_BrokenRule]:
+    """Check the rules that the branch's own database must satisfy."""
+    if case.prepared:
+        yield (
+            AtomicityViolationKind.LEFT_PREPARED,
+            (f"{case.label} is still prepared after the transaction ended"),
+        )
+    committed = case.transaction.outcome == Outcome.COMMITTED
+    if case.branch.mode == Mode.SAGA:
+        yield from _check_saga_step(case, committed=committed)
+    elif case.branch.mode == Mode.TCC:
+        yield from _check_tcc_commit(case) if committed else _check_tcc_abort(case)
+    elif committed and case.must_have_work and case.witness != "W":
+        present = "a tombstone" if case.witness == "A" else "nothing"
+        yield (
+            AtomicityViolationKind.MISSING_WITNESS,
+            f"committed, but {case.label} shows {present} instead of its witness",
+        )
+    elif not committed and case.witness == "W":
+        yield (
+            AtomicityViolationKind.WITNESS_ON_ABORT,
+            f"not committed, but {case.label} shows the witness of its work",
+        )
+
+
+def _check_tcc_commit(case: _BranchCase) -> Iterator[_BrokenRule]:
+    tried = case.barrier.get("try") == "try"
+    if case.must_have_work and not (tried and "confirm" in case.barrier):
+        present = ", ".join(sorted(case.barrier)) or "nothing"
+        yield (
+            AtomicityViolationKind.CONFIRM_MISSING,
+            f"committed, but {case.label} shows {present} instead of try and confirm",
+        )
+    if "cancel" in case.barrier:
+        yield AtomicityViolationKind.CANCEL_ON_COMMIT, f"committed, but {case.label} was cancelled"
+
+
+def _check_tcc_abort(case: _BranchCase) -> Iterator[_BrokenRule]:
+    if "confirm" in case.barrier:
+        yield (
+            AtomicityViolationKind.CONFIRM_ON_ABORT,
+            f"not committed, but {case.label} was confirmed",
+        )
+    if case.barrier.get("try") == "try" and "cancel" not in case.barrier:
+        yield (
+            AtomicityViolationKind.CANCEL_MISSING,
+            (f"aborted, but the try of {case.label} was not cancelled"),
+        )
+
+
+def _check_saga_step(case: _BranchCase, *, committed: bool) -> Iterator[_BrokenRule]:
+    acted = case.barrier.get("try") == "try"
+    if not committed and acted and "cancel" not in case.barrier:
+        yield (
+            AtomicityViolationKind.COMPENSATION_MISSING,
+            (f"aborted, but the action of {case.label} was not compensated"),
+        )
+    if committed and case.must_have_work and not acted:
+        yield AtomicityViolationKind.ACTION_MISSING, f"committed, but {case.label} shows no action"
+    if committed and "cancel" in case.barrier:
+        yield (
+            AtomicityViolationKind.CANCEL_ON_COMMIT,
+            f"committed, but {case.label} was compensated",
+        )
+
+
+def _iso(at: datetime | None) -> str | None:
+    return None if at is None else at.isoformat()

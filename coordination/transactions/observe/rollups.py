@@ -1,0 +1,98 @@
+"""Aggregate transaction events into time buckets for rates and latencies. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from datetime import UTC, datetime
+
+from coordination.kernel.events import StoreEvent
+from coordination.transactions.observe.projection import ProjectedTransaction
+
+BUCKET_S = 5
+
+
+@dataclass(slots=True, kw_only=True)
+class RollUpBucket:
+    """The counts and times of one bucket. The fields are the columns of `RollUp`.
+
+    `decide` is the time from begin to decision, and `window` the time from decision to end.
+    """
+
+    begun: int = 0
+    committed: int = 0
+    aborted: int = 0
+    ended: int = 0
+    decide_ms_sum: int = 0
+    decide_ms_max: int = 0
+    window_ms_sum: int = 0
+    window_ms_max: int = 0
+    window_10ms: int = 0
+    """The number of transactions that ended within 10 ms of their decision. The following fields
+    continue the histogram.
+    """
+    window_100ms: int = 0
+    window_1s: int = 0
+    window_10s: int = 0
+    window_longer: int = 0
+
+
+WINDOWS_MS = {10: "window_10ms", 100: "window_100ms", 1_000: "window_1s", 10_000: "window_10s"}
+"""The upper bound of each histogram bin, and the field that counts it."""
+
+
+def bucket_of(at: datetime) -> datetime:
+    """Return the start of the bucket that contains `at`."""
+    second = int(at.timestamp())
+    return datetime.fromtimestamp(second - second % BUCKET_S, tz=UTC)
+
+
+def count(
+    events: Iterable[tuple[StoreEvent, ProjectedTransaction]],
+) -> dict[datetime, RollUpBucket]:
+    """Count events into time buckets, and return the buckets by their start time.
+
+    Each event comes paired with its transaction's record as it was after that event.
+    """
+    buckets: dict[datetime, RollUpBucket] = {}
+    for event, record in events:
+        if event.kind in _COUNTERS:
+            _COUNTERS[event.kind](buckets.setdefault(bucket_of(event.at), RollUpBucket()), record)
+    return buckets
+
+
+def _count_begun(bucket: RollUpBucket, _record: ProjectedTransaction) -> None:
+    bucket.begun += 1
+
+
+def _count_decided(bucket: RollUpBucket, record: ProjectedTransaction) -> None:
+    if record.outcome == "committed":
+        bucket.committed += 1
+    else:
+        bucket.aborted += 1
+    took_ms = _between_ms(record.begun_at, record.decided_at)
+    bucket.decide_ms_sum += took_ms
+    bucket.decide_ms_max = max(bucket.decide_ms_max, took_ms)
+
+
+def _count_ended(bucket: RollUpBucket, record: ProjectedTransaction) -> None:
+    bucket.ended += 1
+    took_ms = _between_ms(record.decided_at, record.ended_at)
+    bucket.window_ms_sum += took_ms
+    bucket.window_ms_max = max(bucket.window_ms_max, took_ms)
+    bounds = (column for bound_ms, column in WINDOWS_MS.items() if took_ms <= bound_ms)
+    column = next(bounds, "window_longer")
+    setattr(bucket, column, getattr(bucket, column) + 1)
+
+
+_COUNTERS = {
+    "transaction.begun": _count_begun,
+    "transaction.decided": _count_decided,
+    "transaction.ended": _count_ended,
+}
+
+
+def _between_ms(start: datetime | None, end: datetime | None) -> int:
+    if start is None or end is None:
+        return 0
+    return max(0, round((end - start).total_seconds() * 1000))

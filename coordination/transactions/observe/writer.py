@@ -1,0 +1,150 @@
+"""Load and save transaction records, roll-ups and interventions for the observer."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict
+from typing import Any
+
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
+from coordination.kernel.events import StoreEvent
+from coordination.observing import interventions, metric_totals
+from coordination.observing.interventions import intervention
+from coordination.observing.projections import ProjectedEvent
+from coordination.transactions.observe import projection as transaction_record
+from coordination.transactions.observe import rollups
+from coordination.transactions.observe.projection import COLUMNS, TIMES, ProjectedTransaction
+
+_LIST = ", ".join(COLUMNS)
+_TYPES = {
+    "feed_seq": "bigint",
+    "version": "int",
+    "branches": "jsonb",
+    "gap": "boolean",
+    **dict.fromkeys(TIMES, "timestamptz"),
+}
+
+LOAD = f"SELECT {_LIST} FROM concord_transaction_record WHERE gid = ANY(%s::text[])"  # noqa: S608
+
+# Takes one JSON array of rows. An older row never replaces a newer one.
+SAVE = (
+    f"INSERT INTO concord_transaction_record ({_LIST})"  # noqa: S608
+    f" SELECT {_LIST} FROM jsonb_to_recordset(%s::jsonb) AS r("
+    + ", ".join(f"{column} {_TYPES.get(column, 'text')}" for column in COLUMNS)
+    + ") ON CONFLICT (gid) DO UPDATE SET "
+    + ", ".join(f"{column} = excluded.{column}" for column in COLUMNS if column != "gid")
+)
+
+_SUMS = [name for name in rollups.RollUpBucket.__dataclass_fields__ if not name.endswith("_max")]
+_MAXIMA = [name for name in rollups.RollUpBucket.__dataclass_fields__ if name.endswith("_max")]
+
+# Takes one JSON array of buckets, and adds them to the existing rows.
+COUNT = (
+    f"INSERT INTO concord_rollup AS r (bucket, {', '.join(_SUMS + _MAXIMA)})"  # noqa: S608
+    f" SELECT bucket, {', '.join(_SUMS + _MAXIMA)} FROM jsonb_to_recordset(%s::jsonb) AS x("
+    "bucket timestamptz, "
+    + ", ".join(f"{name} bigint" for name in _SUMS + _MAXIMA)
+    + ") ON CONFLICT (bucket) DO UPDATE SET "
+    + ", ".join(f"{name} = r.{name} + excluded.{name}" for name in _SUMS)
+    + ", "
+    + ", ".join(f"{name} = greatest(r.{name}, excluded.{name})" for name in _MAXIMA)
+)
+
+TOTALS = "transactions:"
+"""The name prefix of the running totals of transactions.
+
+The totals are kept after the per-interval statistics (roll-ups) have been pruned.
+"""
+
+CLEAR = (
+    Statement("DELETE FROM concord_transaction_record"),
+    Statement("DELETE FROM concord_rollup"),
+    Statement("DELETE FROM concord_total WHERE starts_with(name, %s)", (TOTALS,)),
+    interventions.clear("transaction"),
+)
+
+PRUNE = "DELETE FROM concord_rollup WHERE bucket < now() - %s * interval '1 day'"
+ROLLUP_DAYS = 7
+OPERATOR_EVENT = "transaction.resolved"
+
+
+class TransactionProjection:
+    """Tells the observer how to build and store dashboard records from transaction events."""
+
+    object = "transaction"
+    pruned = False
+
+    def load(self, using: str, names: Sequence[str]) -> Mapping[str, ProjectedTransaction]:
+        """Load the dashboard records of the transactions whose gids are in `names`, keyed by
+        gid.
+        """
+        rows = database.run(using, Statement(LOAD, (list(names),)))[0].rows
+        return {record.gid: record for record in map(_record, rows)}
+
+    def version(self, record: ProjectedTransaction) -> int:
+        """Return the version of the last event that was applied to a transaction's dashboard
+        record.
+        """
+        return record.version
+
+    def apply(
+        self, record: ProjectedTransaction | None, event: StoreEvent, seq: int
+    ) -> ProjectedTransaction:
+        """Return a transaction's dashboard record, updated with `event`.
+
+        `seq` is the event's sequence number in the event feed.
+        """
+        return transaction_record.apply(record, event, seq)
+
+    def row(self, record: ProjectedTransaction) -> dict[str, Any]:
+        """Return the record as JSON values."""
+        return record.as_row()
+
+    def save(self, steps: Sequence[ProjectedEvent]) -> list[Statement]:
+        """Return the statements that save each gid's latest record and update the roll-ups."""
+        if not steps:
+            return []
+        last = {step.event.name: step.after for step in steps}
+        statements = [
+            # Sorted by gid, so that two writers cannot deadlock.
+            Statement(SAVE, (json.dumps([last[gid].as_row() for gid in sorted(last)]),))
+        ]
+        buckets = rollups.count((step.event, step.after) for step in steps)
+        if buckets:
+            rows = [{"bucket": at.isoformat(), **asdict(buckets[at])} for at in sorted(buckets)]
+            statements.append(Statement(COUNT, (json.dumps(rows),)))
+            sums = {name: sum(row[name] for row in rows) for name in _SUMS}
+            statements.append(
+                metric_totals.increment({TOTALS + name: sums[name] for name in _SUMS})
+            )
+        operator_actions = [
+            _intervention(step) for step in steps if step.event.kind == OPERATOR_EVENT
+        ]
+        return statements + interventions.save(operator_actions)
+
+    def clear(self) -> list[Statement]:
+        """Return the statements that delete all transaction records, roll-ups and interventions."""
+        return list(CLEAR)
+
+    def prune(self) -> list[Statement]:
+        """Return the statement that deletes roll-ups older than `ROLLUP_DAYS` days."""
+        return [Statement(PRUNE, (ROLLUP_DAYS,))]
+
+
+def _record(row: Sequence[Any]) -> ProjectedTransaction:
+    values = dict(zip(COLUMNS, row, strict=True))
+    values["branches"] = database.load_json(values["branches"])
+    return ProjectedTransaction.from_row(values)
+
+
+def _intervention(step: ProjectedEvent) -> dict[str, Any]:
+    event, data = step.event, step.event.data
+    return intervention(
+        step,
+        actor=data.get("actor") or event.actor,
+        action=data.get("action") or "",
+        name=event.name,
+        reason=data.get("reason") or "",
+    )

@@ -1,0 +1,1 @@
+"""Participants: their registry, their context, circuit breakers and the HTTP client."""

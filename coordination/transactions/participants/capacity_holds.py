@@ -1,0 +1,47 @@
+"""Translate the state of a hold (capacity that a branch reserved) into a vote or a result.
+
+Participants use holds when their store cannot prepare a transaction: `reserve` creates the hold,
+`confirm` applies it and `cancel` releases it. Each step may be repeated or arrive late.
+"""
+
+from coordination.kernel.capacity_holds import HoldState
+from coordination.transactions.core.types import ActualOutcome
+from coordination.transactions.errors import OutcomeContradicted
+from coordination.transactions.participants.context import Context
+
+
+def remaining_ms(ctx: Context) -> int:
+    """Return the milliseconds until the transaction's deadline.
+
+    Return 0 if the deadline has passed, or no longer applies because the outcome is decided.
+    """
+    remaining_s = ctx.remaining
+    return 0 if remaining_s is None else int(remaining_s * 1000)
+
+
+def require_held(ctx: Context, state: HoldState) -> None:
+    """Make the branch vote no unless `state` shows that its counter or queue capacity is
+    reserved.
+    """
+    if state is HoldState.LATE:
+        ctx.vote_no("the deadline passed before its capacity was reserved")
+    if state is not HoldState.HELD:
+        ctx.vote_no(f"the capacity that it reserved is already {state}")
+
+
+def require_applied(state: HoldState, *, what: str) -> None:
+    """Raise OutcomeContradicted if the store could not apply a reservation after a commit."""
+    if state is not HoldState.APPLIED:
+        raise OutcomeContradicted(
+            ActualOutcome.HEURISTIC_ROLLBACK,
+            f"{what} has no capacity reserved for this branch: the hold is {state}",
+        )
+
+
+def require_cancelled(state: HoldState, *, what: str) -> None:
+    """Raise OutcomeContradicted if the store applied a reservation that was to be cancelled."""
+    if state is not HoldState.CANCELLED:
+        raise OutcomeContradicted(
+            ActualOutcome.HEURISTIC_COMMIT,
+            f"{what} has already applied this branch: the hold is {state}",
+        )

@@ -1,0 +1,105 @@
+"""The `Context` object that every step of a participant receives as `ctx`."""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any, NoReturn
+
+from celery import Signature, Task
+
+from coordination.celery_support import signatures
+from coordination.exceptions import InvalidArgument
+from coordination.kernel import typed_values
+from coordination.kernel.callables import require_eager_result
+from coordination.runtime import clock
+from coordination.transactions.participants import tenancy
+
+if TYPE_CHECKING:
+    from coordination.transactions.participants.branch_plan import Enlistment
+
+
+class VotedNo(Exception):
+    """Raised by `Context.vote_no` to stop the participant's code."""
+
+
+@dataclass(slots=True, kw_only=True)
+class Context:
+    """Gives a participant's code its transaction id and deadline, and lets it vote no."""
+
+    gid: str
+    """The global id of the transaction."""
+    branch: str
+    """The id of this branch. It is the same in every attempt, so use it as an idempotency key."""
+    remaining_ms: int | None = None
+    refusal: str | None = None
+    after_decision: bool = False
+    """Whether this saga step runs only after the commit is decided, because it follows the deciding
+    step (the pivot).
+    """
+    signatures: list[dict[str, Any]] = field(default_factory=list)
+    enlisted: "list[Enlistment]" = field(default_factory=list)
+    """The branches that the participant's code has added by opening nested transactions."""
+    joined: tuple[int, ...] | None = None
+    """The numbers of the branches that nested transactions added to run in this process.
+
+    None until those branches are stored in the coordinator's database.
+    """
+    started: float = field(default_factory=clock.monotonic)
+
+    @property
+    def remaining(self) -> float | None:
+        """Return the seconds until the transaction's deadline, or None after the decision."""
+        if self.remaining_ms is None:
+            return None
+        return max(0.0, self.remaining_ms / 1000 - (clock.monotonic() - self.started))
+
+    def call(self, body: Callable[..., Any], args: Mapping[str, Any]) -> None:
+        """Run a participant's code with this context as the `current()` one."""
+        token = _current.set(self)
+        try:
+            require_eager_result(
+                tenancy.call(body, self, typed_values.unwrap(args)), what="its code"
+            )
+        except asyncio.CancelledError as error:
+            # This comes from an event loop that the body ran. It must not stop the worker.
+            raise RuntimeError("an asyncio task that the participant ran was cancelled") from error
+        finally:
+            _current.reset(token)
+
+    def vote_no(self, reason: str) -> NoReturn:
+        """Vote no: roll back this branch and abort the transaction with `reason`."""
+        self.refusal = str(reason)
+        raise VotedNo(self.refusal)
+
+    def after_commit(self, signature: "Signature[Any] | Task[..., Any]") -> None:
+        """Send a Celery signature at least once after this branch has committed.
+
+        The signature is stored with the branch's work, because another process may finish the
+        branch. That is why a plain function is not accepted.
+
+        Raises InvalidArgument for any other value, for arguments that the task does not accept, and
+        if it is called from confirm, cancel or compensate.
+        """
+        if self.remaining_ms is None and not self.after_decision:
+            raise InvalidArgument(
+                "after_commit() cannot be called from confirm, cancel or compensate: call it "
+                "from the participant's function, or from reserve or action."
+            )
+        if isinstance(signature, Task):
+            signature = signature.si()
+        if not isinstance(signature, Signature):
+            raise InvalidArgument(
+                f"after_commit takes a Celery signature or task, not {type(signature).__name__}: "
+                "the branch may be committed by another process, where a function does not exist."
+            )
+        payload = signatures.to_payload(signature, what="the after_commit signature")
+        self.signatures.append(typed_values.wrap(payload))
+
+
+_current: ContextVar[Context | None] = ContextVar("concord_participant", default=None)
+
+
+def current() -> Context | None:
+    """Return the context of the participant that is running, or None outside a participant."""
+    return _current.get()

@@ -1,0 +1,316 @@
+"""The registry of participants: named code that performs one part of a transaction.
+
+The `participants` module of every installed app is imported at startup. A message carries a
+participant's name, never an import path, so only registered code can run.
+"""
+
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import lru_cache
+from types import MappingProxyType
+from typing import Any, ClassVar, TypeVar
+
+from coordination import conf
+from coordination.exceptions import CoordinationError, InvalidArgument, UnknownParticipant
+from coordination.kernel.callables import require_sync_function, signature
+from coordination.kernel.names import NAME_BYTES_MAX, validate_identifier
+from coordination.kernel.reprs import short_repr
+from coordination.kernel.suggestions import fold_choice, unknown_message
+from coordination.transactions.core.types import Mode
+
+Body = TypeVar("Body", bound=Callable[..., Any])
+
+LAST = "last"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ParticipantRoute:
+    """The database and mode for one call of a queue or counter participant, from its arguments."""
+
+    using: str
+    mode: Mode
+    subject: str
+    """The queue or counter that the call changes. It is displayed after the participant's name."""
+    args: Mapping[str, Any]
+    """The arguments for the participant's function. Defaults are already filled in, so that a later
+    change of settings cannot alter them.
+    """
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Participant:
+    """A registered participant. `body` is its function (xa), `reserve` (tcc) or `action` (saga)."""
+
+    name: str
+    using: str
+    mode: Mode
+    body: Callable[..., Any]
+    confirm: Callable[..., Any] | None = None
+    cancel: Callable[..., Any] | None = None
+    route: Callable[[Mapping[str, Any]], ParticipantRoute] | None = None
+    """Validates the arguments and derives the database and mode from them (queues and counters)."""
+    autonomous: Collection[str] = ()
+    """The aliases of other databases that the participant's function may write to.
+
+    Those writes commit immediately, whatever the transaction's outcome.
+    """
+    external_store: bool = False
+    """Whether the steps write to a store outside the database transaction that records them.
+
+    Such writes survive a rollback of that record (the barrier row), so `cancel` is called even if
+    no reserve was recorded.
+    """
+    on_finished: Callable[..., Any] | None = None
+    """Called once the record of a confirm (its barrier row) has committed, and retried until it
+    returns. The participant can then delete the data that made its confirm idempotent.
+    """
+    on_committed: Callable[..., Any] | None = None
+    """Called with the arguments after an xa branch commits, on a best-effort basis, for example to
+    wake consumers. No transaction depends on it.
+    """
+
+    def notify_committed(self, args: Mapping[str, Any]) -> None:
+        """Call the participant's `on_committed` hook, if any, after its branch has committed.
+
+        The hook is skipped if `args` is empty. A CoordinationError from the hook is ignored.
+        """
+        if self.on_committed is not None and args:
+            with suppress(CoordinationError):
+                self.on_committed(**args)
+
+    def check_arguments(self, args: Mapping[str, Any]) -> None:
+        """Raise InvalidArgument unless every step can be called with `args`.
+
+        Otherwise a mismatch in confirm or cancel would show only after the decision.
+        """
+        for step in filter(None, (self.body, self.confirm, self.cancel)):
+            try:
+                _bind(step, tuple(args))
+            except TypeError as error:
+                prefix = "" if step is self.body else f"{_dotted_name(step)}: "
+                raise InvalidArgument(
+                    f"participant {self.name!r}: {prefix}{error}.", name=self.name
+                ) from error
+
+
+@lru_cache(maxsize=1_024)
+def _bind(body: Callable[..., Any], names: tuple[str, ...]) -> None:
+    """Raise TypeError unless `body(ctx, **args)` can be called with exactly these names."""
+    signature(body).bind(None, **dict.fromkeys(names))
+
+
+_registry: dict[str, Participant] = {}
+
+
+def participant(
+    name: str, *, using: str = "default", mode: str = "xa", autonomous: Collection[str] = ()
+) -> Callable[[Body], Body]:
+    """Register a function `body(ctx, **args)` as the participant `name`.
+
+    Args:
+        name: the name to pass to `enlist`.
+        using: the Django database alias in which the body works.
+        mode: "xa" makes the work a prepared transaction of PostgreSQL. "last" is for one
+            database that cannot prepare: it commits after all others have voted yes, and
+            that commit decides. For several steps, subclass `TCC` or `Saga` instead.
+        autonomous: other aliases that the body may write to. Those writes commit at once,
+            whatever the outcome, and are repeated if the body runs again. A write to any
+            other database is a no vote.
+
+    Raises InvalidArgument for any other mode, or for a name that is already registered.
+    """
+    choice = fold_choice(mode)
+    if choice not in (Mode.XA, LAST):
+        classes = {Mode.TCC.value: "TCC", Mode.SAGA.value: "Saga"}
+        base = classes.get(choice) if isinstance(choice, str) else None
+        hint = f"; subclass coordination.{base} for it" if base else ""
+        raise InvalidArgument(
+            f"participant {name!r}: mode must be 'xa' or 'last', not {short_repr(mode)}{hint}.",
+            name=name,
+        )
+
+    def decorate(body: Body) -> Body:
+        # A last resource is a saga step that has no compensation.
+        kind = Mode.SAGA if choice == LAST else Mode.XA
+        register(Participant(name=name, using=using, mode=kind, body=body, autonomous=autonomous))
+        return body
+
+    return decorate
+
+
+class TCC:
+    """A try-confirm-cancel participant: `reserve`, then `confirm` or `cancel`.
+
+    Subclass it with `name`, optionally `using`, and the three methods, each `(self, ctx, **args)`.
+    `reserve` must set aside everything that `confirm` needs, because confirm and cancel cannot vote
+    no: they are retried until they succeed. Each step takes effect at most once, in one local
+    transaction with its barrier row. For work that must wait for the decision, use
+    `ctx.after_commit`, not `on_commit`.
+    """
+
+    name: ClassVar[str]
+    using: ClassVar[str] = "default"
+    autonomous: ClassVar[Collection[str]] = ()
+
+    def __init_subclass__(cls, **kwargs: Any) -> None:
+        super().__init_subclass__(**kwargs)
+        if "name" not in cls.__dict__:
+            return
+        steps = {step: getattr(cls, step, None) for step in ("reserve", "confirm", "cancel")}
+        missing = [step for step, method in steps.items() if not callable(method)]
+        if missing:
+            raise InvalidArgument(
+                f"The TCC participant class {cls.__name__} lacks {', '.join(missing)}. Define "
+                "these methods.",
+                name=cls.name,
+            )
+        instance = cls()
+        register(
+            Participant(
+                name=cls.name,
+                using=cls.using,
+                mode=Mode.TCC,
+                body=instance.reserve,  # type: ignore[attr-defined]
+                confirm=instance.confirm,  # type: ignore[attr-defined]
+                cancel=instance.cancel,  # type: ignore[attr-defined]
+                autonomous=cls.autonomous,
+            )
+        )
+
+
+class Saga:
+    """A saga step: `action` commits immediately, and `compensate` undoes it after an abort.
+
+    Subclass it with `name`, optionally `using`, and the two methods, each `(self, ctx, **args)`.
+    Each takes effect at most once, in one local transaction with its barrier row. `compensate`
+    cannot vote no: it is retried until it succeeds. The pivot and the steps after it do not need
+    one. For work that must wait for the decision, use `ctx.after_commit`, not `on_commit`.
+    """
+
+    name: ClassVar[str]
+    using: ClassVar[str] = "default"
+    autonomous: ClassVar[Collection[str]] = ()
+
+    def __init_subclass__(cls, **kwargs: Any) -> None:
+        super().__init_subclass__(**kwargs)
+        if "name" not in cls.__dict__:
+            return
+        if not callable(getattr(cls, "action", None)):
+            raise InvalidArgument(
+                f"The Saga participant class {cls.__name__} lacks action. Define that method.",
+                name=cls.name,
+            )
+        compensate = getattr(cls, "compensate", None)
+        if compensate is not None and not callable(compensate):
+            raise InvalidArgument(
+                f"Saga {cls.__name__}: compensate must be a method, not {short_repr(compensate)}.",
+                name=cls.name,
+            )
+        instance = cls()
+        register(
+            Participant(
+                name=cls.name,
+                using=cls.using,
+                mode=Mode.SAGA,
+                body=instance.action,  # type: ignore[attr-defined]
+                cancel=getattr(instance, "compensate", None),
+                autonomous=cls.autonomous,
+            )
+        )
+
+
+def register(new: Participant) -> None:
+    """Add a participant to the registry.
+
+    Raises InvalidName, or InvalidArgument if the name is already registered, a step is async, or
+    `autonomous` is a single string.
+    """
+    validate_identifier(new.name, what="participant name")
+    if isinstance(new.autonomous, str):
+        raise InvalidArgument(
+            f"participant {new.name!r}: autonomous takes a list of database aliases, not "
+            f"{new.autonomous!r}.",
+            name=new.name,
+        )
+    for step in (new.body, new.confirm, new.cancel):
+        if step is not None:
+            require_sync_function(step, what=f"participant {new.name!r}:")
+    existing = _registry.get(new.name)
+    # Importing a module twice registers the same code again. Two bodies under one name are a bug.
+    if existing is not None and _origin(existing) != _origin(new):
+        raise InvalidArgument(
+            f"participant {new.name!r} is registered twice: "
+            f"{_origin(existing)} and {_origin(new)}.",
+            name=new.name,
+        )
+    _registry[new.name] = new
+
+
+def _origin(entry: Participant) -> str:
+    steps = (entry.body, entry.confirm, entry.cancel)
+    return f"{', '.join(_dotted_name(step) for step in steps if step)} on {entry.using!r}"
+
+
+def _dotted_name(step: Callable[..., Any]) -> str:
+    """Return the dotted path of a step. A partial has no name, so its type is used."""
+    return f"{step.__module__}.{getattr(step, '__qualname__', type(step).__qualname__)}"
+
+
+def registered() -> Mapping[str, Participant]:
+    """Return every participant registered in this process, by name."""
+    return MappingProxyType(_registry)
+
+
+def name_with_subject(name: str, subject: str) -> str:
+    """Return the participant's name for a branch that changes a queue or counter (`subject`).
+
+    The result is `name:subject`, or only `name` if that would exceed `NAME_BYTES_MAX`.
+    """
+    full_name = f"{name}:{subject}"
+    return full_name if len(full_name.encode()) <= NAME_BYTES_MAX else name
+
+
+def find(name: str) -> Participant | None:
+    """Return the registered or HTTP participant called `name`, or None if there is none.
+
+    The name of a built-in queue or counter participant may be followed by `:` and the name of the
+    queue or counter.
+    """
+    entry = _registry.get(name)
+    if entry is None:
+        entry = _registry.get(name.partition(":")[0])
+        entry = entry if entry is not None and entry.route is not None else None
+    if entry is None or entry.route is None:
+        return _http_participant(name) or entry
+    return entry
+
+
+def _http_participant(name: str) -> Participant | None:
+    """Return a participant for the service of this name in COORDINATION["HTTP_PARTICIPANTS"]."""
+    if conf.current().http_service(name) is None:
+        return None
+    return Participant(name=name, using="", mode=Mode.HTTP, body=_http_body)
+
+
+def _http_body(ctx: object, **args: object) -> None:
+    """Placeholder for the function of an HTTP participant; never called.
+
+    It accepts any arguments, because the remote service validates them.
+    """
+    raise AssertionError(
+        "an HTTP participant runs in another service, so it has no function to call in this process"
+    )
+
+
+def lookup(name: str) -> Participant:
+    """Return the participant `name`. Raises UnknownParticipant with the closest match."""
+    entry = find(name)
+    if entry is None:
+        raise UnknownParticipant(
+            f"{unknown_message('participant', name, _registry)} Define it in an installed app's "
+            "participants.py, or route its name to a node with COORDINATION['PARTICIPANTS'] or "
+            "to a service with COORDINATION['HTTP_PARTICIPANTS'].",
+            name=name,
+        )
+    return entry

@@ -1,1 +1,0 @@
-"""Commit protocols: one pure module each, with `decision`, `to_prepare` and `to_finish`."""

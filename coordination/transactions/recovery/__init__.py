@@ -1,0 +1,1 @@
+"""Background recovery and cleanup: the sweeper, orphaned branches and retention."""

@@ -1,0 +1,190 @@
+"""Find and finish prepared transactions that no process is going to finish.
+
+Following Citus's transaction recovery, this reads the prepared transactions, then the coordinator's
+rows, then the prepared transactions again. A branch is finished if it appears in both reads, its
+outcome is decided, and it is old enough that no finish can be in flight. A branch without a row is
+left alone, because a missing row is not a decision.
+"""
+
+import logging
+from dataclasses import dataclass, replace
+
+from django.db import connections
+
+from coordination import conf
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import UNREACHABLE, Statement, StatementError
+from coordination.exceptions import CoordinationError
+from coordination.kernel.settings.values import DATABASE
+from coordination.kernel.transaction_ids import QuorumSpec, parse_branch_gid, quorum_spec_of
+from coordination.transactions.branches import precommit, xa
+from coordination.transactions.core.types import (
+    BranchWork,
+    Form,
+    Mode,
+    Outcome,
+    TransactionSnapshot,
+)
+from coordination.transactions.errors import RETRYABLE
+from coordination.transactions.execution import completion
+from coordination.transactions.participants.registry import registered
+from coordination.transactions.registers import quorum_recovery
+from coordination.transactions.stores.backends import store
+
+logger = logging.getLogger(__name__)
+
+MIN_AGE_S = 10
+QUORUM_MIN_AGE_S = 2
+"""How long a branch must have been prepared before it is finished from the Paxos quorum's outcome.
+This applies while the coordinator's database is down, when no message can finish a branch.
+"""
+QUORUM_ABORT_AGE_S = 30
+"""How long a branch must have been prepared before the sweeper forces a decision in the Paxos
+quorum: an abort, or a commit if the branch has pre-committed. This stands in for the transaction's
+deadline while the coordinator's database, which stores the deadline, is unreachable.
+"""
+# No LIMIT: branches that are left alone would hide the others. The server's own limit is low.
+PREPARED = """
+SELECT gid, extract(epoch FROM clock_timestamp() - prepared)::float FROM pg_prepared_xacts
+WHERE database = current_database() AND starts_with(gid, %s)
+    AND clock_timestamp() - prepared >= %s * interval '1 second'
+ORDER BY prepared"""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PreparedBranch:
+    """A prepared branch of this node, as listed by its database."""
+
+    using: str
+    branch_gid: str
+    gid: str
+    seq: int
+    age_s: float
+    quorum: QuorumSpec | None = None
+
+
+def sweep(*, min_age_s: float = MIN_AGE_S) -> int:
+    """Commit or roll back branches that are still prepared although their outcome is decided.
+
+    Return how many were finished. Branches prepared less than `min_age_s` ago and unreachable
+    databases are skipped.
+    """
+    return sum(_sweep_alias(using, min_age_s) for using in aliases())
+
+
+def aliases() -> list[str]:
+    """Return the database aliases in which this node's branches may be prepared."""
+    used = {entry.using for entry in registered().values() if entry.mode is Mode.XA}
+    # Database stores host the queue and counter branches of transactions.
+    stores = conf.current().stores.values()
+    used |= {store.using for store in stores if store.backend == DATABASE}
+    return sorted(
+        using
+        for using in used
+        if using in connections and connections[using].vendor == "postgresql"
+    )
+
+
+def prepared(using: str, *, min_age_s: float = 0) -> list[PreparedBranch]:
+    """Return this node's branches that have been prepared in `using` for at least `min_age_s`."""
+    rows = database.run(using, Statement(PREPARED, (f"cc:{conf.current().node}-", min_age_s)))[
+        0
+    ].rows
+    branches = []
+    for branch_gid, age_s in rows:
+        parsed = parse_branch_gid(branch_gid)
+        if parsed is not None:
+            gid, seq = parsed
+            branches.append(
+                PreparedBranch(
+                    using=using,
+                    branch_gid=branch_gid,
+                    gid=gid,
+                    seq=seq,
+                    age_s=age_s,
+                    quorum=quorum_spec_of(branch_gid),
+                )
+            )
+    return branches
+
+
+def _sweep_alias(using: str, min_age_s: float) -> int:
+    try:
+        before = prepared(using, min_age_s=min(min_age_s, QUORUM_MIN_AGE_S))
+        if not before:
+            return 0
+        try:
+            snapshots = {
+                snapshot.gid: snapshot
+                for snapshot in store().readable_snapshots({each.gid for each in before})
+            }
+        except UNREACHABLE as error:
+            logger.warning(
+                "The coordinator's database is unreachable; finishing orphans through the "
+                "quorum: %s",
+                error,
+            )
+            return sum(_finish_from_quorum(each) for each in before)
+        still_prepared = {each.branch_gid for each in prepared(using, min_age_s=min_age_s)}
+        orphans = [each for each in before if each.branch_gid in still_prepared]
+        return sum(_finish(each, snapshots.get(each.gid)) for each in orphans)
+    except (StatementError, *UNREACHABLE) as error:
+        logger.warning("Cannot scan database %s for orphaned branches: %s", using, error)
+        return 0
+
+
+def _finish(orphan: PreparedBranch, snapshot: TransactionSnapshot | None) -> bool:
+    if snapshot is None or snapshot.outcome is None or orphan.seq > len(snapshot.branches):
+        return False
+    branch = snapshot.branches[orphan.seq - 1]
+    if branch.finished:
+        return finish(orphan, snapshot.outcome)
+    # The outcome was decided long ago and no message finished the branch; perhaps no worker is
+    # running. Finishing needs no participant code, so release the locks here.
+    work = replace(_work(orphan), after_commit=branch.after_commit)
+    completion.finish_and_record([work], snapshot.outcome)
+    return True
+
+
+def _finish_from_quorum(orphan: PreparedBranch) -> bool:
+    """Finish a prepared branch from the Paxos quorum's outcome, while the coordinator is down."""
+    if orphan.quorum is None:
+        return False
+    try:
+        outcome = quorum_recovery.read_outcome(orphan.gid, orphan.quorum)
+        if outcome is None and orphan.age_s >= QUORUM_ABORT_AGE_S:
+            precommitted = precommit.is_recorded(orphan.using, orphan.branch_gid)
+            outcome = quorum_recovery.force_outcome(
+                orphan.gid, orphan.quorum, precommitted=precommitted
+            )
+    except CoordinationError as error:
+        logger.warning(
+            "Cannot read the registers of orphaned branch %s: %s", orphan.branch_gid, error
+        )
+        return False
+    return outcome is not None and finish(orphan, outcome)
+
+
+def finish(orphan: PreparedBranch, outcome: Outcome) -> bool:
+    """Finish a prepared branch in this process. Return False if it is busy or unreachable."""
+    try:
+        result = xa.finish(_work(orphan), outcome)
+    except RETRYABLE as error:
+        logger.warning("Could not finish orphaned branch %s: %s", orphan.branch_gid, error)
+        return False
+    logger.warning(
+        "Orphaned branch %s was still prepared and is now %s.", orphan.branch_gid, result.actual
+    )
+    return True
+
+
+def _work(orphan: PreparedBranch) -> BranchWork:
+    return BranchWork(
+        gid=orphan.gid,
+        seq=orphan.seq,
+        participant="",
+        using=orphan.using,
+        mode=Mode.XA,
+        form=Form.PREPARE,
+        quorum=orphan.quorum,
+    )

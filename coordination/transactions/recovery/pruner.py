@@ -1,0 +1,241 @@
+"""Delete transactions whose retention period is over, in small batches. Several may run at once.
+
+The witnesses and barriers in this node's databases are deleted first, then the coordinator's rows.
+A later transaction with the same key therefore never meets the old witness and mistakes it for its
+own. While the rows exist they reject late messages; once they are gone, late messages find nothing
+to do.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from enum import StrEnum
+from typing import Any
+
+import django.db
+from django.db import connections
+
+from coordination import conf
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import UNREACHABLE, Statement, StatementError
+from coordination.connections.django_db.deadlines import translate_connection_errors
+from coordination.exceptions import CoordinationError
+from coordination.failpoints import hit
+from coordination.kernel.transaction_ids import QuorumSpec, branch_gid
+from coordination.transactions.recovery import orphans
+from coordination.transactions.stores.tables import Barrier, Witness
+
+logger = logging.getLogger(__name__)
+
+PAGE = 200
+PEER_RETENTION_FACTOR = 3
+"""How many retention periods other nodes need to prune their branches of a transaction.
+
+Another node starts counting the retention period only when it first sees a branch as old, which is
+at most one retention period after the branch was prepared.
+"""
+
+
+class RetainReason(StrEnum):
+    """Why a transaction cannot be pruned yet."""
+
+    UNFINISHED = "unfinished"
+    """Some of the transaction's branches have not finished."""
+    YOUNG = "young"
+    """The retention period is not over. It starts when the transaction ends, but not before its
+    deadline, because a participant whose code was paused until then must still find the
+    transaction's rows.
+    """
+    UNAUDITED = "unaudited"
+    """The transaction's atomicity has not been checked yet.
+
+    Either `concord observe` is not running, or it cannot reach one of the transaction's databases.
+    """
+    UNACKNOWLEDGED = "unacknowledged"
+    """The transaction has a heuristic outcome or other violation that no operator acknowledged."""
+    UNOBSERVED = "unobserved"
+    """The observer has not read all of the transaction's events."""
+    ELSEWHERE = "elsewhere"
+    """Other projects may still store rows for the transaction's branches.
+
+    Pruning the transaction now would let its idempotency key be reused while those old rows exist.
+    """
+    PREPARED = "prepared"
+    """The transaction has ended, but one of its branches is still prepared."""
+    UNSEEN = "unseen"
+    """The database of one of the transaction's branches is unreachable."""
+
+
+# Takes the retention period in ms. All times come from the coordinator's database.
+RETAIN_REASON = """
+CASE WHEN t.ended_at IS NULL THEN 'unfinished'
+    WHEN greatest(t.ended_at, t.deadline_at) >= clock_timestamp() - %s * interval '1 millisecond'
+        THEN 'young'
+    WHEN t.audited_at IS NULL THEN 'unaudited'
+    WHEN EXISTS (SELECT FROM concord_violation v WHERE v.verdict = 'atomicity' AND v.gid = t.gid
+            AND v.acknowledged_at IS NULL)
+        OR t.heuristic <> '' AND NOT EXISTS (SELECT FROM concord_violation v
+            WHERE v.verdict = 'atomicity' AND v.gid = t.gid) THEN 'unacknowledged'
+    WHEN EXISTS (SELECT FROM concord_event e WHERE e.object = 'transaction' AND e.name = t.gid
+            AND e.seq IS NULL) THEN 'unobserved'
+    ELSE '' END"""
+# Uses statement_timestamp(), because clock_timestamp() is volatile and prevents an index scan.
+CANDIDATES = f"""
+SELECT t.gid, t.created_at, {RETAIN_REASON},
+    t.key IS NOT NULL AND b.elsewhere
+        AND t.ended_at >= clock_timestamp() - %s * interval '1 millisecond',
+    b.seqs, b.usings, concord_electorate(t), t.period
+FROM concord_transaction t CROSS JOIN LATERAL (
+    SELECT coalesce(bool_or(node <> t.node), false) AS elsewhere,
+        array_agg(seq::int ORDER BY seq) FILTER (WHERE node = t.node) AS seqs,
+        array_agg("using"::text ORDER BY seq) FILTER (WHERE node = t.node) AS usings
+    FROM concord_branch WHERE transaction_id = t.gid
+) b
+WHERE t.created_at < statement_timestamp() - %s * interval '1 millisecond' AND t.node = %s
+    AND (t.created_at, t.gid) > (%s::timestamptz, %s)
+ORDER BY t.created_at, t.gid LIMIT %s
+"""  # noqa: S608
+# A transaction with an idempotency key loses its violations too, because they would hide those of a
+# later transaction with the same key.
+DELETE = f"""
+WITH old AS (
+    SELECT t.gid, t.key FROM concord_transaction t
+    WHERE t.gid = ANY(%s::text[]) AND {RETAIN_REASON} = '' ORDER BY t.gid FOR UPDATE SKIP LOCKED
+), branches AS (
+    DELETE FROM concord_branch b USING old WHERE b.transaction_id = old.gid
+), events AS (
+    DELETE FROM concord_event e USING old WHERE e.object = 'transaction' AND e.name = old.gid
+), records AS (
+    DELETE FROM concord_transaction_record r USING old WHERE r.gid = old.gid
+), violations AS (
+    DELETE FROM concord_violation v USING old
+    WHERE v.verdict = 'atomicity' AND v.gid = old.gid AND old.key IS NOT NULL
+), rows AS (
+    DELETE FROM concord_transaction t USING old WHERE t.gid = old.gid RETURNING t.gid
+) SELECT count(*) FROM rows
+"""  # noqa: S608
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PruneCandidate:
+    """A transaction that began more than one retention period ago."""
+
+    gid: str
+    began_at: datetime
+    retained: RetainReason | None
+    """Why the transaction must be kept, or None if it can be pruned."""
+    branches: tuple[tuple[str, str], ...]
+    """The database alias and branch gid of each of its branches on this node."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PreparedScan:
+    """The prepared branches in this node's databases, and the databases that are unreachable."""
+
+    prepared: frozenset[str]
+    unreachable: frozenset[str]
+
+
+class TransactionPruner:
+    """Scan this node's old transactions repeatedly, oldest first, and delete the prunable ones."""
+
+    def __init__(self) -> None:
+        self._after: PruneCandidate | None = None
+
+    def step(self) -> int:
+        """Examine the next batch of old transactions, and delete those that can be pruned.
+
+        Return how many were examined; 0 means that a full pass is complete. Raises the errors of
+        `database.run` for the coordinator's database.
+        """
+        batch = candidates(after=self._after)
+        self._after = batch[-1] if batch else None
+        prunable = [each for each in batch if each.retained is None]
+        if prunable:
+            logger.info("Pruned %s transactions.", _prune(prunable))
+        return len(batch)
+
+
+def candidates(*, after: PruneCandidate | None = None, limit: int = PAGE) -> list[PruneCandidate]:
+    """Return this node's transactions that are older than the retention period, oldest first."""
+    settings = conf.current()
+    retention_ms = settings.transactions.retention_ms
+    cursor = ("-infinity", "") if after is None else (after.began_at, after.gid)
+    values = (
+        retention_ms,
+        PEER_RETENTION_FACTOR * retention_ms,
+        retention_ms,
+        settings.node,
+        *cursor,
+        limit,
+    )
+    rows = database.run(settings.transactions.using, Statement(CANDIDATES, values))[0].rows
+    scan = _scan_prepared({using for row in rows if not row[2] for using in row[5] or ()})
+    return [_candidate(row, scan) for row in rows]
+
+
+def _scan_prepared(aliases: set[str]) -> PreparedScan:
+    prepared, unreachable = set[str](), set[str]()
+    for using in aliases & set(connections.databases):
+        if connections[using].vendor != "postgresql":
+            continue
+        try:
+            prepared |= {each.branch_gid for each in orphans.prepared(using)}
+        except (StatementError, *UNREACHABLE) as error:
+            logger.warning("Cannot prune transactions that use database %s: %s", using, error)
+            unreachable.add(using)
+    return PreparedScan(prepared=frozenset(prepared), unreachable=frozenset(unreachable))
+
+
+def _candidate(row: Sequence[Any], scan: PreparedScan) -> PruneCandidate:
+    gid, began_at, reason, awaits_peers, seqs, usings, voters, period = row
+    quorum = None if voters is None else QuorumSpec(branches=voters, period=period)
+    branches = tuple(
+        (using, branch_gid(gid, seq, quorum))
+        for seq, using in zip(seqs or (), usings or (), strict=True)
+    )
+    retained = RetainReason(reason) if reason else None
+    if retained is None and awaits_peers:
+        retained = RetainReason.ELSEWHERE
+    if retained is None and any(branch in scan.prepared for _, branch in branches):
+        retained = RetainReason.PREPARED
+    if retained is None and any(using in scan.unreachable for using, _ in branches):
+        retained = RetainReason.UNSEEN
+    return PruneCandidate(gid=gid, began_at=began_at, retained=retained, branches=branches)
+
+
+def _prune(prunable: Sequence[PruneCandidate]) -> int:
+    unreachable = _prune_branches(prunable)
+    hit("forget.branches.after")
+    gids = [
+        each.gid for each in prunable if not any(using in unreachable for using, _ in each.branches)
+    ]
+    settings = conf.current().transactions
+    # If a power failure undoes this delete, the rows are simply pruned again.
+    rows = database.run(settings.using, Statement(DELETE, (gids, settings.retention_ms)))[0].rows
+    hit("forget.rows.after")
+    return int(rows[0][0])
+
+
+def _prune_branches(prunable: Sequence[PruneCandidate]) -> set[str]:
+    """Delete the branches' witnesses and barriers. Return the databases that were unreachable."""
+    by_database: dict[str, list[str]] = {}
+    for each in prunable:
+        for using, branch in each.branches:
+            by_database.setdefault(using, []).append(branch)
+    unreachable = set[str]()
+    for using, branches in sorted(by_database.items()):
+        if using not in connections.databases:
+            continue  # the alias was removed from the settings, so no branch can run there
+        try:
+            with translate_connection_errors(using):
+                for table in (Witness, Barrier):
+                    table.objects.using(using).filter(branch_gid__in=branches).delete()
+        except (django.db.Error, CoordinationError) as error:
+            logger.warning("Cannot delete witnesses and barriers in database %s: %s", using, error)
+            connections[using].close()
+            unreachable.add(using)
+    return unreachable

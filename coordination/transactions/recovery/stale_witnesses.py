@@ -1,0 +1,144 @@
+"""Delete the witness and barrier rows in one database that no transaction refers to any more.
+
+A witness row proves how a branch finished, and a barrier row keeps a TCC or saga step from running
+twice. `pruner` deletes those of its own node's transactions. This module finds the rest: this
+node's branches of transactions that began on other nodes, and rows left by a sweeper that crashed
+halfway.
+
+A transaction's rows in the coordinator's database are durable before any of its witnesses, so a
+witness without them belongs to a pruned transaction. That is only true for nodes that are known to
+use this coordinator's database. Other nodes cannot be queried, so their witnesses stay for one
+retention period after they were first seen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from datetime import datetime, timedelta
+
+from django.db import connections
+from django.db.models.functions import Now
+from django.utils import timezone
+
+from coordination import conf
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
+from coordination.connections.django_db.deadlines import translate_connection_errors
+from coordination.kernel.transaction_ids import node_of, parse_branch_gid
+from coordination.transactions.branches.idempotency_barrier import CANCEL, CONFIRM, TRY
+from coordination.transactions.branches.precommit import OP as PRECOMMIT
+from coordination.transactions.recovery.pruner import RETAIN_REASON
+from coordination.transactions.stores.tables import Barrier, Witness
+
+PAGE = 1_000
+# Byte order, which the LIKE index uses. "." is the character after "-".
+NODES_HERE = """
+SELECT n FROM unnest(%s::text[]) AS n WHERE EXISTS (
+    SELECT FROM concord_transaction t
+    WHERE t.gid ~>=~ (n || '-') AND t.gid ~<~ (n || '.') AND t.node = n)
+"""
+# A transaction with an idempotency key is deleted after its witness rows, so that the key is not
+# reused while an old witness exists.
+STILL_RETAINED = f"""
+SELECT t.gid FROM concord_transaction t
+WHERE t.gid = ANY(%s::text[]) AND (t.key IS NULL OR {RETAIN_REASON} <> '')
+"""  # noqa: S608
+
+
+class StaleWitnessPruner:
+    """Scan the witnesses and barriers of the database alias `using` repeatedly, page by page."""
+
+    def __init__(self, using: str) -> None:
+        self.using = using
+        self._witness, self._barrier = "", ""
+
+    def step(self) -> int:
+        """Scan the next page of the witness and barrier tables, and delete the obsolete rows.
+
+        Return the number of rows read; 0 means that a full pass is complete. Raises the errors of
+        Django or `database.run`, for this database or the coordinator's.
+        """
+        horizon = self._now() - timedelta(milliseconds=conf.current().transactions.retention_ms)
+        return self._witnesses(horizon) + self._barriers(horizon)
+
+    def _now(self) -> datetime:
+        """Return the current time, from the database's clock if it has one."""
+        if connections[self.using].vendor != "postgresql":
+            return timezone.now()
+        # Use Django's cursor: without USE_TZ it returns naive times, like those of the rows.
+        with translate_connection_errors(self.using), connections[self.using].cursor() as cursor:
+            cursor.execute("SELECT clock_timestamp()")
+            now: datetime = cursor.fetchone()[0]
+        return now
+
+    def _witnesses(self, horizon: datetime) -> int:
+        table = Witness.objects.using(self.using)
+        page = table.filter(branch_gid__gt=self._witness).order_by("branch_gid")
+        with translate_connection_errors(self.using):
+            rows = list(page.values_list("branch_gid", "at", "seen_at")[:PAGE])
+        self._witness = rows[-1][0] if rows else ""
+        old = {gid: seen_at for gid, at, seen_at in rows if at < horizon}
+        pruned, foreign = _classify(old)
+        first_seen = [gid for gid in foreign if old[gid] is None]
+        expired = [gid for gid in foreign if (seen := old[gid]) is not None and seen < horizon]
+        with translate_connection_errors(self.using):
+            if first_seen:
+                table.filter(branch_gid__in=first_seen, seen_at=None).update(seen_at=Now())
+            if deletable := [*pruned, *expired]:
+                table.filter(branch_gid__in=deletable, at__lt=horizon).delete()
+        return len(rows)
+
+    def _barriers(self, horizon: datetime) -> int:
+        table = Barrier.objects.using(self.using)
+        page = table.filter(branch_gid__gt=self._barrier).order_by("branch_gid")
+        with translate_connection_errors(self.using):
+            gids = list(page.values_list("branch_gid", flat=True).distinct()[:PAGE])
+            rows = table.filter(branch_gid__in=gids)
+            barriers = list(rows.values_list("branch_gid", "op", "reason", "at"))
+        self._barrier = gids[-1] if gids else ""
+        ops: dict[str, dict[str, str]] = {}
+        for gid, op, reason, _ in barriers:
+            ops.setdefault(gid, {})[op] = reason
+        young = {gid for gid, _, _, at in barriers if at >= horizon}
+        finished = [gid for gid in ops if gid not in young and has_finished(ops[gid])]
+        pruned, foreign = _classify(finished)
+        if deletable := [*pruned, *foreign]:
+            with translate_connection_errors(self.using):
+                table.filter(branch_gid__in=deletable, at__lt=horizon).delete()
+        return len(gids)
+
+
+def has_finished(barrier: Mapping[str, str]) -> bool:
+    """Return whether a branch has finished, judging by the steps that it has recorded. Pure.
+
+    `barrier` maps the operation of each of the branch's barrier rows to the step that wrote the
+    row. A branch that has only reserved is still waiting to be finished. A branch with only a
+    three-phase pre-commit row counts as finished, because that row is of no further use after the
+    retention period.
+    """
+    if set(barrier) == {PRECOMMIT}:
+        return True
+    return CONFIRM in barrier or CANCEL in barrier or barrier.get(TRY) == CANCEL
+
+
+def _classify(branches: Collection[str]) -> tuple[list[str], list[str]]:
+    """Find out from the coordinator's database which branch gids no longer have a transaction.
+
+    Return two lists: the branches whose transaction was pruned, and the branches whose transaction
+    began on a node that is not known to use this coordinator's database.
+    """
+    gids = {branch: parsed[0] for branch in branches if (parsed := parse_branch_gid(branch))}
+    if not gids:
+        return [], []
+    settings = conf.current()
+    nodes = sorted({node_of(gid) for gid in gids.values()})
+    local_nodes, retained_rows = database.run(
+        settings.transactions.using,
+        Statement(NODES_HERE, (nodes,)),
+        Statement(STILL_RETAINED, (sorted(set(gids.values())), settings.transactions.retention_ms)),
+    )
+    ours = {settings.node, *(row[0] for row in local_nodes.rows)}
+    retained = {row[0] for row in retained_rows.rows}
+    known = {branch for branch, gid in gids.items() if node_of(gid) in ours}
+    pruned = [branch for branch in gids if branch in known and gids[branch] not in retained]
+    return pruned, [branch for branch in gids if branch not in known]

@@ -1,0 +1,51 @@
+"""Delete old external outcome registers, a day at a time, once no transaction of that day remains.
+
+Acceptors must belong to one project, because pruning would also delete another project's registers.
+"""
+
+from datetime import UTC, datetime
+
+from coordination import conf
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
+from coordination.consensus.api import forget_before
+from coordination.transactions.core.types import QUORUM_REGISTER, ROW_REGISTER
+
+DAY_S = 86_400
+MARGIN_DAYS = 2
+"""Extra days for which registers are kept. A transaction picks the day for its registers before its
+rows are written, so that day can be earlier than the rows show.
+"""
+OLDEST = "SELECT created_at FROM concord_transaction ORDER BY created_at LIMIT 1"
+NOW = "SELECT clock_timestamp()"
+
+
+def prune_registers() -> int:
+    """Delete the outcomes of old transactions from the external stores that hold registers.
+
+    These are the configured register store and the Paxos quorum. Always return 0, which tells the
+    retention loop that the pass is complete. Raises the errors of `forget_before` and
+    `database.run`.
+    """
+    settings = conf.current()
+    stores = {settings.transactions.register} - {ROW_REGISTER}
+    if settings.consensus.acceptors:
+        stores.add(QUORUM_REGISTER)
+    if stores:
+        period = _oldest_needed_day(settings.transactions.using, settings.transactions.retention_ms)
+        for alias in sorted(stores):
+            forget_before(period, using=alias)
+    return 0
+
+
+def _oldest_needed_day(using: str, retention_ms: int) -> int:
+    """Return the first day (counted from 1970) whose stored outcomes may still be needed."""
+    rows, now = database.run(using, Statement(OLDEST), Statement(NOW))
+    horizon = period_of(now.rows[0][0]) - retention_ms // (DAY_S * 1000)
+    oldest = min(horizon, period_of(rows.rows[0][0])) if rows.rows else horizon
+    return max(0, oldest - MARGIN_DAYS)
+
+
+def period_of(at: datetime) -> int:
+    """Return the number of the day that contains `at`, counted from 1970."""
+    return int(at.astimezone(UTC).timestamp() // DAY_S)

@@ -1,0 +1,200 @@
+"""OpenTelemetry spans for transactions.
+
+The traceparent is stored in the begin event and sent with every message, and each process caches it
+by gid. A thread-local context would not work: one message covers many transactions, and threads
+begin, vote and finish on each other's behalf. Without tracing the cache stays empty, which is the
+only thing that is checked.
+"""
+
+import re
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from functools import wraps
+from typing import Concatenate, ParamSpec
+
+from django.db import connections
+
+from coordination.connections import tracing
+from coordination.connections.tracing import RecordedSpan
+from coordination.exceptions import TransactionAborted
+from coordination.transactions.core.types import (
+    BranchBallot,
+    BranchResult,
+    BranchWork,
+    Mode,
+    Outcome,
+    Vote,
+)
+
+MESSAGE_HEADER = "concord_traces"
+"""The Celery header that maps gids to traceparents. Older workers ignore it."""
+CACHE_SIZE = 10_000
+"""How many transactions' traceparents a process caches.
+
+A transaction that is evicted from the cache continues without spans.
+"""
+
+P = ParamSpec("P")
+
+_TRACEPARENT = re.compile(r"[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
+_traceparents: "OrderedDict[str, str]" = OrderedDict()
+
+
+def traceparent_of(gid: str) -> str:
+    """Return a transaction's traceparent, or "" if none is known."""
+    return _traceparents.get(gid, "")
+
+
+def traceparents(gids: Iterable[str]) -> dict[str, str]:
+    """Return the known traceparents of these transactions, for a message header."""
+    return (
+        {gid: traceparent for gid in gids if (traceparent := _traceparents.get(gid))}
+        if _traceparents
+        else {}
+    )
+
+
+def remember(header: object) -> None:
+    """Cache the traceparents from a message header, ignoring malformed entries."""
+    if not isinstance(header, Mapping):
+        return
+    for gid, traceparent in header.items():
+        if isinstance(traceparent, str) and _TRACEPARENT.fullmatch(traceparent):
+            _cache(gid, traceparent)
+
+
+def _cache(gid: str, traceparent: str) -> None:
+    _traceparents[gid] = traceparent
+    if len(_traceparents) > CACHE_SIZE:
+        _traceparents.popitem(last=False)
+
+
+def caller_span(
+    gid: str, name: str, protocol: str, *, waits: bool = False
+) -> AbstractContextManager[object]:
+    """Return a context manager for the OpenTelemetry span around a caller's transaction.
+
+    The span covers submitting the transaction and, if `waits`, waiting for its decision. Without
+    tracing, the context manager does nothing.
+    """
+    attributes = {"concord.gid": gid, "concord.transaction": name, "concord.protocol": protocol}
+    span = tracing.start("concord.transaction", attributes)
+    return nullcontext() if span is None else _caller_span(gid, span, waits=waits)
+
+
+@contextmanager
+def _caller_span(gid: str, span: RecordedSpan, *, waits: bool) -> Iterator[None]:
+    _cache(gid, span.traceparent)
+    with tracing.use_and_end(span):
+        try:
+            yield
+        except TransactionAborted:
+            span.set_attributes({"concord.outcome": Outcome.ABORTED.value})
+            raise
+        if waits:
+            span.set_attributes({"concord.outcome": Outcome.COMMITTED.value})
+
+
+def sweep_span(gid: str, load: Callable[[str], str]) -> AbstractContextManager[object]:
+    """Return the span for work that a sweeper or an operator does on a transaction.
+
+    That work may come hours later, so the span starts a new trace. It links to the transaction's
+    original trace, whose traceparent `load(gid)` returns.
+    """
+    if gid in _traceparents or not tracing.is_enabled():
+        return nullcontext()
+    return _sweep_span(gid, load(gid))
+
+
+@contextmanager
+def _sweep_span(gid: str, original: str) -> Iterator[None]:
+    span = tracing.start("concord.sweep", {"concord.gid": gid}, link=original) if original else None
+    with tracing.use_and_end(span):
+        if span is not None:
+            _cache(gid, span.traceparent)
+        try:
+            yield
+        finally:
+            _traceparents.pop(gid, None)  # the next sweep starts a new trace
+
+
+def record_decision(gid: str, outcome: str, reason: str) -> None:
+    """Emit a span that records the decision."""
+    if traceparent := traceparent_of(gid):
+        attributes = {"concord.gid": gid, "concord.outcome": outcome}
+        attributes |= {"concord.reason": reason} if reason else {}
+        with tracing.use_and_end(tracing.start("concord.decide", attributes, parent=traceparent)):
+            pass
+
+
+def start_prepare_span(work: BranchWork) -> RecordedSpan | None:
+    """Start the span of an attempt to prepare a branch. `record_vote` adds the result."""
+    return _start_branch_span("concord.prepare", work) if _traceparents else None
+
+
+def record_vote(span: RecordedSpan, vote: Vote, reason: str = "") -> None:
+    """Record the vote on the span. A no is an error, because it aborts the transaction."""
+    span.set_attributes({"concord.vote": vote.value})
+    if vote is Vote.NO:
+        span.fail(reason)
+
+
+def traced_prepare(
+    prepare: Callable[Concatenate[BranchWork, P], BranchBallot],
+) -> Callable[Concatenate[BranchWork, P], BranchBallot]:
+    """Decorate a prepare function with a span. Its first argument must be the branch."""
+
+    @wraps(prepare)
+    def wrapper(work: BranchWork, /, *args: P.args, **kwargs: P.kwargs) -> BranchBallot:
+        if not _traceparents:
+            return prepare(work, *args, **kwargs)
+        with tracing.use_and_end(start_prepare_span(work)) as span:
+            ballot = prepare(work, *args, **kwargs)
+            if span is not None:
+                record_vote(span, ballot.vote, ballot.reason)
+        return ballot
+
+    return wrapper
+
+
+def traced_finish(
+    work: BranchWork,
+    outcome: Outcome,
+    finish: Callable[[], BranchResult],
+    *,
+    since_ns: int | None = None,
+) -> BranchResult:
+    """Call `finish` inside a span. `since_ns` is the start time, if the work began earlier."""
+    if not _traceparents:
+        return finish()
+    span = _start_branch_span("concord.finish", work, since_ns=since_ns)
+    with tracing.use_and_end(span):
+        result = finish()
+        if span is not None:
+            span.set_attributes(
+                {"concord.outcome": outcome.value, "concord.ended": result.actual.value}
+            )
+            if result.actual.heuristic:
+                span.fail(result.reason)
+    return result
+
+
+def _start_branch_span(
+    name: str, work: BranchWork, *, since_ns: int | None = None
+) -> RecordedSpan | None:
+    traceparent = traceparent_of(work.gid)
+    if not traceparent or not tracing.is_enabled():
+        return None
+    attributes: dict[str, str | int | bool] = {
+        "concord.gid": work.gid,
+        "concord.branch": work.seq,
+        "concord.participant": work.participant,
+        "concord.mode": work.mode.value,
+    }
+    if work.using in connections:
+        database = connections[work.using]
+        attributes["db.system.name"] = database.vendor
+        attributes["db.namespace"] = str(database.settings_dict["NAME"])
+    kind: tracing.Kind = "CLIENT" if work.mode is Mode.HTTP else "INTERNAL"
+    return tracing.start(name, attributes, parent=traceparent, kind=kind, since_ns=since_ns)

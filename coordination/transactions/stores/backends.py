@@ -1,0 +1,20 @@
+"""Access to the coordinator's store, and the identity that this process records in it."""
+
+from functools import lru_cache
+
+from coordination import conf
+from coordination.runtime.process_identity import identity
+from coordination.transactions.stores.postgresql.store import CoordinatorStore
+
+__all__ = ["identity", "store"]
+
+
+def store() -> CoordinatorStore:
+    """Return the coordinator's store for the current settings."""
+    settings = conf.current().transactions
+    return _store(settings.using, settings.resend_after_ms)
+
+
+@lru_cache(maxsize=4)
+def _store(using: str, resend_after_ms: int) -> CoordinatorStore:
+    return CoordinatorStore(using, resend_after_ms=resend_after_ms)

@@ -1,0 +1,124 @@
+"""Convert the rows that the coordinator's SQL functions return into value objects."""
+
+from typing import Any
+
+from coordination.connections.django_db import database
+from coordination.kernel.transaction_ids import QuorumSpec
+from coordination.transactions.core.types import (
+    ActualOutcome,
+    BeginResult,
+    BranchSnapshot,
+    BranchWork,
+    Form,
+    Mode,
+    Outcome,
+    Protocol,
+    TransactionSnapshot,
+    TransactionStatus,
+    Vote,
+)
+
+
+def status_of(rows: list[tuple[Any, ...]]) -> TransactionStatus | None:
+    """Build a transaction's status from the result of a store operation."""
+    if not rows:
+        return None
+    outcome, reason, decided_now, mailbox, pending, unfinished, ended, *rest = rows[0]
+    register, period, voters, due = rest
+    return TransactionStatus(
+        outcome=Outcome(outcome) if outcome else None,
+        reason=reason or "",
+        decided_now=decided_now,
+        mailbox=mailbox,
+        pending=pending,
+        unfinished=unfinished,
+        ended=ended,
+        register=register,
+        period=period,
+        quorum=_quorum(voters, period),
+        due=Outcome(due) if due else None,
+    )
+
+
+def _quorum(branches: int | None, period: int | None) -> QuorumSpec | None:
+    if branches is None or period is None:
+        return None
+    return QuorumSpec(branches=branches, period=period)
+
+
+def begin_result_of(rows: list[tuple[Any, ...]]) -> BeginResult:
+    created, digest, outcome, reason = rows[0]
+    return BeginResult(
+        created=created,
+        digest=digest,
+        outcome=Outcome(outcome) if outcome else None,
+        reason=reason or "",
+    )
+
+
+def work_of(gid: str, row: tuple[Any, ...]) -> BranchWork:
+    seq, participant, using, mode, form, args, vote, actual, after_commit, *rest = row
+    attempt, outcome, remaining_ms, voters, period, _ = rest
+    return BranchWork(
+        gid=gid,
+        seq=seq,
+        participant=participant,
+        using=using,
+        mode=Mode(mode),
+        form=Form(form),
+        args=database.load_json(args),
+        remaining_ms=remaining_ms,
+        attempt=attempt,
+        protocol=Protocol(row[-1]),
+        outcome=Outcome(outcome) if outcome else None,
+        vote=Vote(vote) if vote else None,
+        actual=ActualOutcome(actual) if actual else None,
+        after_commit=after_commit,
+        quorum=_quorum(voters, period),
+    )
+
+
+def snapshots_of(rows: list[tuple[Any, ...]]) -> list[TransactionSnapshot]:
+    branches: dict[str, list[BranchSnapshot]] = {}
+    heads: dict[str, tuple[Any, ...]] = {}
+    for row in rows:
+        heads[row[0]] = row[:11]
+        seq, participant, node, using, mode, form, vote, actual, after_commit, *rest = row[11:]
+        precommitted, after, due, begun = rest
+        branches.setdefault(row[0], []).append(
+            BranchSnapshot(
+                seq=seq,
+                participant=participant,
+                node=node,
+                using=using,
+                mode=Mode(mode),
+                form=Form(form),
+                vote=Vote(vote) if vote else None,
+                actual=ActualOutcome(actual) if actual else None,
+                after_commit=after_commit,
+                precommitted=precommitted,
+                after=tuple(database.load_json(after)),
+                due=due,
+                begun=begun,
+            )
+        )
+    return [_snapshot(head, tuple(branches[gid])) for gid, head in heads.items()]
+
+
+def _snapshot(head: tuple[Any, ...], branches: tuple[BranchSnapshot, ...]) -> TransactionSnapshot:
+    gid, node, protocol, outcome, expired, ended, continue_due, *rest = head
+    deadline_ms, remaining_ms, register, period = rest
+    return TransactionSnapshot(
+        gid=gid,
+        node=node,
+        protocol=Protocol(protocol),
+        outcome=Outcome(outcome) if outcome else None,
+        expired=expired,
+        ended=ended,
+        continue_due=continue_due,
+        deadline_ms=deadline_ms,
+        remaining_ms=remaining_ms,
+        register=register,
+        period=period,
+        branches=branches,
+    )

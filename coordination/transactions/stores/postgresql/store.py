@@ -1,0 +1,438 @@
+"""The coordinator's store on PostgreSQL. Each method calls an SQL function of migration 0002.
+
+Every operation is atomic and idempotent, so it is retried once after a lost reply and returns the
+original result. It is not retried inside the caller's open database transaction, because the
+caller's work was lost with the connection.
+"""
+
+import json
+import logging
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from coordination.connections.django_db import database, isolation
+from coordination.connections.django_db.database import (
+    ConnectionLost,
+    Statement,
+    StatementBatch,
+    StatementError,
+)
+from coordination.exceptions import StoreUnavailable
+from coordination.kernel import text_sanitizer
+from coordination.transactions import spans
+from coordination.transactions.core.types import (
+    BeginResult,
+    BranchBallot,
+    BranchResult,
+    BranchWork,
+    NewTransaction,
+    Outcome,
+    TransactionSnapshot,
+    TransactionStatus,
+)
+from coordination.transactions.stores.postgresql.rows import (
+    begin_result_of,
+    snapshots_of,
+    status_of,
+    work_of,
+)
+
+logger = logging.getLogger(__name__)
+
+REASON_LENGTH_MAX, ACTOR_LENGTH_MAX = 2_000, 100
+
+BEGIN = "SELECT * FROM concord_begin(%s,%s,%s,%s,%s,%s,%s,%s,%s,%s::jsonb,%s::jsonb,%s,%s,%s)"
+VOTE = "SELECT * FROM concord_vote(%s,%s::jsonb,%s,%s,%s)"
+DECIDE = "SELECT * FROM concord_decide(%s,%s,%s,%s,%s,%s,%s)"
+PRECOMMIT = "SELECT * FROM concord_precommit(%s,%s::int[],%s)"
+FINISH = "SELECT * FROM concord_finish(%s,%s::jsonb,%s)"
+NOTE = "SELECT concord_note(%s,%s,%s,%s::jsonb,%s,%s,%s)"
+CLAIM = "SELECT * FROM concord_claim(%s,%s::int[])"
+ENLIST = "SELECT * FROM concord_enlist(%s,%s,%s::jsonb,%s,%s)"
+ARGUMENTS = "SELECT seq, args FROM concord_branch WHERE transaction_id = %s AND seq = ANY(%s)"
+STATUS = """
+SELECT outcome, reason, false, mailbox, pending, unfinished, ended_at IS NOT NULL, register, period,
+    concord_electorate(t), NULL
+FROM concord_transaction t WHERE gid = %s"""
+LEASE_DUE = """
+WITH due AS (
+    SELECT gid FROM concord_transaction WHERE next_at <= statement_timestamp()
+    ORDER BY next_at LIMIT %s FOR NO KEY UPDATE SKIP LOCKED
+)
+UPDATE concord_transaction t SET
+    attempts = t.attempts + 1,
+    -- Sweep at the deadline too, because callers are waiting for the abort.
+    next_at = least(
+        clock_timestamp() + interval '1 millisecond'
+            * least(%s, %s * power(2, least(t.attempts, 16))) * (0.75 + random() / 2),
+        CASE WHEN t.outcome IS NULL AND t.deadline_at > clock_timestamp() THEN t.deadline_at END)
+FROM due WHERE t.gid = due.gid RETURNING t.gid"""
+SNAPSHOTS = """
+SELECT t.gid, t.node, t.protocol, t.outcome, t.deadline_at <= clock_timestamp(),
+    t.ended_at IS NOT NULL, t.then_signature IS NOT NULL AND t.continued_at IS NULL,
+    (extract(epoch FROM t.deadline_at - t.created_at) * 1000)::bigint,
+    (extract(epoch FROM t.deadline_at - clock_timestamp()) * 1000)::bigint, t.register, t.period,
+    b.seq, b.participant, b.node, b."using", b.mode, b.form, b.vote, b.actual,
+    b.after_commit, b.precommitted_at IS NOT NULL, b.after,
+    coalesce(b.next_at <= clock_timestamp(), true), b.attempts > 0 OR b.last_error <> ''
+FROM concord_transaction t JOIN concord_branch b ON b.transaction_id = t.gid
+WHERE t.gid = ANY(%s) ORDER BY t.gid, b.seq"""
+# Only unfinished transactions have `next_at`, which limits the scan.
+UNFINISHED = """
+SELECT gid FROM concord_transaction WHERE next_at IS NOT NULL AND gid > %s ORDER BY gid LIMIT %s"""
+# A vote that decides nothing turns off synchronous_commit, but another vote in the same commit may
+# decide. Restore the setting before committing.
+REMEMBER_FLUSH = "SELECT set_config('concord.flush', current_setting('synchronous_commit'), true)"
+FLUSH = "SELECT set_config('synchronous_commit', current_setting('concord.flush'), true)"
+TODAY = "SELECT floor(extract(epoch FROM clock_timestamp()) / 86400)::int"
+TRACEPARENT = """
+SELECT coalesce(data #>> '{branches,0,traceparent}', '') FROM concord_event
+WHERE object = 'transaction' AND name = %s AND version = 1"""
+THEN_SIGNATURE = "SELECT then_signature FROM concord_transaction WHERE gid = %s"
+
+
+class PendingVote(NamedTuple):
+    """A vote statement that has been sent, and whose reply has not been read."""
+
+    gid: str
+    statement: Statement
+    request: StatementBatch
+
+
+class CoordinatorStore:
+    """The transaction rows in one database alias. `by` is the actor to record in the history."""
+
+    def __init__(self, using: str, *, resend_after_ms: int) -> None:
+        self.using = using
+        self.resend_after_ms = resend_after_ms
+
+    def begin(self, new: NewTransaction, *, maybe_applied: bool = False) -> BeginResult:
+        """Store a new transaction and its branches, or report the one that exists under its gid.
+
+        Pass `maybe_applied` if an earlier attempt may have taken effect. A lost reply is retried
+        once. After a lost reply, any failure is raised as ConnectionLost, because the rows may have
+        been stored.
+        """
+        return begin_result_of(
+            self._commit(self._begin_statement(new), maybe_applied=maybe_applied)
+        )
+
+    def atomic_is_read_committed(self) -> bool:
+        """Return whether `atomic()` is READ COMMITTED here; may query a new connection once."""
+        if isolation.atomic_is_read_committed(self.using) is None:
+            try:
+                self._query("SELECT 1")
+            except ConnectionLost as error:
+                raise StoreUnavailable(str(error), store=self.using) from error
+        return bool(isolation.atomic_is_read_committed(self.using))
+
+    def today(self) -> int:
+        """Return the database's current day, counted from 1970.
+
+        Outcomes in external registers are stored and pruned by this day number.
+        """
+        day: int = self._query(TODAY)[0][0]
+        return day
+
+    def start_begin(self, *new: NewTransaction) -> StatementBatch:
+        """Start storing one or more new transactions in one commit, without waiting for the reply.
+
+        Read the reply with `read_begin_reply`.
+        """
+        return database.start(self.using, *map(self._begin_statement, new))
+
+    def read_begin_reply(self, exchange: StatementBatch) -> BeginResult:
+        """Read the reply to `start_begin`. Raises ConnectionLost if the reply was lost."""
+        return begin_result_of(exchange.replies()[0].rows)
+
+    def _begin_statement(self, new: NewTransaction) -> Statement:
+        branches = [
+            {
+                "seq": branch.seq,
+                "participant": branch.participant,
+                "node": branch.node,
+                "using": branch.using,
+                "mode": branch.mode,
+                "form": branch.form,
+                "args": branch.args,
+                "after": branch.after,
+            }
+            for branch in new.branches
+        ]
+        if traceparent := spans.traceparent_of(new.gid):
+            # stored in the begin event; read by `traceparent`
+            branches[0]["traceparent"] = traceparent
+        then = json.dumps(new.then_signature) if new.then_signature is not None else None
+        identity = (new.gid, new.name, new.protocol, new.node, new.key, new.digest)
+        times = (new.deadline_ms, new.resend_after_ms)
+        rest = (new.mailbox, then, json.dumps(branches), new.by, new.register, new.period)
+        return Statement(BEGIN, (*identity, *times, *rest))
+
+    def vote(
+        self, gid: str, ballots: Sequence[BranchBallot], *, by: str
+    ) -> TransactionStatus | None:
+        """Record each branch's first vote, and the outcome if the votes decide it.
+
+        Return the transaction's status, or None for an unknown gid.
+        """
+        return self.finish_vote(self.start_vote(gid, ballots, by=by))
+
+    def start_vote(self, gid: str, ballots: Sequence[BranchBallot], *, by: str) -> PendingVote:
+        """Start recording branches' votes, without waiting for the database's reply.
+
+        Pass the result to `finish_vote`.
+        """
+        statement = self.vote_statement(gid, ballots, must_decide=False, by=by)
+        request = database.start(self.using, statement, own_transaction=True)
+        return PendingVote(gid, statement, request)
+
+    def finish_vote(self, vote: PendingVote) -> TransactionStatus | None:
+        """Wait for the reply to `start_vote`, and retry if it was lost."""
+        try:
+            return status_of(database.wait_for(vote.request).replies()[0].rows)
+        except ConnectionLost:
+            return status_of(self._query(vote.statement.sql, *vote.statement.params))
+
+    def vote_many(
+        self, ballots: Mapping[str, Sequence[BranchBallot]], *, by: str
+    ) -> dict[str, TransactionStatus]:
+        """Record the votes of several transactions in one commit, omitting unknown gids.
+
+        If the server rejects one of them, none is recorded.
+        """
+        gids = sorted(ballots)
+        votes = [self.vote_statement(gid, ballots[gid], must_decide=False, by=by) for gid in gids]
+        replies = self._query_all(Statement(REMEMBER_FLUSH), *votes, Statement(FLUSH))[1:-1]
+        statuses = [(gid, status_of(rows)) for gid, rows in zip(gids, replies, strict=True)]
+        return {gid: status for gid, status in statuses if status is not None}
+
+    def vote_statement(
+        self, gid: str, ballots: Sequence[BranchBallot], *, must_decide: bool, by: str
+    ) -> Statement:
+        """Build the SQL statement that records votes, for a caller that executes the statement
+        itself.
+
+        A branch that commits last sends the statement before its own COMMIT. With `must_decide`,
+        the server rejects the statement unless these votes commit the transaction.
+        """
+        votes = [
+            {
+                "seq": ballot.seq,
+                "vote": ballot.vote,
+                "actual": ballot.actual,
+                "reason": _storable(ballot.reason),
+                "after_commit": ballot.after_commit,
+            }
+            for ballot in ballots
+        ]
+        return Statement(VOTE, (gid, json.dumps(votes), must_decide, self.resend_after_ms, by))
+
+    def decide(
+        self,
+        gid: str,
+        outcome: Outcome,
+        *,
+        reason: str,
+        by: str,
+        force: bool = False,
+        from_register: bool = False,
+    ) -> TransactionStatus | None:
+        """Propose an outcome, and return the status with the outcome that actually holds, if any.
+
+        If the register is external, the status's `due` is the outcome to propose to that register.
+        Pass `from_register` to copy the outcome that the external register holds.
+        """
+        stored_reason, actor = _storable(reason), _storable(by)[:ACTOR_LENGTH_MAX]
+        params = (gid, outcome, stored_reason, force, self.resend_after_ms, actor, from_register)
+        return status_of(self._commit(Statement(DECIDE, params)))
+
+    def precommitted(self, gid: str, seqs: Sequence[int], *, by: str) -> TransactionStatus | None:
+        """Record that the branches `seqs` have completed the pre-commit phase of three-phase
+        commit.
+
+        Return the transaction's status.
+        """
+        return status_of(self._query(PRECOMMIT, gid, list(seqs), by))
+
+    def finish(
+        self, gid: str, results: Sequence[BranchResult], *, by: str
+    ) -> TransactionStatus | None:
+        """Record how branches of a decided transaction finished, and return the transaction's
+        status.
+        """
+        return status_of(self._query(FINISH, gid, _results_json(results), by))
+
+    def post_finish(self, results: Mapping[str, Sequence[BranchResult]], *, by: str) -> None:
+        """Record the branch results of several transactions without waiting for the reply.
+
+        If this write is lost, the branches stay pending, and their commit or rollback is retried.
+        """
+        statements = [
+            Statement(FINISH, (gid, _results_json(results[gid]), by)) for gid in sorted(results)
+        ]
+        database.fire_and_forget(self.using, *statements)
+
+    def mark_continued(self, gid: str, *, by: str) -> TransactionStatus | None:
+        """Record that the transaction's `then` task was handed to the broker."""
+        return status_of(self._query(FINISH, gid, '[{"seq": 0}]', by))
+
+    def append_event(
+        self,
+        gid: str,
+        kind: str,
+        *,
+        seq: int = 0,
+        data: dict[str, Any],
+        by: str,
+        error: str | None = None,
+        retry_ms: int | None = None,
+    ) -> bool:
+        """Append an event to the history. Return False if the transaction does not exist."""
+        cleaned = {
+            key: _storable(value) if isinstance(value, str) else value
+            for key, value in data.items()
+        }
+        error = None if error is None else _storable(error)
+        exists = self._query(
+            NOTE, gid, kind, seq, json.dumps(cleaned), error, retry_ms, _storable(by)
+        )[0][0]
+        return bool(exists)
+
+    def claim(self, gid: str, seqs: Sequence[int]) -> list[BranchWork]:
+        """Count a new attempt for each branch in `seqs`, and return the data needed to run them.
+
+        Unknown branches are omitted.
+        """
+        return self.claim_many({gid: seqs})
+
+    def claim_many(self, seqs_by_gid: Mapping[str, Sequence[int]]) -> list[BranchWork]:
+        """Run `claim` for the branches of several transactions in one commit."""
+        gids = sorted(seqs_by_gid)
+        replies = self._query_all(
+            *(Statement(CLAIM, (gid, list(seqs_by_gid[gid]))) for gid in gids)
+        )
+        return [work_of(gid, row) for gid, rows in zip(gids, replies, strict=True) for row in rows]
+
+    def enlist(
+        self,
+        gid: str,
+        parent: int,
+        branches: Sequence[Mapping[str, Any]],
+        *,
+        max_branches: int,
+        by: str,
+    ) -> tuple[str, list[int]] | None:
+        """Add the branches of a nested transaction that was opened inside branch `parent`.
+
+        Return a status and the branches' numbers, or None for an unknown gid. The status is
+        "enlisted", or the reason for a rejection: "differs" (from the branches that an earlier
+        attempt added), "late", or "full" (more than `max_branches`).
+        """
+        rows = self._query(ENLIST, gid, parent, json.dumps(branches), max_branches, _storable(by))
+        return (rows[0][0], rows[0][1] or []) if rows else None
+
+    def arguments(self, gid: str, seqs: Sequence[int]) -> dict[int, dict[str, Any]]:
+        """Return the participant arguments of the branches `seqs`, keyed by branch number.
+
+        They are needed for messages to another project, which cannot read the coordinator's tables.
+        """
+        return {
+            seq: database.load_json(args) for seq, args in self._query(ARGUMENTS, gid, list(seqs))
+        }
+
+    def status(self, gid: str) -> TransactionStatus | None:
+        """Return the transaction's current outcome and counts, or None if it does not exist."""
+        return status_of(self._query(STATUS, gid))
+
+    def snapshots(self, gids: Iterable[str]) -> list[TransactionSnapshot]:
+        """Read transactions with their branches in gid order, omitting unknown gids."""
+        return snapshots_of(self._query(SNAPSHOTS, list(gids)))
+
+    def readable_snapshots(self, gids: Collection[str]) -> list[TransactionSnapshot]:
+        """Read transactions like `snapshots`, but skip those that this Concord version cannot
+        parse.
+
+        A newer version may have begun such transactions during a rolling deployment.
+        """
+        try:
+            return self.snapshots(gids)
+        except ValueError as error:
+            if len(gids) == 1:
+                logger.warning(
+                    "Skipping transaction %s, which needs a newer version of Concord: %s",
+                    *gids,
+                    error,
+                )
+                return []
+        return [snapshot for gid in gids for snapshot in self.readable_snapshots([gid])]
+
+    def lease_due(self, *, limit: int, base_ms: int, cap_ms: int) -> list[str]:
+        """Select up to `limit` transactions that are due for a sweep, and return their gids.
+
+        Each one's next sweep is postponed, so that other sweepers skip it meanwhile. That delay
+        doubles with each sweep from `base_ms` up to `cap_ms`, with jitter. An undecided transaction
+        is also due at its deadline.
+        """
+        return [row[0] for row in self._query(LEASE_DUE, limit, cap_ms, base_ms)]
+
+    def unfinished(self, *, after: str, limit: int) -> list[str]:
+        """Return the gids of unfinished transactions that sort after `after`."""
+        return [row[0] for row in self._query(UNFINISHED, after, limit)]
+
+    def then_signature(self, gid: str) -> dict[str, Any] | None:
+        """Return the Celery signature to send after the transaction's decision, or None."""
+        rows = self._query(THEN_SIGNATURE, gid)
+        return database.load_json(rows[0][0]) if rows else None
+
+    def traceparent(self, gid: str) -> str:
+        """Return the traceparent of the span that began a transaction, or ""."""
+        rows = self._query(TRACEPARENT, gid)
+        return rows[0][0] if rows else ""
+
+    def _commit(
+        self, statement: Statement, *, maybe_applied: bool = False
+    ) -> list[tuple[Any, ...]]:
+        """Run a statement as its own transaction, and once more if the reply is lost.
+
+        After a lost reply any failure is raised as ConnectionLost (outcome unknown): the failure
+        of a retry does not show that the first attempt had no effect.
+        """
+        exchange = database.wait_for(database.start(self.using, statement, own_transaction=True))
+        if isinstance(exchange.error, ConnectionLost):
+            maybe_applied = True
+            exchange = database.wait_for(
+                database.start(self.using, statement, own_transaction=True)
+            )
+        if maybe_applied and isinstance(exchange.error, StatementError | StoreUnavailable):
+            raise ConnectionLost(
+                f"a reply of database {self.using!r} was lost and the retry failed, so the "
+                f"statement may have taken effect: {exchange.error}",
+                store=self.using,
+            ) from exchange.error
+        return exchange.replies()[0].rows
+
+    def _query(self, sql: str, *params: Any) -> list[tuple[Any, ...]]:
+        return self._query_all(Statement(sql, params))[0]
+
+    def _query_all(self, *statements: Statement) -> list[list[tuple[Any, ...]]]:
+        try:
+            replies = database.run(self.using, *statements)
+        except ConnectionLost:
+            if database.in_transaction(self.using):
+                raise
+            replies = database.run(self.using, *statements)
+        return [reply.rows for reply in replies]
+
+
+def _results_json(results: Sequence[BranchResult]) -> str:
+    return json.dumps(
+        [
+            {"seq": result.seq, "actual": result.actual, "reason": _storable(result.reason)}
+            for result in results
+        ]
+    )
+
+
+def _storable(text: str) -> str:
+    """Truncate text and remove what PostgreSQL rejects: NUL and lone surrogates."""
+    return text_sanitizer.storable(text[:REASON_LENGTH_MAX])

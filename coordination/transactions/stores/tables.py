@@ -1,0 +1,182 @@
+"""The source of truth for distributed transactions: the rows from which the engine decides.
+
+`Transaction` and `Branch` are in the coordinator's database; `Witness` and `Barrier` are in every
+participant's database. Only the SQL functions of migration 0002 and `branches/` write them.
+"""
+
+from django.db import models
+from django.utils.translation import gettext_lazy as _
+
+from coordination.transactions.core.types import (
+    ROW_REGISTER,
+    ActualOutcome,
+    Form,
+    Heuristic,
+    Mode,
+    Outcome,
+    Vote,
+)
+
+
+def _choices(enum: type) -> list[tuple[str, str]]:
+    return [(member.value, member.value.replace("_", " ")) for member in enum]  # type: ignore[attr-defined]
+
+
+class Transaction(models.Model):
+    """The coordinator's row for one distributed transaction.
+
+    `outcome` can be written only once, which a database trigger enforces.
+    """
+
+    gid = models.CharField(primary_key=True, max_length=64)
+    name = models.CharField(max_length=200)
+    protocol = models.CharField(max_length=8)
+    node = models.CharField(max_length=16)
+    key = models.CharField(max_length=200, null=True)
+    digest = models.CharField(max_length=64)
+    outcome = models.CharField(max_length=9, null=True, choices=_choices(Outcome))
+    reason = models.TextField(default="")
+    decided_by = models.CharField(max_length=100, default="")
+    pending = models.SmallIntegerField()
+    unfinished = models.SmallIntegerField()
+    heuristic = models.CharField(
+        max_length=8, default=Heuristic.NONE.value, blank=True, choices=_choices(Heuristic)
+    )
+    version = models.IntegerField(default=1)
+    created_at = models.DateTimeField()
+    deadline_at = models.DateTimeField()
+    decided_at = models.DateTimeField(null=True)
+    ended_at = models.DateTimeField(null=True)
+    audited_at = models.DateTimeField(null=True)
+    next_at = models.DateTimeField(null=True)
+    attempts = models.IntegerField(default=0)
+    mailbox = models.CharField(max_length=120, default="")
+    then_signature = models.JSONField(null=True)
+    continued_at = models.DateTimeField(null=True)
+    register = models.CharField(max_length=100, default=ROW_REGISTER)
+    """Where the outcome is decided: in this row, or in external write-once registers."""
+    period = models.IntegerField(null=True)
+    """The day, counted from 1970, under which the external registers are stored and pruned."""
+
+    class Meta:
+        db_table = "concord_transaction"
+        verbose_name = _("transaction")
+        verbose_name_plural = _("transactions")
+        permissions = [
+            ("resolve_transaction", "Can retry and resolve transactions in doubt"),
+        ]
+        indexes = [
+            models.Index(
+                fields=["next_at"],
+                condition=models.Q(next_at__isnull=False),
+                name="concord_tx_due",
+            ),
+            models.Index(
+                fields=["ended_at"],
+                condition=models.Q(ended_at__isnull=False, audited_at__isnull=True),
+                name="concord_tx_unaudited",
+            ),
+            models.Index(fields=["-created_at"], name="concord_tx_created"),
+        ]
+        constraints = [
+            models.CheckConstraint(
+                condition=models.Q(outcome__isnull=True)
+                | models.Q(outcome__in=[member.value for member in Outcome]),
+                name="concord_tx_outcome",
+            ),
+        ]
+
+    def __str__(self) -> str:
+        return self.gid
+
+
+class Branch(models.Model):
+    """One participant's part of a transaction: its arguments, its vote and its result."""
+
+    # No constraint: only `concord_begin` inserts these rows, both in one statement, and checking
+    # the foreign key was a tenth of the database's work for a transaction.
+    transaction = models.ForeignKey(
+        Transaction,
+        on_delete=models.CASCADE,
+        related_name="branches",
+        db_index=False,
+        db_constraint=False,
+    )
+    seq = models.SmallIntegerField()
+    participant = models.CharField(max_length=200)
+    node = models.CharField(max_length=16)
+    using = models.CharField(max_length=100)
+    mode = models.CharField(max_length=8, choices=_choices(Mode))
+    form = models.CharField(max_length=9, choices=_choices(Form))
+    args = models.JSONField(default=dict)
+    after = models.JSONField(default=list)
+    parent = models.SmallIntegerField(null=True)
+    """The number of the branch whose body enlisted this one, if any."""
+    vote = models.CharField(max_length=9, null=True, choices=_choices(Vote))
+    reason = models.TextField(default="")
+    actual = models.CharField(max_length=18, null=True, choices=_choices(ActualOutcome))
+    after_commit = models.BooleanField(default=False)
+    attempts = models.IntegerField(default=0)
+    last_error = models.TextField(default="")
+    voted_at = models.DateTimeField(null=True)
+    precommitted_at = models.DateTimeField(null=True)
+    """Three-phase commit only: when the branch learned that every vote was yes."""
+    finished_at = models.DateTimeField(null=True)
+    next_at = models.DateTimeField(null=True)
+
+    class Meta:
+        db_table = "concord_branch"
+        verbose_name = _("branch")
+        verbose_name_plural = _("branches")
+        constraints = [
+            models.UniqueConstraint(fields=["transaction", "seq"], name="concord_branch_seq"),
+        ]
+
+    def __str__(self) -> str:
+        return f"{self.transaction_id}:{self.seq}"
+
+
+class Witness(models.Model):
+    """Proof, in the participant's own database, of how a branch finished there.
+
+    Kind `W` is written in the branch's own transaction, so it is visible exactly when that work has
+    committed. Kind `A` is the tombstone of an abort, and blocks a late prepare.
+    """
+
+    branch_gid = models.CharField(primary_key=True, max_length=80)
+    kind = models.CharField(max_length=1)
+    after_commit = models.JSONField(null=True)
+    at = models.DateTimeField()
+    # For another project's branch: when the pruner first saw the row. `at` precedes the prepare,
+    # and the branch may have stayed prepared for a long time.
+    seen_at = models.DateTimeField(null=True)
+
+    class Meta:
+        db_table = "concord_witness"
+        verbose_name_plural = "witnesses"
+
+    def __str__(self) -> str:
+        return f"{self.branch_gid} {self.kind}"
+
+
+class Barrier(models.Model):
+    """Makes a TCC or saga step idempotent: a step whose `op` already has a row does not run.
+
+    `reason` names the step that wrote the row. A cancel writes the "try" row to block a late
+    reserve.
+    """
+
+    branch_gid = models.CharField(max_length=80)
+    op = models.CharField(max_length=9)
+    reason = models.CharField(max_length=7)
+    after_commit = models.JSONField(null=True)
+    at = models.DateTimeField()
+
+    class Meta:
+        db_table = "concord_barrier"
+        constraints = [
+            models.UniqueConstraint(fields=["branch_gid", "op"], name="concord_barrier_op"),
+        ]
+
+    def __str__(self) -> str:
+        return f"{self.branch_gid} {self.op}"

@@ -1,0 +1,50 @@
+"""A protocol's default scenario, without random variation, for showing hand-picked faults."""
+
+from collections.abc import Sequence
+
+from coordination.verification.simulation.faults import FaultSpace
+from coordination.verification.simulation.rng import Item, SeededRandom
+from coordination.verification.simulation.run import ProtocolAdapter
+from coordination.verification.simulation.scheduler import Hops, SimulatedWorld, Simulation
+
+
+class FixedChoices(SeededRandom):
+    """A replacement for `SeededRandom` that always makes the same, most ordinary choice."""
+
+    __slots__ = ()
+
+    def below(self, bound: int) -> int:
+        """Return the middle of [0, bound)."""
+        return (bound - 1) // 2
+
+    def percent(self, share: int) -> bool:
+        """Return False, so that no optional event happens."""
+        del share
+        return False
+
+    def pick(self, items: Sequence[Item]) -> Item:
+        """Return the first item."""
+        return items[0]
+
+
+class DefaultScenario:
+    """Wraps a protocol's adapter so that it always builds the same scenario, on a fast network.
+
+    The seed only affects the latencies. `hops_us` replaces the protocol's own network.
+    """
+
+    def __init__(self, adapter: ProtocolAdapter, *, hops_us: Hops | None = None) -> None:
+        self._adapter = adapter
+        self.name = adapter.name
+        self.hops_us = hops_us or adapter.hops_us[:1]
+        self.bound_us = adapter.bound_us
+        self.kinds = adapter.kinds
+
+    def build(self, sim: Simulation, rng: SeededRandom) -> SimulatedWorld:
+        """Build the default scenario."""
+        del rng
+        return self._adapter.build(sim, FixedChoices(0))
+
+    def fault_space(self, sim: Simulation) -> FaultSpace:
+        """Return the faults that are possible in the scenario."""
+        return self._adapter.fault_space(sim)

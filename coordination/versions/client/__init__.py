@@ -1,0 +1,1 @@
+"""Optimistic attempts, and the version checks behind versioned models."""

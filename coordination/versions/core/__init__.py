@@ -1,0 +1,1 @@
+"""The pure value types of optimistic concurrency."""

@@ -1,0 +1,27 @@
+"""The value types of optimistic concurrency. Pure."""
+
+from dataclasses import dataclass
+
+VALUE_BYTES_MAX = 256 * 1024
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class VersionSnapshot:
+    """A value and its version, as an attempt read them."""
+
+    version: int
+    """0 if the value was never written."""
+    value: str
+    """The value as JSON text."""
+    writer: str = ""
+    """The id of the call that wrote this version.
+
+    If Redis loses data, a version number can be reused. This id tells the two writes apart.
+    """
+
+
+ABSENT = VersionSnapshot(version=0, value="null")
+
+
+class AttemptConflict(Exception):
+    """The value changed after the attempt read it. Only the retry loop catches this."""

@@ -1,0 +1,43 @@
+"""The table of stores for optimistic values. To add a store, add its package and one line."""
+
+from collections.abc import Callable, Mapping
+
+from coordination import conf, registry
+from coordination.exceptions import NotSupportedByStore
+from coordination.kernel.settings.values import DATABASE, REDIS, StoreSettings
+from coordination.versions.stores.database.store import DatabaseVersionStore
+from coordination.versions.stores.protocol import VersionStore
+from coordination.versions.stores.redis.store import RedisVersions
+
+
+def _redis(settings: StoreSettings) -> VersionStore:
+    return RedisVersions(registry.redis_store(settings.alias), node=conf.current().node)
+
+
+def _database(settings: StoreSettings) -> VersionStore:
+    return DatabaseVersionStore(settings.alias, using=settings.using)
+
+
+BACKENDS: Mapping[str, Callable[[StoreSettings], VersionStore]] = {
+    REDIS: _redis,
+    "postgresql": _database,
+    "sqlite": _database,
+}
+
+
+@conf.cached
+def version_store(alias: str) -> VersionStore:
+    """Return the version store of an alias. Raises NotSupportedByStore before any I/O."""
+    settings = registry.settings_of(alias)
+    if settings.backend == DATABASE:
+        technology = registry.vendor_of(settings)
+    else:
+        # A dotted path names a project's own subclass of the Redis store.
+        technology = REDIS if "." in settings.backend else settings.backend
+    if technology not in BACKENDS:
+        raise NotSupportedByStore(
+            f"Store {alias!r} uses {technology}, but optimistic names need PostgreSQL, SQLite or "
+            "Redis. Pass using= with the alias of such a store.",
+            store=alias,
+        )
+    return BACKENDS[technology](settings)

@@ -1,0 +1,1 @@
+"""Optimistic values in PostgreSQL and SQLite."""

@@ -1,0 +1,176 @@
+"""Optimistic values in a database. The version check is the last statement of the transaction.
+
+The attempt uses Django's connection, so a conflict rolls back every query that the caller's `with`
+block ran on it. Under READ COMMITTED, PostgreSQL waits for a concurrent writer and then compares
+with its commit. Under stricter isolation the server rejects the write itself. SQLite allows one
+writer at a time, and rejects one that read before another committed.
+"""
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from functools import partial
+from typing import Any
+
+import django.db
+from django.db import connections, transaction
+
+from coordination import conf
+from coordination.connections.django_db import database, deadlines
+from coordination.connections.django_db.database import ConnectionLost, Statement, StatementError
+from coordination.connections.django_db.deadlines import atomic_with_commit_deadline, lift_deadline
+from coordination.connections.django_db.errors import SQLITE_BUSY, SQLITE_LOCKED, sqlite_code
+from coordination.exceptions import ConflictError, OutcomeUnknown, StoreUnavailable
+from coordination.versions.core.types import ABSENT, AttemptConflict, VersionSnapshot
+from coordination.versions.stores.database.statements import (
+    SqlTemplate,
+    VersionStatements,
+    statements_of,
+)
+
+CONFLICTS = ("40001", "40P01")
+"""The SQLSTATEs that are worth a retry: serialization failure and deadlock."""
+CONNECTION_ERRORS = (django.db.OperationalError, django.db.InterfaceError, django.db.InternalError)
+"""The Django errors that can mean that the database connection failed.
+
+InternalError is included because psycopg raises it if a COMMIT gets two replies, one from the
+server and one from a connection pooler.
+"""
+SNAPSHOT_ISOLATION_LEVELS = ("repeatable read", "serializable")
+"""The isolation levels at which a transaction never sees commits made after it started."""
+
+ISOLATION = SqlTemplate("SELECT current_setting('transaction_isolation')", ())
+
+Rows = Sequence[tuple[Any, ...]]
+
+
+class DatabaseVersionStore:
+    """Implements `VersionStore` for PostgreSQL and SQLite."""
+
+    def __init__(self, alias: str, *, using: str) -> None:
+        self.alias = alias
+        self._using = using
+
+    @contextmanager
+    def block(self) -> Iterator[None]:
+        """Run one optimistic attempt inside `atomic()` on the store's database.
+
+        If a transaction is already open, the attempt uses a savepoint.
+        """
+        progress: list[str] | None = None
+        try:
+            with atomic_with_commit_deadline(self._using):
+                progress = []
+                # This callback runs first, so errors from later on_commit callbacks are not the
+                # attempt's.
+                transaction.on_commit(partial(self._committed, progress), using=self._using)
+                yield
+                progress.append("body")
+        except CONNECTION_ERRORS as error:
+            if progress is None:
+                raise self._unavailable(error) from error
+            if progress != ["body"]:
+                raise
+            if self.is_conflict(error):
+                raise AttemptConflict from error
+            raise OutcomeUnknown(
+                f"It is unknown whether database {self._using!r} committed the attempt: {error}",
+                store=self.alias,
+                reason=str(error),
+            ) from error
+
+    def _committed(self, progress: list[str]) -> None:
+        progress.append("committed")
+        lift_deadline(self._using)
+
+    def may_see_newer(self) -> bool:
+        """Return whether a retry could see newer data.
+
+        It cannot inside an outer transaction that reads from a fixed snapshot.
+        """
+        connection = connections[self._using]
+        if len(connection.atomic_blocks) < 2:
+            return True
+        if connection.vendor != "postgresql":
+            return False
+        ((level,),) = self._run(ISOLATION)
+        return level not in SNAPSHOT_ISOLATION_LEVELS
+
+    def read(self, name: str) -> VersionSnapshot:
+        """Return the current value and version."""
+        try:
+            rows = self._run(self._statements.read, name=name)
+        except (StatementError, django.db.DatabaseError) as error:
+            raise self._unavailable(error) from error
+        if not rows:
+            return ABSENT
+        version, value = rows[0]
+        return VersionSnapshot(version=version, value="null" if value is None else value)
+
+    def write(self, name: str, snapshot: VersionSnapshot, value: str, *, call: str) -> bool:
+        """Write the next version if the value still matches `snapshot`. Return whether it did."""
+        statements = self._statements.update if snapshot.version else self._statements.insert
+        values = {"name": name, "value": value, "version": snapshot.version}
+        return self._check(statements, **values, node=conf.current().node, bytes=len(value))
+
+    def is_unchanged(self, name: str, snapshot: VersionSnapshot) -> bool:
+        """Return whether the value still matches `snapshot`, and lock it until the commit."""
+        statements = self._statements.is_unchanged if snapshot.version else self._statements.absent
+        return self._check(statements, name=name, version=snapshot.version)
+
+    def is_conflict(self, error: BaseException) -> bool:
+        """Return whether the error is a write conflict, so that the attempt should be retried.
+
+        Conflicts are ConflictError, a serialization failure, a deadlock, and a busy or locked
+        SQLite database.
+        """
+        if isinstance(error, ConflictError):
+            return True
+        if isinstance(error, StatementError):
+            return error.sqlstate in CONFLICTS
+        if not isinstance(error, django.db.DatabaseError):
+            return False
+        sqlstate = getattr(error.__cause__, "sqlstate", None)
+        return sqlstate in CONFLICTS or sqlite_code(error) in (SQLITE_BUSY, SQLITE_LOCKED)
+
+    @property
+    def _statements(self) -> VersionStatements:
+        coordinator = self._using == conf.current().transactions.using
+        return statements_of(connections[self._using].vendor, with_events=coordinator)
+
+    def _check(self, statements: Sequence[SqlTemplate], **values: Any) -> bool:
+        # If the caller's code swallowed a database error, the atomic block is marked for rollback,
+        # and Django would roll it back silently.
+        connections[self._using].validate_no_broken_transaction()
+        try:
+            return bool(self._run(*statements, **values))
+        except (StatementError, django.db.DatabaseError) as error:
+            if self.is_conflict(error):
+                return False
+            raise self._unavailable(error) from error
+
+    def _run(self, *statements: SqlTemplate, **values: Any) -> Rows:
+        """Run the statements and return the rows of the last one."""
+        calls = [(text.sql, [values[name] for name in text.parameters]) for text in statements]
+        if connections[self._using].vendor == "postgresql":
+            # Unlike a cursor, this has a deadline.
+            return self._run_with_deadline([Statement(sql, params) for sql, params in calls])
+        with connections[self._using].cursor() as cursor:
+            for sql, params in calls:
+                cursor.execute(sql, params)
+            return list(cursor.fetchall())
+
+    def _run_with_deadline(self, statements: Sequence[Statement]) -> Rows:
+        deadline_ms = deadlines.STATEMENT_MS
+        try:
+            return database.run(self._using, *statements, deadline_ms=deadline_ms)[-1].rows
+        except ConnectionLost as lost:
+            # The connection was lost before the commit, so nothing will ever be applied.
+            raise self._unavailable(lost) from lost
+
+    def _unavailable(self, error: Exception) -> StoreUnavailable:
+        reason = str(error).strip()
+        if "concord_optimistic" in reason:
+            reason += f" (run `migrate --database={self._using} coordination`)"
+        return StoreUnavailable(
+            f"database {self._using!r}: {reason}", store=self.alias, reason=reason
+        )

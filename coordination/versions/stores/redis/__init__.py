@@ -1,0 +1,1 @@
+"""Optimistic values in Redis, with their Lua script."""

@@ -1,0 +1,77 @@
+"""Optimistic values in Redis. One Lua script compares the version, writes and emits the event."""
+
+import zlib
+from contextlib import AbstractContextManager, nullcontext
+from functools import cache
+from pathlib import Path
+
+from coordination.connections.redis.store import Command, RedisStore
+from coordination.runtime.retry import retry_if_unknown
+from coordination.versions.core.types import ABSENT, VersionSnapshot
+
+SHARDS = 16
+RETRY_TTL_MS = 20_000
+"""How long Redis remembers the result of a write, so that a retry after a lost reply is idempotent.
+Far longer than the write can be retried.
+"""
+
+
+@cache
+def _source() -> str:
+    return (Path(__file__).parent / "write.lua").read_text()
+
+
+class RedisVersions:
+    """Implements `VersionStore` for Redis."""
+
+    def __init__(self, store: RedisStore, *, node: str) -> None:
+        self.alias = store.alias
+        self._store = store
+        self._node = node
+        self._write = store.script(_source())
+
+    def block(self) -> AbstractContextManager[None]:
+        """Return a no-op context manager: Redis cannot roll back an attempt's other work."""
+        return nullcontext()
+
+    def may_see_newer(self) -> bool:
+        """Return True: every read sees the latest write."""
+        return True
+
+    def read(self, name: str) -> VersionSnapshot:
+        """Return the current value and version."""
+        key = f"{_shard(name)}value:{name}"
+        value, version, writer = self._store.call("HMGET", key, "value", "version", "writer")
+        if version is None:
+            return ABSENT
+        return VersionSnapshot(version=int(version), value=value.decode(), writer=writer.decode())
+
+    def write(self, name: str, snapshot: VersionSnapshot, value: str, *, call: str) -> bool:
+        """Write the next version if the value still matches `snapshot`. Return whether it did."""
+        keys = _keys(name, call)
+        arguments = (name, self._node, call, snapshot.version, snapshot.writer, value, RETRY_TTL_MS)
+        written = retry_if_unknown(
+            lambda deadline_ms: self._write(keys, arguments, deadline_ms=deadline_ms),
+            deadline_ms=self._store.deadline_ms,
+        )
+        return bool(written)
+
+    def is_unchanged(self, name: str, snapshot: VersionSnapshot) -> bool:
+        """Return whether the value still matches `snapshot`."""
+        now = self.read(name)
+        return (now.version, now.writer) == (snapshot.version, snapshot.writer)
+
+    def is_conflict(self, error: BaseException) -> bool:
+        """Return False: Redis cannot undo the caller's code, so its errors are never retried."""
+        return False
+
+
+def _keys(name: str, call: str) -> Command:
+    shard = _shard(name)
+    own = (f"{shard}value:{name}", f"{shard}answer:{call}")
+    return (*own, f"{shard}position", f"{shard}events")
+
+
+def _shard(name: str) -> str:
+    # CRC-32 only spreads names over shards. It is not used for security.
+    return f"concord:{{optimistic-{zlib.crc32(name.encode()) % SHARDS}}}:"

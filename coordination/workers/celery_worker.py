@@ -1,0 +1,87 @@
+"""Runs a Celery worker for some of Concord's queues in this process."""
+
+import logging
+import os
+import sys
+from collections.abc import Sequence
+from typing import Any, Final
+
+from celery import current_app
+from celery.signals import setup_logging, worker_ready
+
+from coordination.celery_support import application
+from coordination.celery_support.default_routes import TASK_PREFIX
+
+_DEFAULTS: Final = {
+    "broker_connection_retry_on_startup": True,
+    "broker_connection_max_retries": None,
+    # A prefetched message would wait behind a blocked participant while other workers are idle.
+    "worker_prefetch_multiplier": 1,
+    "worker_cancel_long_running_tasks_on_connection_loss": True,
+}
+
+
+def import_tasks() -> None:
+    """Import the project's task modules, as a starting worker does."""
+    # The management command has run the system checks, or was told to skip them.
+    os.environ["CELERY_SKIP_CHECKS"] = "true"
+    current_app.loader.import_default_modules()
+
+
+def project_has_tasks() -> bool:
+    """Return whether any imported Celery task belongs to neither Concord nor Celery."""
+    return any(not name.startswith((TASK_PREFIX, "celery.")) for name in current_app.tasks)
+
+
+def run_celery_worker(
+    queues: Sequence[str], *, hostname: str, concurrency: int, log_level: str
+) -> int:
+    """Consume the queues until SIGTERM or SIGINT, and return the worker's exit status."""
+    import_tasks()  # a task module may be what creates the project's app
+    app: Any = current_app
+    application.set_defaults(app, _DEFAULTS)
+    for name in queues:
+        if not app.amqp.queues.create_missing and name not in app.amqp.queues:
+            app.amqp.queues.add(app.amqp.queues.new_missing(name))
+    if not application.project_has_app() and logging.getLogger().handlers:
+        setup_logging.connect(_keep_django_logging)
+    worker_ready.connect(_announce_ready)
+    worker = app.Worker(
+        hostname=hostname,
+        queues=list(queues),
+        concurrency=concurrency,
+        include=["coordination.tasks"],
+        loglevel=log_level,
+        quiet=True,
+        without_gossip=True,
+        without_mingle=True,
+        without_heartbeat=True,
+    )
+    worker.start()
+    return int(worker.exitcode or 0)
+
+
+@worker_ready.connect
+def wake_up_every_second(sender: Any, **_: Any) -> None:
+    """Wake a Celery worker's event loop every second, so that an idle worker notices signals.
+
+    On RabbitMQ it would otherwise block for up to 10 seconds waiting for a message.
+    """
+    # The signal fires again after each reconnect to the broker, but the timer survives.
+    worker_ready.disconnect(wake_up_every_second)
+    if (hub := getattr(sender, "hub", None)) is not None:
+        hub.timer.call_repeatedly(1.0, lambda: None)
+
+
+def _announce_ready(**_: Any) -> None:
+    """Report that the worker consumes its queues. Starting can take several seconds."""
+    # Celery redirects `sys.stdout` to its logger, whose level may hide the line.
+    print("ready for tasks", file=sys.__stdout__, flush=True)
+
+
+def _keep_django_logging(**_: Any) -> None:
+    """Receive Celery's `setup_logging` signal and do nothing.
+
+    Without a receiver for that signal, Celery would replace the handlers of Django's `LOGGING`
+    setting.
+    """

@@ -1,0 +1,73 @@
+"""Keeps a Celery worker's database connections open from one of Concord's tasks to the next.
+
+Celery closes every connection before and after each task, which costs 7 ms where the task takes
+less than one. Its setting CELERY_DB_REUSE_MAX avoids that, but for all tasks, and it keeps broken
+connections too. Here the project's own tasks still get fresh connections.
+"""
+
+import threading
+from typing import Any, Final
+
+from celery.signals import celeryd_after_setup, task_postrun, task_prerun
+from django.db import connections
+
+from coordination.celery_support.default_routes import RUN_GRANTED_TASK, TASK_PREFIX
+from coordination.connections.django_db.lifecycle import return_pooled_connections
+from coordination.runtime import clock
+
+IDLE_MAX_S: Final = 5.0
+"""The longest idle time between tasks, in seconds, after which a database connection is still
+reused.
+
+After a longer pause the worker reconnects, because a server restart or a proxy may have ended the
+session.
+"""
+
+
+class ConnectionReuse(threading.local):
+    """Decides, before and after each Celery task, whether to close the database connections.
+
+    Replaces the signal receivers of Celery's Django integration (its "fixup"). Each thread has its
+    own state.
+    """
+
+    def __init__(self, fixup: Any) -> None:
+        self._fixup = fixup
+        self._reusable_until = 0.0
+
+    def before_task(self, sender: Any, **_: Any) -> None:
+        """Close the connections, unless one of Concord's tasks can reuse them."""
+        if not _reuses(sender) or clock.monotonic() > self._reusable_until:
+            self._fixup.on_task_prerun(sender)
+
+    def after_task(self, sender: Any, **_: Any) -> None:
+        """Close the database connections after a task, unless they can be reused.
+
+        They stay open only after one of Concord's own tasks that had no database error.
+        """
+        failed = any(each.errors_occurred for each in connections.all(initialized_only=True))
+        if failed or not _reuses(sender):
+            self._fixup.on_task_postrun(sender)
+        elif not sender.request.is_eager:
+            return_pooled_connections()
+            self._fixup.close_cache()
+            self._reusable_until = clock.monotonic() + IDLE_MAX_S
+
+
+def _reuses(task: Any) -> bool:
+    # `run_granted` runs a task of the project.
+    return bool(task.name.startswith(TASK_PREFIX) and task.name != RUN_GRANTED_TASK)
+
+
+@celeryd_after_setup.connect(dispatch_uid=__name__)
+def _install(instance: Any, **_: Any) -> None:
+    app = instance.app
+    # With gevent each task has connections of its own, which no later task could use or close.
+    if instance.pool_cls.is_green or app.conf.value_set_for("CELERY_DB_REUSE_MAX"):
+        return
+    for fixup in (each.worker_fixup for each in app._fixups if hasattr(each, "worker_fixup")):
+        reuse = ConnectionReuse(fixup)
+        task_prerun.disconnect(fixup.on_task_prerun)
+        task_postrun.disconnect(fixup.on_task_postrun)
+        task_prerun.connect(reuse.before_task, weak=False)
+        task_postrun.connect(reuse.after_task, weak=False)

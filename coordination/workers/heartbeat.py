@@ -1,0 +1,81 @@
+"""Sends a process's heartbeat and status every one or two seconds."""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections.abc import Callable
+from threading import Event
+from typing import Final
+
+from coordination.exceptions import CoordinationError
+from coordination.runtime import clock
+from coordination.runtime.process_identity import identity
+from coordination.runtime.retry import RetryBackoff
+from coordination.runtime.shutdown import wait_for_stop
+from coordination.workers.heartbeat_store import get_heartbeat_store
+from coordination.workers.types import ProcessKind, ProcessStatus
+
+logger = logging.getLogger(__name__)
+
+INTERVAL_S: Final = 2.0
+RETRY_AFTER_S, RETRY_AFTER_S_MAX = 0.5, 5.0
+"""How long to skip heartbeats after the first failure, and after many.
+
+One slow write must not make the process look dead, and an unreachable Redis must not slow it much.
+"""
+
+
+class ProcessHeartbeat:
+    """Writes this process's heartbeat to the heartbeat store under `name`, with the status from
+    `report()`.
+    """
+
+    def __init__(self, name: str, report: Callable[[], ProcessStatus]) -> None:
+        self._name = name
+        self._report = report
+        self._pause = RetryBackoff(RETRY_AFTER_S, RETRY_AFTER_S_MAX)
+
+    def send(self) -> None:
+        """Send one heartbeat. Takes at most half a second, and logs errors without
+        raising.
+        """
+        if self._pause.is_active or (store := get_heartbeat_store()) is None:
+            return
+        try:
+            store.save(self._name, self._report())
+            self._pause.reset()
+        except CoordinationError as error:
+            self._pause.begin()
+            logger.info("Could not send the heartbeat of %s: %s", self._name, error)
+        except Exception:
+            self._pause.begin()
+            logger.exception("The heartbeat of %s failed; retrying.", self._name)
+
+    def deregister(self) -> None:
+        """Remove this process's entry on a clean shutdown."""
+        if (store := get_heartbeat_store()) is None:
+            return
+        try:
+            store.remove(self._name)
+        except CoordinationError as error:
+            logger.info("Could not remove the heartbeat of %s: %s", self._name, error)
+
+
+def send_heartbeats_until(stop: Event, kind: ProcessKind) -> None:
+    """Send heartbeats for this process until `stop` is set."""
+    started_at = clock.monotonic()
+
+    def report() -> ProcessStatus:
+        up_ms = round((clock.monotonic() - started_at) * 1000)
+        return ProcessStatus(kind=kind, host=host(), pid=os.getpid(), up_ms=up_ms)
+
+    heartbeat = ProcessHeartbeat(f"{kind}@{identity()}", report)
+    heartbeat.send()
+    wait_for_stop(stop, heartbeat.send)
+    heartbeat.deregister()
+
+
+def host() -> str:
+    """Return the host name of this process."""
+    return identity().partition(":")[0]

@@ -1,0 +1,1 @@
+"""The cache list, the detail page of a cache, and the hash ring page."""

@@ -1,0 +1,202 @@
+"""Views for the cache list, a cache's detail page and its actions."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from django.http import Http404, HttpRequest, HttpResponse
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
+from django.views.decorators.http import require_POST, require_safe
+
+from coordination.caches import operations
+from coordination.caches.operations import InvalidationResult, KeyLocations
+from coordination.exceptions import CoordinationError
+
+from ..database import QueryTimeoutError
+from ..event_log.freshness import read_freshness
+from ..format.guarantee_descriptions import STALENESS
+from ..format.humanize import number
+from ..format.links import cache_url
+from ..format.timestamps import now_ms
+from ..package import reverse_page
+from ..verdicts.queries import get_verdict, list_violations
+from ..web.actions import authorize, disabled_reason, posted_reason, run_action
+from ..web.page import render_page
+from ..web.permissions import CAN_MANAGE_CACHES, viewer_required
+from ..web.timeouts import render_timeout
+from . import queries
+from .list_views import CacheListItem
+from .rows import CacheRow
+
+VIOLATION_LIMIT: Final = 3
+"""Violations displayed on a cache's page. The verdict page lists all of them."""
+
+
+@require_safe
+@viewer_required
+def cache_detail(request: HttpRequest, alias: str) -> HttpResponse:
+    """Render a cache's page. The `key` parameter looks up a key in Redis and in each process."""
+    now = now_ms()
+    try:
+        detail = queries.cache_detail(alias, now) if alias.isprintable() else None
+    except QueryTimeoutError:
+        return render_timeout(request, title=alias, current="caches")
+    if detail is None:
+        raise Http404(_("No cache named {name} was found.").format(name=alias))
+    row, key = detail.row, request.GET.get("key", "")
+    nodes = _nodes_context(row)
+    return render_page(
+        request,
+        "cache.html",
+        title=alias,
+        current="caches",
+        crumbs=[(_("Caches"), reverse_page("caches"))],
+        data={"key": alias, "row": row.to_detail_json(), **detail.related.to_json()},
+        row=row,
+        item=CacheListItem.at(row, read_freshness()),
+        verdict_state=get_verdict(STALENESS).state_at(now),
+        violations=list_violations(STALENESS, gid=alias, limit=VIOLATION_LIMIT),
+        key=key,
+        **(_lookup_context(row, key) if key else {}),
+        disabled_reason=disabled_reason(request, CAN_MANAGE_CACHES),
+        may_invalidate=CAN_MANAGE_CACHES.is_granted_to(request.user),
+        flush_url=cache_url(alias, route="cache-flush"),
+        **nodes,
+        nodes_disabled_reason=disabled_reason(
+            request, CAN_MANAGE_CACHES, "" if nodes["nodes"] else _("No nodes are running")
+        ),
+        migrate_url=cache_url(alias, route="cache-migrate"),
+        drain_url=cache_url(alias, route="cache-drain"),
+        invalidate_url=cache_url(alias, route="cache-invalidate"),
+    )
+
+
+def _nodes_context(row: CacheRow) -> dict[str, Any]:
+    """Return the template context with the nodes that can own keys in a write-migrate cache."""
+    if row.policy != "write-migrate":
+        return {"nodes": None}
+    try:
+        return {"nodes": operations.nodes(row.key)}
+    except CoordinationError as error:
+        return {"nodes": [], "nodes_error": str(error)}
+
+
+def _lookup_context(row: CacheRow, key: str) -> dict[str, Any]:
+    """Return the template context with a key's version in Redis and in each process, or an
+    error.
+    """
+    try:
+        lookup = operations.find(row.key, key)
+    except CoordinationError as error:
+        return {"error": str(error)}
+    written_ms = None if lookup.stored is None else lookup.stored.version.at_us // 1_000
+    return {"lookup": lookup, "tiers": _tier_rows(lookup), "written_ms": written_ms}
+
+
+def _tier_rows(lookup: KeyLocations) -> list[dict[str, Any]]:
+    """Return the table rows that show which version of a looked-up key each cache tier holds.
+
+    The first row is for Redis, followed by one for the local copy in each process that responded.
+    """
+    stored, rows = lookup.stored, []
+    newest = None if stored is None else stored.version.number
+    rows.append(
+        {
+            "where": "Redis",
+            "version": newest,
+            "bound_us": 0,
+            "status": "absent" if stored is None else "newest",
+        }
+    )
+    for copy in lookup.copies:
+        version = copy["version"]
+        rows.append(
+            {
+                "where": copy["process"],
+                "version": version,
+                "bound_us": copy.get("bound_us"),
+                "status": "none" if version is None else "newest" if version == newest else "older",
+            }
+        )
+    return rows
+
+
+@require_POST
+@viewer_required
+def flush(request: HttpRequest, alias: str) -> HttpResponse:
+    """Write the cache's pending changes to the database."""
+    username, url = authorize(request, CAN_MANAGE_CACHES), cache_url(alias)
+
+    def run() -> str:
+        if operations.flush(alias, actor=username, reason=posted_reason(request)):
+            return _("All pending writes were flushed to the database.")
+        return _("The flush is taking too long to wait for. The flushers will complete it.")
+
+    return run_action(request, url, run)
+
+
+@require_POST
+@viewer_required
+def migrate(request: HttpRequest, alias: str) -> HttpResponse:
+    """Make another node the owner of a key."""
+    username, url = authorize(request, CAN_MANAGE_CACHES), cache_url(alias)
+    key, to = request.POST.get("key", ""), request.POST.get("to", "")
+
+    def run() -> str:
+        if operations.migrate(alias, key, to=to, actor=username, reason=posted_reason(request)):
+            return _("{node} now owns {key}.").format(node=to, key=key)
+        return _("The key {key} has no value, so nothing was migrated.").format(key=key)
+
+    return run_action(request, url, run)
+
+
+@require_POST
+@viewer_required
+def drain(request: HttpRequest, alias: str) -> HttpResponse:
+    """Drain the posted node of a write-migrate cache: it releases all of its keys and takes no new
+    ones.
+    """
+    username, url = authorize(request, CAN_MANAGE_CACHES), cache_url(alias)
+    node = request.POST.get("node", "")
+
+    def run() -> str:
+        operations.drain(alias, node, actor=username, reason=posted_reason(request))
+        return _("{node} no longer owns any keys.").format(node=node)
+
+    return run_action(request, url, run)
+
+
+@require_POST
+@viewer_required
+def invalidate(request: HttpRequest, alias: str) -> HttpResponse:
+    """Remove one key, or all keys with a prefix, from Redis and from every process's local
+    copies.
+    """
+    username, url = authorize(request, CAN_MANAGE_CACHES), cache_url(alias)
+    key, all_below = request.POST.get("key", ""), request.POST.get("all_below") == "1"
+
+    def run() -> str:
+        reason = posted_reason(request)
+        return _describe_invalidation(
+            operations.invalidate(alias, key, all_below=all_below, actor=username, reason=reason)
+        )
+
+    return run_action(request, url, run)
+
+
+def _describe_invalidation(result: InvalidationResult) -> str:
+    n = result.values
+    if not result.is_complete:
+        text = ngettext(
+            "{count} value removed so far. Invalidate the prefix again to remove the rest.",
+            "{count} values removed so far. Invalidate the prefix again to remove the rest.",
+            n,
+        )
+    elif n:
+        text = ngettext(
+            "{count} value removed from every tier.", "{count} values removed from every tier.", n
+        )
+    else:
+        text = _("Redis had no such value. Any local copies were removed.")
+    return text.format(count=number(n))

@@ -1,0 +1,1 @@
+"""The counter list and the detail page of a counter."""

@@ -1,0 +1,56 @@
+"""The sort columns, export columns and filter suggestions of the counter list."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from django.db.models import BigIntegerField, F, Func, Value
+from django.utils.translation import gettext_lazy as _
+
+from ..lists.export import time_value
+from ..lists.sorting import SortColumn
+from ..lists.tables import RecordTable
+from .queries import matching_records, state_expression
+from .rows import RATE_MS, CounterDisplayRow
+
+
+class _ChangesSince(Func):
+    """SQL for the number of changes in the buckets that start at or after an epoch second."""
+
+    template = (
+        "(SELECT coalesce(sum((b.item->>1)::bigint), 0)::bigint"
+        " FROM jsonb_array_elements(%(expressions)s)"
+    )
+    arg_joiner = ") AS b(item) WHERE (b.item->>0)::bigint >= "
+    output_field = BigIntegerField()
+
+
+def _recent_changes(now_ms: int) -> _ChangesSince:
+    return _ChangesSince(F("rates"), Value((now_ms - RATE_MS) // 1_000))
+
+
+TABLE: Final = RecordTable(
+    records=matching_records,
+    to_row=CounterDisplayRow.from_record,
+    sorts=(
+        SortColumn(key="name", label=_("Name"), by="name"),
+        SortColumn(key="state", label=_("State"), by=state_expression),
+        SortColumn(key="value", label=_("Value"), by="value", descending=True, css="r"),
+        SortColumn(key="changed", label=_("Last change"), by="changed_at", descending=True),
+        SortColumn(key="rate", label=_("Per second"), by=_recent_changes, descending=True, css="r"),
+        SortColumn(key="store", label=_("Store"), by="store"),
+    ),
+    exports={
+        "name": "name",
+        "store": "store",
+        "state": lambda row, now: row.state_at(now).value,
+        "value": "value",
+        "minimum": "minimum",
+        "maximum": "maximum",
+        "shards": "shards",
+        "writes": "writes",
+        "changed_at": time_value("changed_ms"),
+        "violation": "disputed",
+    },
+    suggestions={"name": "name", "store": "store"},
+)

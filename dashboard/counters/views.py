@@ -1,0 +1,224 @@
+"""Views for the counter list, a counter's detail page and its actions."""
+
+from __future__ import annotations
+
+import secrets
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from django.http import Http404, HttpRequest, HttpResponse
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
+from django.views.decorators.http import require_POST, require_safe
+
+from coordination.counters import operations
+from coordination.counters.core.events import counter_key
+from coordination.counters.operations import DisplayedCounter
+from coordination.kernel.json_values import INTEGER_MAX
+
+from ..event_log.freshness import read_freshness
+from ..format import labels
+from ..format.guarantee_descriptions import COUNTING
+from ..format.links import counter_url
+from ..format.timestamps import now_ms
+from ..lists.quick_filters import Facets, by_state
+from ..lists.views import ListPage
+from ..package import reverse_page
+from ..verdicts.queries import get_verdict, list_violations
+from ..web.actions import (
+    authorize,
+    disabled_reason,
+    posted_reason,
+    redirect_with_message,
+    run_action,
+)
+from ..web.page import render_page
+from ..web.permissions import CAN_ADJUST, CAN_RESET, viewer_required
+from ..web.recent_actions import recent_result, remember_result
+from . import queries
+from .queries import LIST
+from .rows import COUNTER_GRAMMAR, CounterDisplayRow, CounterState
+from .table import TABLE
+
+_CONFIRM_DIGITS = 6
+_OP_ID_CHARS = 64
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CounterListItem:
+    """A counter's row in the list, with its state and rate at the time of rendering."""
+
+    row: CounterDisplayRow
+    state: CounterState
+    rate: float
+
+    @classmethod
+    def at(cls, row: CounterDisplayRow, now: int) -> CounterListItem:
+        """Build the list item for `row` as of `now` (epoch milliseconds)."""
+        return cls(row=row, state=row.state_at(now), rate=row.rate_at(now))
+
+
+PAGE: Final = ListPage(
+    name="counters",
+    title=gettext_lazy("Counters"),
+    order=gettext_lazy("disputed first, then by name"),
+    fast_keys=gettext_lazy("state, name or store"),
+    grammar=COUNTER_GRAMMAR,
+    queries=LIST,
+    table=TABLE,
+    make_item=CounterListItem.at,
+    facets=Facets(
+        items=by_state(
+            labels.COUNTER_STATES,
+            CounterState.COUNTING,
+            CounterState.AT_BOUND,
+            CounterState.DISPUTED,
+            CounterState.UNKNOWN,
+            CounterState.STILL,
+        )
+    ),
+)
+
+
+counter_list = PAGE.as_view()
+
+
+@require_safe
+@viewer_required
+def counter_detail(request: HttpRequest, store: str, name: str = "") -> HttpResponse:
+    """Render a counter's page."""
+    row = _get_row_or_404(request, store, name)
+    freshness = read_freshness()
+    changed = recent_result(request, "counter", row.key)
+    is_behind = changed is not None and row.version <= changed["version"]
+    shown = replace(row, value=changed["value"]) if changed and is_behind else row
+    history = queries.history(row.key)
+    record = get_verdict(COUNTING)
+    verdict_state = record.state_at(now_ms())
+    return render_page(
+        request,
+        "counter.html",
+        title=row.name,
+        current="counters",
+        crumbs=[(_("Counters"), reverse_page("counters"))],
+        data={
+            "key": row.key,
+            "row": row.to_json(),
+            "changed": changed,
+            "verdict": verdict_state,
+            **history.to_json(),
+        },
+        freshness=freshness,
+        row=shown,
+        updating=shown.value != row.value,
+        item=CounterListItem.at(row, freshness.as_of_ms),
+        changes=history.changes,
+        cells=history.cells,
+        verdict=record,
+        verdict_state=verdict_state,
+        violations=list_violations(COUNTING, gid=row.key),
+        op_id=f"by-hand-{secrets.token_hex(8)}",
+        confirm=str(shown.value)[-_CONFIRM_DIGITS:],
+        disabled_reasons={
+            "adjust": disabled_reason(request, CAN_ADJUST),
+            "reset": disabled_reason(request, CAN_RESET),
+        },
+        may_adjust=CAN_ADJUST.is_granted_to(request.user),
+        may_reset=CAN_RESET.is_granted_to(request.user),
+        urls={
+            action: counter_url(row.store, row.name, route=f"counter-{action}")
+            for action in ("adjust", "reset")
+        },
+    )
+
+
+@require_POST
+@viewer_required
+def adjust(request: HttpRequest, store: str, name: str = "") -> HttpResponse:
+    """Add the posted amount to a counter."""
+    username, row = authorize(request, CAN_ADJUST), _get_row_or_404(request, store, name)
+    text = request.POST.get("amount", "").strip()
+    amount = _parse_int(text)
+    if amount is None or not -INTEGER_MAX <= amount <= INTEGER_MAX:
+        message = _("The amount must be a whole number, not “{text}”.")
+        return _error_redirect(request, row, message.format(text=text[:40]))
+
+    def run() -> str:
+        value = operations.adjust(
+            _expected_state(row),
+            amount,
+            actor=username,
+            reason=posted_reason(request),
+            op_id=_op_id(request),
+        )
+        remember_result(request, "counter", row.key, version=row.version, value=value)
+        message = _("Adjusted by {amount}. The value is now {value}.")
+        return message.format(amount=f"{amount:+,}", value=f"{value:,}")
+
+    return run_action(request, counter_url(row.store, row.name), run)
+
+
+@require_POST
+@viewer_required
+def reset(request: HttpRequest, store: str, name: str = "") -> HttpResponse:
+    """Reset a counter to its initial value, if it still has the value that the page displayed."""
+    username, row = authorize(request, CAN_RESET), _get_row_or_404(request, store, name)
+    value = _parse_int(request.POST.get("value", ""))
+    if value is None:
+        return _error_redirect(
+            request,
+            row,
+            _("The form did not include the displayed value. Reload the page and try again."),
+        )
+
+    def run() -> str:
+        expected = _expected_state(row, value=value)
+        new_value = operations.reset(
+            expected, actor=username, reason=posted_reason(request), op_id=_op_id(request)
+        )
+        remember_result(request, "counter", row.key, version=row.version, value=new_value)
+        message = _("Reset from {before}. The value is now {value}.")
+        return message.format(before=f"{value:,}", value=f"{new_value:,}")
+
+    url, confirm = counter_url(row.store, row.name), str(value)[-_CONFIRM_DIGITS:]
+    return run_action(request, url, run, confirm=confirm)
+
+
+def _get_row_or_404(request: HttpRequest, store: str, name: str) -> CounterDisplayRow:
+    name = name or request.GET.get("name", "")
+    key = counter_key(store, name)
+    row = queries.get_row(key) if key.isprintable() else None
+    if row is None or row.name != name:
+        message = _("No counter named {name} was found in store {store}.")
+        raise Http404(message.format(name=name, store=store))
+    return row
+
+
+def _error_redirect(request: HttpRequest, row: CounterDisplayRow, text: str) -> HttpResponse:
+    return redirect_with_message(request, counter_url(row.store, row.name), text, failed=True)
+
+
+def _parse_int(text: str) -> int | None:
+    try:
+        return int(text) if len(text) <= 20 else None
+    except ValueError:
+        return None
+
+
+def _op_id(request: HttpRequest) -> str:
+    """Return the form's op id, which makes a repeated submission idempotent."""
+    text: str = request.POST.get("op_id", "")[:_OP_ID_CHARS]
+    return text or f"by-hand-{secrets.token_hex(8)}"
+
+
+def _expected_state(row: CounterDisplayRow, **fields: Any) -> DisplayedCounter:
+    values: dict[str, Any] = {
+        "name": row.name,
+        "store": row.store,
+        "value": row.value,
+        "initial": row.initial,
+        "minimum": row.minimum,
+        "maximum": row.maximum,
+        "shards": row.shards,
+    }
+    return DisplayedCounter(**values | fields)

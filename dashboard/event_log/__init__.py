@@ -1,0 +1,1 @@
+"""Rows and queries for the event log that the observer writes."""

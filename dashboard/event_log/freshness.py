@@ -1,0 +1,39 @@
+"""How current the observer's records are. Pages must not derive states from a later time."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass
+from typing import Any
+
+from coordination.health.api import read_observer_progress
+
+from ..format.timestamps import now_ms
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Freshness:
+    """The age of the observer's records."""
+
+    is_stale: bool
+    age_ms: int | None
+    """The time since the observer's last progress, or None if that is unknown."""
+    as_of_ms: int
+    """The current time, or the time of the observer's last progress while the data is stale."""
+    is_lagging: bool = False
+    """Whether the observer runs, but is far behind."""
+
+    def to_json(self) -> dict[str, Any]:
+        """Return this object as JSON-serializable data."""
+        return asdict(self)
+
+
+def read_freshness() -> Freshness:
+    """Return whether the observer keeps up, and the time that its records describe."""
+    progress = read_observer_progress()
+    frozen_at_ms = progress.as_of_ms if progress.is_stale else None
+    return Freshness(
+        is_stale=progress.is_stale,
+        age_ms=None if progress.age_ms is None else max(0, progress.age_ms),
+        as_of_ms=now_ms() if frozen_at_ms is None else frozen_at_ms,
+        is_lagging=progress.is_lagging and not progress.is_stopped,
+    )

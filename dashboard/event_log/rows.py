@@ -1,0 +1,65 @@
+"""The immutable row that describes one event, from the event log or from a feed message."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EventRow:
+    """One event about one object. `at_ms` is from the clock of the store that recorded it."""
+
+    seq: int
+    kind: str
+    object: str
+    name: str
+    version: int
+    at_ms: int
+    node: str
+    actor: str
+    data: Mapping[str, Any]
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the event, including its data, as JSON-serializable data."""
+        return {
+            "seq": self.seq,
+            "kind": self.kind,
+            "object": self.object,
+            "gid": self.name,
+            "v": self.version,
+            "at": self.at_ms,
+            "node": self.node,
+            "actor": self.actor,
+            "data": self.data,
+        }
+
+    @property
+    def abridged(self) -> bool:
+        """Whether the live feed left out the event's data as too large. The event log has the
+        data.
+        """
+        return "omitted_bytes" in self.data
+
+    def brief(self) -> EventRow:
+        """Return a smaller copy of the event, for lists of recent events.
+
+        A transaction's branches and their arguments are replaced by the number of branches, under
+        the key `of`.
+        """
+        data = dict(self.data)
+        branches = data.pop("branches", None)
+        if branches is not None:
+            data["of"] = len(branches)
+        return EventRow(
+            seq=self.seq,
+            kind=self.kind,
+            object=self.object,
+            name=self.name,
+            version=self.version,
+            at_ms=self.at_ms,
+            node=self.node,
+            actor=self.actor,
+            data=data,
+        )

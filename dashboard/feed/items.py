@@ -1,0 +1,64 @@
+"""The parsed form of a feed message."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from ..counters.rows import CounterDisplayRow
+from ..event_log.rows import EventRow
+from ..format.timestamps import epoch_ms
+from ..locks.rows import LockDisplayRow
+from ..transactions.rows import TransactionDisplayRow
+
+ObjectRow = TransactionDisplayRow | LockDisplayRow | CounterDisplayRow
+ROW_CLASSES: Final[
+    Mapping[str, type[TransactionDisplayRow] | type[LockDisplayRow] | type[CounterDisplayRow]]
+] = {
+    "transaction": TransactionDisplayRow,
+    "lock": LockDisplayRow,
+    "counter": CounterDisplayRow,
+}
+"""The row class for each type of object that feed messages carry a record for."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FeedItem:
+    """One feed message: an event, and the record of its object after that event."""
+
+    epoch: str
+    event: EventRow
+    row: ObjectRow | None
+
+    @classmethod
+    def from_message(cls, message: Mapping[str, Any]) -> FeedItem:
+        """Build the item from a decoded feed message."""
+        row, kind = message.get("row"), message["object"]
+        row_class = ROW_CLASSES.get(kind)
+        return cls(
+            epoch=str(message["epoch"]),
+            event=EventRow(
+                seq=int(message["seq"]),
+                kind=message["kind"],
+                object=kind,
+                name=message["name"],
+                version=int(message["version"]),
+                at_ms=epoch_ms(message["at"]) or 0,
+                node=message.get("node") or "",
+                actor=message.get("actor") or "",
+                data=message.get("data") or {},
+            ),
+            row=_parse_row(row_class, row) if row and row_class else None,
+        )
+
+
+def _parse_row(row_class: type[ObjectRow], row: Mapping[str, Any]) -> ObjectRow | None:
+    """Parse the row, or return None if another release wrote it in a different format.
+
+    An unreadable row must not block the messages that follow it.
+    """
+    try:
+        return row_class.from_record(row)
+    except (KeyError, TypeError, ValueError):
+        return None

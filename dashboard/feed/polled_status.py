@@ -1,0 +1,59 @@
+"""The health and the observer's progress, polled once for all WebSockets of this process.
+
+They are read apart from the statistics, so that a slow query or a frozen server cannot delay them.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from coordination.health.api import read_health
+from coordination.runtime.clock import monotonic
+
+from ..event_log.freshness import Freshness, read_freshness
+from ..format.problems import health_json
+from ..format.timestamps import now_ms
+from ..limits import HEALTH_STALE_S
+from .thread_pool import run_query
+
+
+class PolledStatus:
+    """The latest health and freshness."""
+
+    def __init__(self) -> None:
+        self._health: dict[str, Any] | None = None
+        self.freshness: Freshness | None = None
+        self.revision = 0
+        """Increases with each change that viewers must see before the next heartbeat."""
+        self._health_read_at = self._freshness_read_at = monotonic()
+
+    @property
+    def health(self) -> dict[str, Any] | None:
+        """The health as the heartbeats carry it, or None if it has not been read recently."""
+        return self._health if monotonic() - self._health_read_at <= HEALTH_STALE_S else None
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether a read hangs or keeps failing."""
+        return monotonic() - min(self._health_read_at, self._freshness_read_at) > HEALTH_STALE_S
+
+    @property
+    def as_of_ms(self) -> int:
+        """The time from which states are derived. It stands still while the data is stale."""
+        freshness = self.freshness
+        return freshness.as_of_ms if freshness is not None and freshness.is_stale else now_ms()
+
+    async def refresh_freshness(self) -> None:
+        """Read the observer's progress."""
+        freshness, previous = await run_query(read_freshness), self.freshness
+        if freshness.age_ms is None and previous is not None and previous.age_ms is not None:
+            # The database is unreachable, which `is_overdue` reports if it lasts.
+            return
+        self.revision += previous is None or previous.is_stale != freshness.is_stale
+        self.freshness, self._freshness_read_at = freshness, monotonic()
+
+    async def refresh_health(self) -> None:
+        """Read the health."""
+        health = health_json(await run_query(read_health))
+        self.revision += health != self._health
+        self._health, self._health_read_at = health, monotonic()

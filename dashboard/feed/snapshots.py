@@ -1,0 +1,105 @@
+"""Read a topic's snapshot directly from the database, for pages that poll.
+
+A snapshot has the same content as the one that a socket receives. It depends on no earlier request,
+so any web process can serve any poll.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from coordination.runtime.clock import monotonic
+
+from ..counters import queries as counter_queries
+from ..event_log import queries as event_queries
+from ..format.timestamps import now_ms
+from ..limits import FEED_LINES, PAGE_ROWS, POLL_BACKOFF_FACTOR, SHARED_STATS_S
+from ..lists.filters import parse_filter
+from ..locks import queries as lock_queries
+from ..overview import navigation
+from ..overview import queries as overview_queries
+from ..queues import list_queries as queue_queries
+from ..transactions import queries as transaction_queries
+from .live_lists import FirstRowsQuery
+from .polled_stats import COUNT_QUERIES, DOCUMENT_QUERIES
+from .view_registry import EVENT_DRIVEN_QUERIES, GRAMMARS, POLLED_QUERIES
+
+_LIST_QUERIES: Final[dict[str, FirstRowsQuery[Any]]] = {
+    "transactions": transaction_queries.LIST.first,
+    "locks": lock_queries.LIST.first,
+    "counters": counter_queries.LIST.first,
+    "queues": queue_queries.LIST.first,
+}
+
+
+class SharedStatistic:
+    """The result of a query, reused by all polls of this process for a short time.
+
+    It has no lock: polls that race each run the query.
+    """
+
+    def __init__(self, query: Callable[[int], Any], *, backoff_factor: int = 0) -> None:
+        self._query, self._backoff_factor = query, backoff_factor
+        self._value: Any = None
+        self._due_at = 0.0
+
+    def read(self, at_ms: int) -> Any:
+        """Return the query's cached result, running the query again first if that result has
+        expired.
+        """
+        started_at = monotonic()
+        if started_at >= self._due_at:
+            self._value = self._query(at_ms)
+            backoff_s = (monotonic() - started_at) * self._backoff_factor
+            self._due_at = started_at + max(SHARED_STATS_S, backoff_s)
+        return self._value
+
+
+NAVIGATION_COUNTS: Final = SharedStatistic(navigation.navigation_counts)
+_OVERVIEW: Final = SharedStatistic(lambda now: overview_queries.read_overview(now).to_json())
+_STATISTICS: Final = {
+    name: SharedStatistic(query, backoff_factor=POLL_BACKOFF_FACTOR)
+    for name, query in (COUNT_QUERIES | DOCUMENT_QUERIES).items()
+}
+
+
+def read_snapshot(topic: str, filter_text: str, as_of_ms: int) -> dict[str, Any]:
+    """Return the content of a topic's `snap` frame. Only lists use `filter_text`.
+
+    `as_of_ms` is the time that the observer's records describe.
+
+    Raises:
+        FilterError: The filter is invalid.
+        QueryTimeoutError: A query took too long.
+    """
+    if topic == "overview":
+        events = [event.brief().to_json() for event in event_queries.latest_events(FEED_LINES)]
+        return {"agg": _OVERVIEW.read(as_of_ms), "ev": events, "gap": 0}
+    if topic in DOCUMENT_QUERIES:
+        return {"agg": _STATISTICS[topic].read(now_ms())}
+    if topic in GRAMMARS:
+        row_filter = parse_filter(filter_text, GRAMMARS[topic])
+        rows, more = _LIST_QUERIES[topic](row_filter, now_ms=as_of_ms, limit=PAGE_ROWS)
+        agg = {"counts": _STATISTICS[topic].read(as_of_ms)}
+        return {"rows": [row.to_json() for row in rows], "capped": more, "agg": agg}
+    kind, _, key = topic.partition(":")
+    return _read_transaction(key) if kind == "transaction" else _read_object(kind, key)
+
+
+def _read_transaction(gid: str) -> dict[str, Any]:
+    events = [event.to_json() for event in event_queries.transaction_events(gid)]
+    row = transaction_queries.get_row(gid)
+    return {"rows": [] if row is None else [row.to_detail_json()], "ev": events}
+
+
+def _read_object(kind: str, key: str) -> dict[str, Any]:
+    if kind in POLLED_QUERIES:
+        detail = POLLED_QUERIES[kind](key, now_ms())
+        if detail is None:
+            return {"rows": [], "agg": {}}
+        return {"rows": [detail.row.to_detail_json()], "agg": detail.related.to_json()}
+    read_record, read_related = EVENT_DRIVEN_QUERIES[kind]
+    row = read_record(key)
+    rows = [] if row is None else [row.to_detail_json()]
+    return {"rows": rows, "agg": read_related(key).to_json()}

@@ -1,0 +1,17 @@
+"""The syntax of the topic names that a client may request."""
+
+from __future__ import annotations
+
+import re
+from typing import Final, TypeGuard
+
+_TOPIC: Final = re.compile(
+    r"overview|transactions|locks|counters|queues|caches|waits|workers|transaction:[a-z0-9_-]{1,64}"
+    r"|cache:\S{1,100}|(?:counter|queue):\S{1,100} .{1,204}|lock:\S{1,100} [a-z]{1,20} .{1,200}"
+    r"|history:\S{1,27} [a-z]{1,12}(?: .{1,305})?"
+)
+
+
+def is_topic_name(name: object) -> TypeGuard[str]:
+    """Return whether a value from a client is a well-formed topic name."""
+    return isinstance(name, str) and name.isprintable() and _TOPIC.fullmatch(name) is not None

@@ -1,0 +1,1 @@
+"""How values are displayed: numbers, times, state labels, guarantee texts and links."""

@@ -1,0 +1,72 @@
+"""Format numbers, durations and times for display. Mirrored in `format.js`.
+
+Units are translated at once, so these texts must not be shared between viewers.
+"""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+
+from django.utils.translation import gettext as _
+
+
+def duration(ms: int) -> str:
+    """Format milliseconds as `0.4 s`, `2 min 18 s`, `1 h 51 min` or `3 d 4 h`."""
+    seconds = max(0, ms) / 1000
+    if seconds < 60:
+        return _("{seconds} s").format(seconds=f"{seconds:.1f}")
+    minutes, hours = int(seconds) // 60, int(seconds) // 3_600
+    if minutes < 60:
+        return _("{minutes} min {seconds} s").format(minutes=minutes, seconds=int(seconds) % 60)
+    if hours < 24:
+        return _("{hours} h {minutes} min").format(hours=hours, minutes=minutes % 60)
+    return _("{days} d {hours} h").format(days=hours // 24, hours=hours % 24)
+
+
+def span(ms: int) -> str:
+    """Format milliseconds as `40 ms` or `1.2 s`."""
+    return _("{milliseconds} ms").format(milliseconds=ms) if ms < 1000 else duration(ms)
+
+
+def micros(us: int) -> str:
+    """Format microseconds as `0`, `0.4 ms`, `126 ms` or `2.1 s`."""
+    if us == 0:
+        return "0"
+    if us < 10_000:
+        return _("{milliseconds} ms").format(milliseconds=f"{us / 1_000:.1f}")
+    return span(round(us / 1_000))
+
+
+def clock(ms: int | None, *, exact: bool = True) -> str:
+    """Format a timestamp as the time of day in UTC, with milliseconds if `exact`."""
+    if ms is None:
+        return ""
+    moment = datetime.fromtimestamp(ms / 1000, UTC)
+    return f"{moment:%H:%M:%S}" + (f".{ms % 1000:03d}" if exact else "")
+
+
+def date_time(ms: int) -> str:
+    """Format a timestamp as `2026-11-23 12:03:21` in UTC."""
+    return f"{datetime.fromtimestamp(ms / 1000, UTC):%Y-%m-%d %H:%M:%S}"
+
+
+def iso(ms: int) -> str:
+    """Format a timestamp as `2026-11-23T12:03:21.000Z`."""
+    return f"{datetime.fromtimestamp(ms // 1000, UTC):%Y-%m-%dT%H:%M:%S}.{ms % 1000:03d}Z"
+
+
+def rate(value: float | None) -> str:
+    """Format a rate as `0`, `0.4` or `212`, or as a dash if it is unknown."""
+    if value is None:
+        return "–"  # noqa: RUF001 - as people write it
+    return f"{value:.1f}" if 0 < value < 10 else f"{value:,.0f}"
+
+
+def number(value: int) -> str:
+    """Format an integer as `9,604`."""
+    return f"{value:,}"
+
+
+def capped(value: int, limit: int) -> str:
+    """Format a count, as `10,000+` if it exceeds the limit at which counting stopped."""
+    return f"{limit:,}+" if value > limit else f"{value:,}"

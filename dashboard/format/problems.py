@@ -1,0 +1,138 @@
+"""The health module's problems as the pages display them, each with a link to its fix."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import asdict, dataclass
+from typing import Any, Final
+
+from django.utils.text import format_lazy
+from django.utils.translation import gettext_lazy as _
+
+from coordination.health.causes import PROCESS_CAUSES
+from coordination.health.types import Cause, Health, Problem
+from coordination.translatable import Text
+
+from ..package import reverse_page
+from .labels import HEALTH_STATES
+from .links import object_url
+
+WORKER_CAUSES: Final = PROCESS_CAUSES | {Cause.PARTICIPANT_WORKER_MISSING}
+
+
+@dataclass(frozen=True, slots=True)
+class ProblemLink:
+    """A link to the page on which the operator deals with a problem.
+
+    The feed does not know the URL prefix, so the script builds the URL as `url` does.
+    """
+
+    label: Text
+    page: str
+    """A route without arguments or, together with `key`, a type of object such as `queue`."""
+    suffix: str = ""
+    key: str = ""
+
+    @property
+    def url(self) -> str:
+        """The link's URL."""
+        start = object_url(self.page, self.key) if self.key else reverse_page(self.page)
+        return start + self.suffix
+
+
+_UNFINISHED: Final = ProblemLink(
+    _("View unfinished transactions"), "transactions", "?q=state:voting,in_doubt,applying,undoing"
+)
+_LINKS: Final = {
+    **dict.fromkeys(WORKER_CAUSES, ProblemLink(_("View workers"), "workers")),
+    Cause.COMMITS_STOPPED: ProblemLink(_("View transactions"), "transactions"),
+    Cause.ABORTS_SPIKING: ProblemLink(
+        _("View aborted transactions"), "transactions", "?q=state:aborted"
+    ),
+    Cause.IN_DOUBT: ProblemLink(_("Resolve transactions"), "transactions", "?q=state:in_doubt"),
+    Cause.STUCK: _UNFINISHED,
+    Cause.HEURISTIC: ProblemLink(_("Review outcomes"), "transactions", "?q=state:heuristic"),
+    Cause.DEADLOCK: ProblemLink(_("View deadlocks"), "waits"),
+}
+
+
+def problem_link(problem: Problem) -> ProblemLink | None:
+    """Return the link that leads to the problem's fix, or None if only a command helps."""
+    match problem.cause:
+        case Cause.DEAD_LETTERS:
+            return ProblemLink(_("Review dead letters"), "queue", "#dead-letters", problem.subject)
+        case Cause.CONSUMER_MISSING | Cause.BACKLOG:
+            return ProblemLink(_("View queue"), "queue", key=problem.subject)
+        case Cause.CACHE_UNFLUSHED:
+            return ProblemLink(_("View cache"), "cache", key=problem.subject)
+        case Cause.VERDICT_VIOLATED:
+            return ProblemLink(_("Review violations"), "verdicts", f"{problem.subject}/")
+        case _:
+            return _LINKS.get(problem.cause)
+
+
+def with_symptoms(health: Health) -> Iterator[Problem]:
+    """Yield every problem and notice that the overview lists or names as a symptom."""
+    for problem in (*health.problems, *health.notices):
+        yield problem
+        yield from problem.symptoms
+
+
+def headline(health: Health) -> Text:
+    """Return the status, with the title of the worst problem."""
+    if not health.problems:
+        return _("OK: everything is working")
+    label = HEALTH_STATES[health.status][0]
+    return format_lazy(_("{status}: {cause}"), status=label, cause=health.problems[0].title)
+
+
+def health_json(health: Health) -> dict[str, Any]:
+    """Return the health as the heartbeats carry it. The texts are still lazy."""
+    return {
+        "status": health.status.value,
+        "headline": headline(health),
+        "problems": [_problem_json(problem) for problem in health.problems],
+        "notices": [_problem_json(problem) for problem in health.notices],
+    }
+
+
+def _problem_json(problem: Problem) -> dict[str, Any]:
+    link = problem_link(problem)
+    return {
+        "cause": problem.cause.value,
+        "subject": problem.subject,
+        "status": problem.status.value,
+        "since": problem.since_ms,
+        "title": problem.title,
+        "effect": problem.effect,
+        "fix": problem.fix,
+        "command": problem.command,
+        "affected": [each._asdict() for each in problem.affected],
+        "link": None if link is None else asdict(link),
+    }
+
+
+_ATTENTION_KINDS: Final = {
+    **dict.fromkeys(WORKER_CAUSES, "deserted"),
+    Cause.VERDICT_VIOLATED: "violation",
+    Cause.IN_DOUBT: "in_doubt",
+    Cause.STUCK: "stuck",
+    Cause.HEURISTIC: "heuristic",
+    Cause.DEADLOCK: "deadlock",
+    Cause.DEAD_LETTERS: "dead",
+    Cause.BACKLOG: "backing_up",
+    Cause.CACHE_UNFLUSHED: "unflushed",
+}
+
+
+def attention_json(health: Health) -> list[dict[str, Any]]:
+    """Return the problems as the overview topic's `attention` field, which older scripts read."""
+    items: list[dict[str, Any]] = []
+    for problem in with_symptoms(health):
+        kind = _ATTENTION_KINDS.get(problem.cause, "unheard")
+        objects = [(each.kind, each.key) for each in problem.affected]
+        if kind in {"deserted", "unheard"} or not objects:
+            objects = [("worker", problem.subject or "workers")]
+        text: dict[str, Any] = {"text": problem.title, "since_ms": problem.since_ms}
+        items += [{"kind": kind, "object": each, "gid": key, **text} for each, key in objects]
+    return items

@@ -1,0 +1,156 @@
+"""The data of the history charts, which pages receive as the topic `history:<key>`.
+
+The key is `<range> <group>`, optionally followed by a space and the key of a queue or cache. The
+range is a name in `RANGES_S`, or `<from>-<to>` in milliseconds. The group is a primitive, `all`
+for every primitive in use, or `markers` for no points.
+"""
+
+from __future__ import annotations
+
+import re
+import threading
+from dataclasses import dataclass
+from typing import Any, Final
+
+from coordination.history.buckets import BUCKET_S, MEASUREMENTS, TOTAL, Primitive, round_down
+from coordination.history.records import HistoryBucket
+from coordination.history.sampler import TIME_CURSOR
+from coordination.history.series import SPAN_MAX_S, ChartGrid, choose_grid, compute_series
+from coordination.observing.tables import Cursor
+from coordination.runtime.clock import monotonic
+
+from ..database import query_timeout
+from ..event_log.freshness import read_freshness
+from ..format.timestamps import epoch_ms
+from ..lists.conditions import time_at
+from .markers import read_markers
+
+RANGES_S: Final = {"5m": 300, "1h": 3_600, "24h": 86_400, "7d": 7 * 86_400, "30d": 30 * 86_400}
+GROUPS: Final = ("all", "markers", *Primitive)
+REUSE_S: Final = 3.0
+LONG_RANGE_REUSE_S: Final = 30.0
+"""How long a web process reuses the data of a chart with ten-second points, and of any other."""
+CACHED_MAX: Final = 100
+
+_KEY: Final = re.compile(
+    rf"(?:({'|'.join(RANGES_S)})|([0-9]{{1,13}})-([0-9]{{1,13}})) ({'|'.join(GROUPS)})"
+    r"(?: (.+))?"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class ChartDocument:
+    """The points and markers of one topic, in the shape that the feed expects of a detail page."""
+
+    content: dict[str, Any]
+
+    @property
+    def row(self) -> ChartDocument:
+        """The points and markers."""
+        return self
+
+    @property
+    def related(self) -> ChartDocument:
+        """Nothing, because the row has all of the data."""
+        return ChartDocument({})
+
+    def to_json(self) -> dict[str, Any]:
+        """Return this object as JSON-serializable data."""
+        return self.content
+
+    to_detail_json = to_json
+
+
+class ChartCache:
+    """Reads each topic once for all viewers of this process, whether they poll or have a socket."""
+
+    def __init__(self) -> None:
+        self._documents: dict[str, tuple[float, ChartDocument]] = {}
+        self._reading = threading.Lock()
+
+    def read(self, key: str, now_ms: int) -> ChartDocument | None:
+        """Return the data of a topic, or None if its key is invalid.
+
+        Raises:
+            QueryTimeoutError: A query took too long.
+        """
+        if (cached := self._get(key)) is not None:
+            return cached
+        with self._reading:
+            if (cached := self._get(key)) is not None:
+                return cached
+            document = read_charts(key, now_ms)
+            if document is not None:
+                is_short = document.content["step_ms"] == BUCKET_S * 1000
+                self._documents.pop(key, None)
+                if len(self._documents) >= CACHED_MAX:
+                    del self._documents[next(iter(self._documents))]
+                expires_at = monotonic() + (REUSE_S if is_short else LONG_RANGE_REUSE_S)
+                self._documents[key] = expires_at, document
+            return document
+
+    def clear(self) -> None:
+        """Discard all cached data."""
+        self._documents = {}
+
+    def _get(self, key: str) -> ChartDocument | None:
+        expires_at, document = self._documents.get(key, (0.0, None))
+        return document if monotonic() < expires_at else None
+
+
+CHARTS: Final = ChartCache()
+
+
+def read_charts(key: str, now_ms: int) -> ChartDocument | None:
+    """Read the data of a topic from the database. Return None if its key is invalid."""
+    match = _KEY.fullmatch(key)
+    if match is None:
+        return None
+    name, from_ms, to_ms, group, object_key = match.groups(default="")
+    now_s = now_ms // 1000
+    # A moving range advances once a bucket, so that its data is not sent more often.
+    end_s = round_down(now_s) + BUCKET_S if name else -(-int(to_ms) // 1000)
+    start_s = end_s - RANGES_S[name] if name else int(from_ms) // 1000
+    if not 0 < end_s - start_s <= SPAN_MAX_S:
+        return None
+    grid = choose_grid(start_s, end_s, now_s)
+    as_of_s = read_freshness().as_of_ms // 1000
+    with query_timeout() as using:
+        cursors = Cursor.objects.using(using).filter(name=TIME_CURSOR)
+        until_s = min(as_of_s, cursors.values_list("seq", flat=True).first() or 0)
+        primitives = _primitives(using, group)
+        series = {
+            each.value: _read_series(using, each, object_key, grid, until_s) for each in primitives
+        }
+        markers = read_markers(using, start_s * 1000, end_s * 1000, group, object_key)
+    times = {"from_ms": start_s, "to_ms": end_s, "first_ms": grid.start_s, "step_ms": grid.step_s}
+    content = {name: seconds * 1000 for name, seconds in times.items()}
+    return ChartDocument(content | {"series": series} | markers)
+
+
+def _primitives(using: str, group: str) -> list[Primitive]:
+    if group != "all":
+        return [each for each in Primitive if each == group]
+    totals = HistoryBucket.objects.using(using).filter(key=TOTAL)
+    return [each for each in Primitive if totals.filter(primitive=each.value).exists()]
+
+
+def _read_series(
+    using: str, primitive: Primitive, key: str, grid: ChartGrid, until_s: int
+) -> dict[str, list[float | None]]:
+    rows = HistoryBucket.objects.using(using).filter(
+        primitive=primitive.value,
+        key=key,
+        length_s=grid.bucket_s,
+        start__gte=time_at(ms=grid.start_s * 1000),
+        # The last point covers a whole step, even if the range ends before it does.
+        start__lt=time_at(ms=(grid.end_s + grid.step_s) * 1000),
+    )
+    buckets = (
+        (
+            (epoch_ms(start) or 0) // 1000,
+            {name: n for name, n in zip(MEASUREMENTS, values, strict=True) if n is not None},
+        )
+        for start, *values in rows.values_list("start", *MEASUREMENTS)
+    )
+    return compute_series(primitive, buckets, grid, complete_until_s=until_s)

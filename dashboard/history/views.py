@@ -1,0 +1,50 @@
+"""The views of the history charts and of one incident."""
+
+from __future__ import annotations
+
+from django.http import Http404, HttpRequest, HttpResponse
+from django.utils.translation import gettext as _
+from django.views.decorators.http import require_safe
+
+from ..format.links import object_url
+from ..package import reverse_page
+from ..web.page import render_page
+from ..web.permissions import viewer_required
+from .incident_context import chart_period, read_interventions, read_transactions
+from .incidents import get_incident
+
+
+@require_safe
+@viewer_required
+def history(request: HttpRequest) -> HttpResponse:
+    """Render the page with the charts of every primitive in use."""
+    return render_page(request, "history.html", title=_("History"), current="history", data={})
+
+
+@require_safe
+@viewer_required
+def incident_detail(request: HttpRequest, incident_id: int) -> HttpResponse:
+    """Render an incident with the charts, interventions and transactions of its time."""
+    incident = get_incident(incident_id)
+    if incident is None:
+        raise Http404(_("There is no incident {id}. Old ones are deleted.").format(id=incident_id))
+    from_ms, to_ms = chart_period(incident)
+    problem = incident.problem
+    affected = problem.affected if problem else ()
+    return render_page(
+        request,
+        "incident.html",
+        title=_("Incident {id}").format(id=incident.id),
+        current="incidents",
+        crumbs=[(_("Incidents"), reverse_page("incidents"))],
+        data={
+            "range": {"from": from_ms, "to": to_ms},
+            "is_open": incident.ended_ms is None,
+            "command": problem.command if problem else "",
+        },
+        incident=incident,
+        problem=problem,
+        affected=[(each.name, object_url(each.kind, each.key)) for each in affected],
+        interventions=read_interventions(from_ms, to_ms),
+        transactions=read_transactions(incident),
+    )

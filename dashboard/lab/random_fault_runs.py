@@ -1,0 +1,54 @@
+"""Simulate a commit protocol with many random fault schedules, and shrink the first failing one."""
+
+from __future__ import annotations
+
+import threading
+from dataclasses import dataclass
+from typing import Final
+
+from coordination.verification.simulation.many_seeds import Campaign, run_campaign
+from coordination.verification.simulation.protocols import adapter
+from coordination.verification.simulation.run import SimulationRun
+from coordination.verification.simulation.shrinker import shrink
+
+SCHEDULES: Final = 1_000
+"""The simulated runs per protocol. They take about one second of CPU time for the slowest one."""
+_campaign_lock = threading.Lock()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LabCampaign:
+    """The result of simulating one protocol with many random fault schedules.
+
+    `smallest` is a run that breaks a guarantee with a minimal set of faults, if any run did.
+    """
+
+    campaign: Campaign
+    smallest: SimulationRun | None
+
+    @property
+    def faults(self) -> int:
+        """The total number of faults that were triggered."""
+        return sum(self.campaign.fault_counts.values())
+
+
+def run_schedules(protocol: str, seed: int) -> LabCampaign:
+    """Simulate one protocol with `SCHEDULES` random fault schedules, starting at `seed`."""
+    simulated = adapter(protocol)
+    campaign = run_campaign(simulated, schedules=SCHEDULES, seed=seed)
+    smallest = shrink(simulated, campaign.violations[0]) if campaign.violations else None
+    return LabCampaign(campaign=campaign, smallest=smallest)
+
+
+def run_campaigns(protocols: tuple[str, ...], seed: int) -> list[LabCampaign] | None:
+    """Simulate each protocol with many random fault schedules.
+
+    Return None if another request is already doing so, because concurrent simulations would starve
+    the web process of CPU time.
+    """
+    if not _campaign_lock.acquire(blocking=False):
+        return None
+    try:
+        return [run_schedules(protocol, seed) for protocol in protocols]
+    finally:
+        _campaign_lock.release()

@@ -1,0 +1,1 @@
+"""What all list pages share: the filter language, pagination, quick filters and the view."""

@@ -1,0 +1,82 @@
+"""Run an action on each selected row of a list, and render the result of each."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from django.http import HttpRequest, HttpResponse
+from django.utils.translation import gettext as _
+
+from coordination.admin_base.error_messages import describe_error
+from coordination.exceptions import CoordinationError
+from coordination.runtime.clock import monotonic
+from coordination.translatable import Text
+
+from ..package import reverse_page
+from ..web.page import render_page
+
+TIME_LIMIT_S: Final = 20
+"""No row is started after this long, so that the results arrive before a proxy's timeout."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RowAction:
+    """The action on one selected row."""
+
+    name: str
+    url: str
+    """The row's page, or an empty string if it has none."""
+    run: Callable[[], tuple[bool, str]]
+    """Returns whether it changed anything, and a message. May raise CoordinationError."""
+
+
+@dataclass(frozen=True, slots=True)
+class RowResult:
+    """What happened to one selected row."""
+
+    action: RowAction
+    status: str
+    """`done`, `skipped` or `failed`."""
+    message: str
+
+
+def run_each(actions: Sequence[RowAction]) -> list[RowResult]:
+    """Run the actions in order. A failure does not stop the others."""
+    deadline = monotonic() + TIME_LIMIT_S
+    late = _("Not attempted, because the earlier rows took more than {seconds} s. Try again.")
+    results = []
+    for action in actions:
+        if monotonic() >= deadline:
+            results.append(RowResult(action, "failed", late.format(seconds=TIME_LIMIT_S)))
+            continue
+        try:
+            changed, message = action.run()
+        except CoordinationError as error:
+            results.append(RowResult(action, "failed", describe_error(error)))
+        else:
+            results.append(RowResult(action, "done" if changed else "skipped", message))
+    return results
+
+
+def render_results(
+    request: HttpRequest, results: Sequence[RowResult], *, title: Text, origin: tuple[Text, str]
+) -> HttpResponse:
+    """Render the results, failures first. `origin` is the title and the route of the list."""
+    list_title, route = origin
+    groups = {
+        status: [each for each in results if each.status == status]
+        for status in ("failed", "skipped", "done")
+    }
+    return render_page(
+        request,
+        "bulk_results.html",
+        title=title,
+        current=route,
+        crumbs=[(list_title, reverse_page(route))],
+        data={"list_url": reverse_page(route)},
+        list_url=reverse_page(route),
+        results=[each for group in groups.values() for each in group],
+        counts={status: len(group) for status, group in groups.items()},
+    )

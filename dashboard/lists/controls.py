@@ -1,0 +1,132 @@
+"""The URL of a list, and the data of its controls: sort links, time range and suggestions."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, replace
+from datetime import UTC, tzinfo
+from typing import Any, Final
+from urllib.parse import urlencode
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+from django.http import HttpRequest
+from django.utils.html import format_html
+from django.utils.safestring import SafeString
+from django.utils.translation import gettext_lazy as _
+
+from .filters import FilterGrammar, FilterTerm, RowFilter
+from .sorting import SortColumn, SortOrder
+
+ZONE_COOKIE: Final = "concord_zone"
+"""The cookie in which the browser reports its time zone."""
+
+_RANGES: Final = {
+    "15m": _("Last 15 minutes"),
+    "1h": _("Last hour"),
+    "24h": _("Last 24 hours"),
+    "7d": _("Last 7 days"),
+    "30d": _("Last 30 days"),
+}
+_EXAMPLES: Final = {
+    "since": ("15m", "1h", "24h", "7d", "today", "yesterday"),
+    "until": ("15m", "1h", "24h", "yesterday"),
+    "age": (">30s", ">5m", "<1s"),
+    "value": (">0", "<0"),
+    **dict.fromkeys(("queue", "dead", "ready"), (">0", ">10")),
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ListAddress:
+    """The state of a list that its URL holds."""
+
+    path: str
+    row_filter: RowFilter = RowFilter()  # noqa: RUF009 - immutable
+    sort: SortOrder | None = None
+
+    def url(self, **query: object) -> str:
+        """Return the URL, with additional query parameters."""
+        pairs = {"q": self.row_filter, "sort": self.sort, **query}
+        encoded = urlencode({name: str(value) for name, value in pairs.items() if value})
+        return f"{self.path}?{encoded}" if encoded else self.path
+
+    def filtered(self, row_filter: RowFilter) -> str:
+        """Return the URL with another filter."""
+        return replace(self, row_filter=row_filter).url()
+
+
+def viewer_zone(request: HttpRequest) -> tzinfo:
+    """Return the time zone that the browser reported, or UTC."""
+    try:
+        return ZoneInfo(request.COOKIES.get(ZONE_COOKIE, ""))
+    except (ZoneInfoNotFoundError, ValueError, OSError):
+        return UTC
+
+
+def sort_links(
+    address: ListAddress, columns: Sequence[SortColumn], default: SortOrder | None
+) -> list[dict[str, Any]]:
+    """Return each column's link. Clicks cycle through both directions and the default order."""
+    current, links = address.sort or default, []
+    for column in columns:
+        target: SortOrder | None = SortOrder(column=column, descending=column.descending)
+        state = ""
+        if current is not None and current.column.key == column.key:
+            state = "descending" if current.descending else "ascending"
+            is_second = current.descending != column.descending
+            target = (
+                None if is_second else SortOrder(column=column, descending=not column.descending)
+            )
+        url = replace(address, sort=target).url()
+        links.append({"column": column, "state": state, "address": url})
+    return links
+
+
+def sort_header(link: dict[str, Any]) -> SafeString:
+    """Render the header cell of a sortable column."""
+    column = link["column"]
+    return format_html(
+        '<th scope="col" class="{}"{}><a class="sort" href="{}">{}</a></th>',
+        column.css,
+        format_html(' aria-sort="{}"', link["state"]) if link["state"] else "",
+        link["address"],
+        column.label,
+    )
+
+
+def time_range(address: ListAddress) -> dict[str, Any]:
+    """Return the template data of the time range control."""
+    terms = address.row_filter.terms
+    others = tuple(term for term in terms if not term.time)
+    selected = [str(term) for term in terms if term.time]
+    choices = [(_("Any time"), ())] + [
+        (label, (FilterTerm(key="since", values=(value,)),)) for value, label in _RANGES.items()
+    ]
+    presets = [
+        {
+            "label": label,
+            "address": address.filtered(RowFilter(terms=(*others, *added))),
+            "current": selected == [*map(str, added)],
+        }
+        for label, added in choices
+    ]
+    bounds = {term.key: term.amount for term in terms if term.time and not term.relative}
+    return {
+        "label": next((each["label"] for each in presets if each["current"]), _("Custom range")),
+        "presets": presets,
+        "others": str(RowFilter(terms=others)),
+        "since_ms": bounds.get("since", ""),
+        "until_ms": bounds.get("until", ""),
+    }
+
+
+def filter_keys(grammar: FilterGrammar, queried: Collection[str]) -> list[dict[str, Any]]:
+    """Describe the filter keys for the suggestions. The script requests the values of `queried`."""
+    return [
+        {
+            "key": key,
+            "values": grammar.choices.get(key) or _EXAMPLES.get(key, ()),
+            "queried": key in queried,
+        }
+        for key in grammar.all_keys
+    ]

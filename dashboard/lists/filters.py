@@ -1,0 +1,344 @@
+"""The filter language of the lists: `state:in_doubt name:bank.* -protocol:2pc age:>30s "text"`.
+
+Terms are combined with AND, commas in a value mean OR, and a leading minus means NOT. Each list has
+its own `FilterGrammar`. A `RowFilter` can test rows in memory (`matches()`), and each list's
+`queries` module translates it to SQL. A word such as `file:1`, which does not start with one of the
+list's keys, is plain text.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
+from datetime import UTC, tzinfo
+from difflib import get_close_matches
+from functools import partial
+from typing import Final, Protocol
+
+from django.utils.translation import gettext as _
+
+from ..format import timestamps
+from ..limits import FILTER_CHARS, FILTER_TERMS
+from .times import SPACED_TIME, TimeContext, iso_utc, parse_ago_ms, parse_moment_ms
+
+TIME_KEYS: Final = ("since", "until")
+_UNIT_MS: Final = {"ms": 1, "s": 1_000, "m": 60_000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
+_AGE: Final = re.compile(r"^([<>])=?(\d{1,9}(?:\.\d{1,3})?)(ms|s|min|m|h|d)$")
+_COUNT: Final = re.compile(r"^([<>])(=?)(\d{1,6})$")
+_VALUE: Final = re.compile(r"^([<>])(=?)(-?\d{1,16})$")
+_KEY: Final = re.compile(r"([A-Za-z_]+)[:\uff1a]")
+_TEXT: Final = re.compile(r'"([^"]*)"|“([^"”]*)”|([^\s"]+)')
+_SPACED_TIME: Final = re.compile(rf"(?:{SPACED_TIME})(?!\S)", re.IGNORECASE)
+_INVISIBLE: Final = re.compile("[\u200b\ufeff]")
+_TYPO_SIMILARITY: Final = 0.7
+"""`nmae` is this similar to `name`, but `order` is not to `owner`."""
+
+
+class FilterError(ValueError):
+    """The filter text is invalid. The message names the term and the rule."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TimeSource:
+    """The time of a row that `since:` and `until:` test."""
+
+    column: str
+    """The model's datetime field."""
+    attribute: str = ""
+    """The row's attribute with that time in epoch milliseconds. Only a live list needs it."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FilterGrammar:
+    """The filter keys of one list. `choices` holds the allowed values of enumerated keys."""
+
+    keys: tuple[str, ...]
+    choices: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    time: TimeSource | None = None
+    """Adds the keys `since:` and `until:`."""
+
+    @property
+    def all_keys(self) -> tuple[str, ...]:
+        """The list's own keys, followed by the time keys if it has them."""
+        return (*self.keys, *TIME_KEYS) if self.time else self.keys
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FilterTerm:
+    """One condition of a list filter, such as `state:in_doubt` or `age:>30s`.
+
+    A row must match any one of `values`. For a numeric comparison, `amount` is the threshold and
+    `above` selects `>` or `<`.
+    """
+
+    key: str
+    values: tuple[str, ...]
+    negated: bool = False
+    above: bool = True
+    amount: int = 0
+    """The number to compare with: an age in milliseconds, a count or a counter's value.
+
+    In a time term it is the time in epoch milliseconds, or with `relative` the milliseconds before
+    now.
+    """
+    time: TimeSource | None = None
+    relative: bool = False
+    similar_key: str = field(default="", compare=False)
+    """The key that the prefix of an unquoted text resembles, such as `name` for `nmae:x`."""
+
+    def __str__(self) -> str:
+        sign = "-" if self.negated else ""
+        value = ",".join(self.values)
+        if self.key == "text" or re.search(r"\s|^“", value):
+            value = f'"{value}"'
+        return f"{sign}{value}" if self.key == "text" else f"{sign}{self.key}:{value}"
+
+    def accepts(self, amount: int) -> bool:
+        """Return whether `amount` satisfies the term's comparison."""
+        return amount > self.amount if self.above else amount < self.amount
+
+    def bound_ms(self) -> int:
+        """Return the time that a time term compares with.
+
+        A duration counts back from the clock, even while the observer's data is stale.
+        """
+        return timestamps.now_ms() - self.amount if self.relative else self.amount
+
+    def matches(self, row: FilterableRow, now_ms: int) -> bool:
+        """Return whether `row` matches this term at `now_ms`, taking negation into account."""
+        if self.time is None:
+            return row.matches_term(self, now_ms) != self.negated
+        at_ms, bound_ms = getattr(row, self.time.attribute), self.bound_ms()
+        within = at_ms is not None and (at_ms >= bound_ms if self.above else at_ms <= bound_ms)
+        return within != self.negated
+
+
+class FilterableRow(Protocol):
+    """A row that can be tested against filter terms."""
+
+    def matches_term(self, term: FilterTerm, now_ms: int) -> bool:
+        """Return whether the row matches the term, ignoring the term's negation."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RowFilter:
+    """A parsed filter. `str()` returns its canonical text, which is equal for equal filters."""
+
+    terms: tuple[FilterTerm, ...] = ()
+
+    def __str__(self) -> str:
+        return " ".join(str(term) for term in self.terms)
+
+    def __bool__(self) -> bool:
+        return bool(self.terms)
+
+    @property
+    def depends_on_time(self) -> bool:
+        """Whether a row can start or stop matching only because time passes."""
+        return any(term.key in {"age", "state"} for term in self.terms)
+
+    @property
+    def slides(self) -> bool:
+        """Whether the filter has a time range that moves with the clock, such as `since:15m`."""
+        return any(term.relative for term in self.terms)
+
+    def matches(self, row: FilterableRow, now_ms: int) -> bool:
+        """Return whether the row matches every term."""
+        return all(term.matches(row, now_ms) for term in self.terms)
+
+    def without(self, index: int) -> RowFilter:
+        """Return a copy without the term at `index`."""
+        return RowFilter(terms=self.terms[:index] + self.terms[index + 1 :])
+
+
+def parse_filter(text: str, grammar: FilterGrammar, zone: tzinfo = UTC) -> RowFilter:
+    """Parse the text of a filter.
+
+    Args:
+        text: The content of the filter box or of the URL's `q` parameter.
+        grammar: The filter keys of the list.
+        zone: The zone of times that name none. The canonical text has all times in UTC.
+
+    Raises:
+        FilterError: The text has a mistyped key, an invalid value, an unclosed quote, or too many
+            characters or terms.
+    """
+    if len(text) > FILTER_CHARS:
+        message = _("The filter has {count} characters; the maximum is {maximum}.")
+        raise FilterError(message.format(count=len(text), maximum=FILTER_CHARS))
+    text = clean_text(text)
+    if not text.isprintable():
+        raise FilterError(_("The filter contains non-printable characters."))
+    if text.count('"') % 2:
+        raise FilterError(_("The filter has an unclosed quotation mark."))
+    terms: list[FilterTerm] = []
+    context = TimeContext(now_ms=timestamps.now_ms(), zone=zone)
+    while text:
+        negated = text.startswith("-") and text[1:2].strip() != ""
+        term, text = _read_term(text[negated:], grammar, context)
+        if term.key == "since" and not negated:
+            context = replace(context, since_ms=term.bound_ms())
+        terms.append(replace(term, negated=negated))
+        text = text.lstrip()
+    if len(terms) > FILTER_TERMS:
+        message = _("The filter has {count} terms; the maximum is {maximum}.")
+        raise FilterError(message.format(count=len(terms), maximum=FILTER_TERMS))
+    _check_range(terms)
+    return RowFilter(terms=tuple(terms))
+
+
+def clean_text(text: str) -> str:
+    """Remove what pasting adds to a text: unusual spaces, line breaks and zero-width characters."""
+    return re.sub(r"\s", " ", _INVISIBLE.sub("", text)).strip()
+
+
+def alternatives(row_filter: RowFilter, grammar: FilterGrammar) -> list[RowFilter]:
+    """Return filters to offer when no row matches: `store:5` may be a name and not a term."""
+    found = []
+    for index, term in enumerate(row_filter.terms):
+        if term.key not in {"text", "name", *_AMOUNTS, *TIME_KEYS, *grammar.choices}:
+            terms = list(row_filter.terms)
+            terms[index] = replace(
+                term, key="text", values=(f"{term.key}:{','.join(term.values)}",)
+            )
+            found.append(RowFilter(terms=tuple(terms)))
+    return found
+
+
+def mistyped_key(term: FilterTerm) -> FilterError:
+    """Return the error for a text term with a `similar_key`."""
+    message = _(
+        "Unknown filter key “{key}:”. Did you mean “{known}”? To search for this text, put it in "
+        "quotation marks."
+    )
+    key = re.split("[:\uff1a]", term.values[0])[0]
+    return FilterError(message.format(key=key, known=term.similar_key))
+
+
+def _read_term(text: str, grammar: FilterGrammar, context: TimeContext) -> tuple[FilterTerm, str]:
+    """Return the term at the start of `text`, ignoring negation, and the rest of the text."""
+    prefix = _KEY.match(text)
+    if prefix is None or prefix[1].lower() not in grammar.all_keys:
+        value, rest = _read_value(text)
+        term = FilterTerm(key="text", values=(value,))
+        return (term if prefix is None else _check_typo(term, prefix[1], grammar, context)), rest
+    key, text = prefix[1].lower(), text[prefix.end() :]
+    following = _KEY.match(text.lstrip().removeprefix("-"))
+    if not (following and following[1].lower() in grammar.all_keys):
+        text = text.lstrip()
+    if key in TIME_KEYS and (spaced := _SPACED_TIME.match(text)):
+        value, rest = spaced[0], text[spaced.end() :]
+    else:
+        value, rest = _read_value(text)
+    return _keyed_term(key, value, grammar, context), rest
+
+
+def _read_value(text: str) -> tuple[str, str]:
+    match = _TEXT.match(text)
+    return ("", text) if match is None else (match[match.lastindex or 0], text[match.end() :])
+
+
+def _keyed_term(key: str, value: str, grammar: FilterGrammar, context: TimeContext) -> FilterTerm:
+    separator = "[,\uff0c]" if key in grammar.choices else ","
+    values = tuple(part.strip() for part in re.split(separator, value) if part.strip())
+    if not values:
+        raise FilterError(_("“{key}:” needs a value.").format(key=key))
+    if key in TIME_KEYS:
+        return replace(_time_term(key, value, context), time=grammar.time)
+    if key in _AMOUNTS:
+        return _AMOUNTS[key](value)
+    if key in grammar.choices:
+        values = tuple(_choice(key, part, grammar.choices[key]) for part in values)
+    return FilterTerm(key=key, values=values)
+
+
+def _check_typo(
+    term: FilterTerm, prefix: str, grammar: FilterGrammar, context: TimeContext
+) -> FilterTerm:
+    """Reject `stat:held`, whose value shows that a key was meant. `stats:daily` may be a name."""
+    keys = get_close_matches(prefix.lower(), grammar.all_keys, n=1, cutoff=_TYPO_SIMILARITY)
+    if not keys:
+        return term
+    term = replace(term, similar_key=keys[0])
+    try:
+        meant = _keyed_term(keys[0], term.values[0][len(prefix) + 1 :], grammar, context)
+    except FilterError:
+        return term
+    if meant.key in {*_AMOUNTS, *grammar.choices} or meant.relative:
+        raise mistyped_key(term)
+    return term
+
+
+def _time_term(key: str, value: str, context: TimeContext) -> FilterTerm:
+    is_start = key == "since"
+    if (ago_ms := parse_ago_ms(value)) is not None:
+        return FilterTerm(key=key, values=(value,), above=is_start, amount=ago_ms, relative=True)
+    if (at_ms := parse_moment_ms(value, context, is_end=not is_start)) is not None:
+        return FilterTerm(key=key, values=(iso_utc(at_ms),), above=is_start, amount=at_ms)
+    message = _(
+        "“{key}:{value}” is not a valid time. Use a duration ({key}:15m), a time of day "
+        "({key}:14:30), or a date with the year first ({key}:2026-03-01 or {key}:2026-03-01T14:30)."
+    )
+    raise FilterError(message.format(key=key, value=value))
+
+
+def _check_range(terms: list[FilterTerm]) -> None:
+    ends = {term.key: term for term in terms if term.time and not term.negated}
+    since, until = ends.get("since"), ends.get("until")
+    if since and until and since.bound_ms() > until.bound_ms():
+        message = _("The time range is empty, because “{since}” is later than “{until}”.")
+        raise FilterError(message.format(since=since, until=until))
+
+
+def _age(value: str) -> FilterTerm:
+    match = _AGE.match(value)
+    if match is None:
+        message = _("“age:{value}” is not a valid age. Use age:>30s or age:<5m.")
+        raise FilterError(message.format(value=value))
+    sign, number, unit = match.groups()
+    amount = int(float(number) * _UNIT_MS[unit])
+    return FilterTerm(key="age", values=(value,), above=sign == ">", amount=amount)
+
+
+def _count(key: str, value: str) -> FilterTerm:
+    match = _COUNT.match(value)
+    if match is None:
+        message = _(
+            "“{key}:{value}” is not a valid count. Use {key}:>0 or {key}:<5. To search for this "
+            "text, put it in quotation marks."
+        )
+        raise FilterError(message.format(key=key, value=value))
+    return _comparison_term(key, value, *match.groups())
+
+
+def _value(value: str) -> FilterTerm:
+    match = _VALUE.match(value)
+    if match is None:
+        message = _("“value:{value}” is not a valid comparison. Use value:>0 or value:<=-5.")
+        raise FilterError(message.format(value=value))
+    return _comparison_term("value", value, *match.groups())
+
+
+def _comparison_term(key: str, value: str, sign: str, equal: str, number: str) -> FilterTerm:
+    adjustment = (-1 if sign == ">" else 1) if equal else 0
+    return FilterTerm(key=key, values=(value,), above=sign == ">", amount=int(number) + adjustment)
+
+
+_AMOUNTS: Final[Mapping[str, Callable[[str], FilterTerm]]] = {
+    "age": _age,
+    "value": _value,
+    **{key: partial(_count, key) for key in ("queue", "dead", "ready")},
+}
+
+
+def _choice(key: str, value: str, choices: tuple[str, ...]) -> str:
+    """Return the choice that `value` spells, in any case and with hyphens or spaces."""
+    for spelling in (value, re.sub("[- ]", "_", value.strip().lower())):
+        if spelling in choices:
+            return spelling
+    if close := get_close_matches(value, choices, n=1):
+        message = _("“{value}” is not a valid {key}. Did you mean “{known}”?")
+        raise FilterError(message.format(value=value, key=key, known=close[0]))
+    message = _("“{value}” is not a valid {key}. Known: {known}.")
+    raise FilterError(message.format(value=value, key=key, known=", ".join(choices)))

@@ -1,0 +1,130 @@
+"""The records behind a list, and the queries that sort them, select them and suggest values."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice
+from typing import Any, Final, Generic, TypeVar
+
+from django.core.exceptions import ValidationError
+from django.db.models import QuerySet
+
+from ..database import query_timeout
+from .export import ExportValue
+from .filters import RowFilter
+from .pagination import ListQueries, columns, scan
+from .sorting import SORT_VALUE, SortColumn, SortOrder, ValueCursor, sorted_parts
+
+SUGGESTED_VALUES: Final = 10
+_SCANNED_VALUES: Final = 5_000
+_SCANNED_ROWS: Final = 400
+
+Row = TypeVar("Row")
+
+
+@dataclass(frozen=True, slots=True)
+class PositionedRow(Generic[Row]):
+    """A row of a sorted list with its cursor."""
+
+    row: Row
+    cursor: ValueCursor
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecordTable(Generic[Row]):
+    """What a list declares in order to be sorted and exported, and to suggest filter values."""
+
+    records: Callable[[str, RowFilter, int], QuerySet[Any]]
+    """Returns the records that may match, given the database alias, the filter and the time."""
+    to_row: Callable[[Mapping[str, Any]], Row]
+    """Builds a row from a record's columns. If it has `matches_term()`, that decides the match."""
+    fields: Sequence[str] = ()
+    """The fields and annotations that `to_row` needs, with the primary key. By default all."""
+    complete: Callable[[Sequence[Row], int], Sequence[Row]] | None = None
+    """Adds data from other tables to a batch of rows, given the time."""
+    sorts: Sequence[SortColumn] = ()
+    exports: Mapping[str, ExportValue] = field(default_factory=dict)
+    suggestions: Mapping[str, str | Callable[[Row], Iterable[str]]] = field(default_factory=dict)
+    """For each filter key, the text field with its values, or a function that reads a row's."""
+
+    def sorted_queries(self, order: SortOrder) -> ListQueries[PositionedRow[Row], ValueCursor]:
+        """Return the queries of the list in the given order."""
+        return ListQueries(
+            read=partial(self._read, order),
+            cursor_of=lambda each: each.cursor,
+            cursor_from=ValueCursor.parse,
+            counts=lambda now: {},
+        )
+
+    def rows_by_id(self, ids: Sequence[str], now_ms: int) -> Sequence[Row]:
+        """Return the rows with these primary keys, in the given order. Unknown ids are skipped."""
+        with query_timeout() as using:
+            records = self.records(using, RowFilter(), now_ms)
+            key = records.model._meta.pk.attname
+            try:
+                records = records.filter(pk__in=ids)
+            except (ValidationError, ValueError):
+                return []
+            found = {str(each[key]): each for each in records.values(*self._fields(records))}
+            return self._complete([self.to_row(found[pk]) for pk in ids if pk in found], now_ms)
+
+    def suggest(self, key: str, text: str, now_ms: int) -> list[str]:
+        """Return some values of a filter key that contain `text`, from a bounded sample."""
+        source = self.suggestions.get(key)
+        if source is None:
+            return []
+        with query_timeout() as using:
+            records = self.records(using, RowFilter(), now_ms).order_by()
+            if isinstance(source, str):
+                matching = records.filter(**{f"{source}__icontains": text})
+                values = set(matching.values_list(source, flat=True)[:_SCANNED_VALUES])
+            else:
+                sample = records.values(*self._fields(records))[:_SCANNED_ROWS]
+                values = {value for each in sample for value in source(self.to_row(each))}
+        text = text.casefold()
+        found = [value for value in values if value and text in value.casefold()]
+        found.sort(key=lambda value: (not value.casefold().startswith(text), value))
+        return found[:SUGGESTED_VALUES]
+
+    def _read(
+        self,
+        order: SortOrder,
+        row_filter: RowFilter,
+        cursor: ValueCursor | None,
+        *,
+        backwards: bool,
+        now_ms: int,
+        limit: int,
+    ) -> list[PositionedRow[Row]]:
+        sorted_ms = now_ms if cursor is None else cursor.now_ms
+        with query_timeout() as using:
+            records = self.records(using, row_filter, now_ms)
+            parts = sorted_parts(records, order, cursor, backwards=backwards, now_ms=sorted_ms)
+            candidates = self._positioned(parts, sorted_ms, limit)
+            matching = (each for each in candidates if _matches(each.row, row_filter, now_ms))
+            found = list(islice(matching, limit))
+            rows = self._complete([each.row for each in found], now_ms)
+        return [PositionedRow(row, each.cursor) for row, each in zip(rows, found, strict=True)]
+
+    def _positioned(
+        self, parts: Iterable[QuerySet[Any]], now_ms: int, batch: int
+    ) -> Iterator[PositionedRow[Row]]:
+        for part in parts:
+            names, key = self._fields(part), part.model._meta.pk.attname
+            for record in scan(part.values(*names, SORT_VALUE), batch):
+                value = record[SORT_VALUE]
+                text = None if value is None else str(value)
+                cursor = ValueCursor(now_ms=now_ms, value=text, pk=str(record[key]))
+                yield PositionedRow(self.to_row({name: record[name] for name in names}), cursor)
+
+    def _fields(self, records: QuerySet[Any]) -> Sequence[str]:
+        return self.fields or columns(records.model)
+
+    def _complete(self, rows: Sequence[Row], now_ms: int) -> Sequence[Row]:
+        return rows if self.complete is None else self.complete(rows, now_ms)
+
+
+def _matches(row: Any, row_filter: RowFilter, now_ms: int) -> bool:
+    return not hasattr(row, "matches_term") or row_filter.matches(row, now_ms)

@@ -1,0 +1,1 @@
+"""The lock list and the detail page of a lock, semaphore, election or barrier."""

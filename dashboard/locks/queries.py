@@ -1,0 +1,275 @@
+"""Queries for a lock's history and for the lock list.
+
+The list shows locks with an open violation first and free ones last. Within each group, it sorts by
+most waiters, then by name.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any, Final, Self
+
+from django.db.models import (
+    BooleanField,
+    Case,
+    Count,
+    F,
+    FloatField,
+    Func,
+    IntegerField,
+    Q,
+    QuerySet,
+    TextField,
+    Value,
+    When,
+)
+from django.db.models.expressions import BaseExpression
+from django.db.models.functions import Collate
+
+from coordination.locks.observe.records import LockGrant, LockRecord, LockRefusal
+
+from ..database import query_timeout, records_alias
+from ..limits import ENDING_MS, ENDING_SHARE, GRANT_ROWS, REFUSAL_ROWS
+from ..lists.conditions import (
+    any_member_matches,
+    any_of,
+    filter_to_q,
+    name_matches,
+    time_at,
+)
+from ..lists.filters import FilterTerm, RowFilter
+from ..lists.pagination import ListQueries, columns, matching_rows, seek
+from .rows import (
+    LOCK_STATES,
+    LockDisplayRow,
+    LockGrantRow,
+    LockRefusalRow,
+    LockState,
+)
+
+WITH_WAITERS: Final = "queued"
+"""The key under which `count_by_state()` returns the number of locks that have waiters."""
+_COLUMNS: Final = columns(LockRecord)
+_CURSOR: Final = re.compile(r"^([0-2])\.(\d{1,9})\.(\S{1,100} \S{1,20} .{1,200})$")
+_ORDER: Final = ("rank", "-waiting", "name_c", "key_c")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LockCursor:
+    """A position in the lock list: the sort key of a row."""
+
+    rank: int
+    waiting: int
+    key: str
+
+    @classmethod
+    def of(cls, row: LockDisplayRow) -> Self:
+        """Return the cursor at `row`."""
+        return cls(rank=row.sort_key[0], waiting=row.waiting, key=row.key)
+
+    @classmethod
+    def parse(cls, text: str) -> Self | None:
+        """Parse a cursor from a URL parameter. Return None if it is invalid."""
+        match = _CURSOR.match(text) if text.isprintable() else None
+        return match and cls(rank=int(match[1]), waiting=int(match[2]), key=match[3])
+
+    def __str__(self) -> str:
+        return f"{self.rank}.{self.waiting}.{self.key}"
+
+    @property
+    def sort_values(self) -> tuple[int, int, str, str]:
+        """The values of the `_ORDER` columns at the cursor."""
+        return self.rank, self.waiting, self.key.split(" ", 2)[2], self.key
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LockHistory:
+    """The recent grants and rejected operations of a lock, newest first."""
+
+    grants: tuple[LockGrantRow, ...]
+    refusals: tuple[LockRefusalRow, ...]
+
+    def to_json(self) -> dict[str, Any]:
+        """Return this object as JSON-serializable data."""
+        return {
+            "grants": [each.to_json() for each in self.grants],
+            "refusals": [each.to_json() for each in self.refusals],
+        }
+
+
+def get_row(key: str) -> LockDisplayRow | None:
+    """Return a lock's row, or None if the observer has not recorded the lock."""
+    return get_rows([key]).get(key)
+
+
+def get_rows(keys: list[str]) -> dict[str, LockDisplayRow]:
+    """Return the rows of the given locks, by key."""
+    if not keys:
+        return {}
+    queryset = LockRecord.objects.using(records_alias()).filter(key__in=keys).values(*_COLUMNS)
+    return {row["key"]: LockDisplayRow.from_record(row) for row in queryset}
+
+
+def history(key: str) -> LockHistory:
+    """Return a lock's recent grants, and the recently rejected operations of former holders."""
+    return LockHistory(grants=_grants(key), refusals=_refusals(key))
+
+
+def _grants(key: str) -> tuple[LockGrantRow, ...]:
+    queryset = (
+        LockGrant.objects.using(records_alias()).filter(key=key).order_by("-granted_at", "-token")
+    )
+    return tuple(map(LockGrantRow.from_record, queryset[:GRANT_ROWS]))
+
+
+def _refusals(key: str) -> tuple[LockRefusalRow, ...]:
+    queryset = LockRefusal.objects.using(records_alias()).filter(key=key).order_by("-at")
+    return tuple(map(LockRefusalRow.from_record, queryset[:REFUSAL_ROWS]))
+
+
+def count_by_state(now_ms: int) -> dict[str, int]:
+    """Return the number of locks in each state, and the number that have waiters."""
+    with query_timeout() as using:
+        records = LockRecord.objects.using(using).annotate(shown=state_expression(now_ms))
+        states = records.order_by().values_list("shown").annotate(Count("key"))
+        counts = dict.fromkeys(LOCK_STATES, 0) | dict(states)
+        counts[WITH_WAITERS] = LockRecord.objects.using(using).filter(waiting__gt=0).count()
+    return counts
+
+
+def _read_page(
+    row_filter: RowFilter, cursor: LockCursor | None, *, backwards: bool, now_ms: int, limit: int
+) -> list[LockDisplayRow]:
+    with query_timeout() as using:
+        queryset = seek(
+            matching_records(using, row_filter, now_ms), _ORDER, cursor, backwards=backwards
+        )
+        return matching_rows(
+            queryset, LockDisplayRow.from_record, row_filter=row_filter, now_ms=now_ms, limit=limit
+        )
+
+
+def matching_records(using: str, row_filter: RowFilter, now_ms: int) -> QuerySet[LockRecord]:
+    """Return the records that may match the filter, annotated with the sort columns.
+
+    Names are sorted bytewise, as in Python and JavaScript.
+    """
+    queryset = LockRecord.objects.using(using).annotate(
+        rank=Case(
+            When(~Q(disputed=""), then=Value(0)),
+            When(Q(holding__gt=0) | Q(waiting__gt=0), then=Value(1)),
+            default=Value(2),
+            output_field=IntegerField(),
+        ),
+        name_c=Collate("name", "C"),
+        key_c=Collate("key", "C"),
+    )
+    if any(term.key == "state" for term in row_filter.terms):
+        queryset = queryset.annotate(shown=state_expression(now_ms))
+    return queryset.filter(filter_to_q(row_filter, _condition))
+
+
+def _condition(term: FilterTerm) -> Q:
+    match term.key:
+        case "state":
+            return Q(shown__in=term.values)
+        case "store" | "kind":
+            return Q(**{f"{term.key}__in": term.values})
+        case "name":
+            return name_matches(term)
+        case "owner":
+            return any_member_matches("holders", "owner", term)
+        case "queue":
+            return Q(**{f"waiting__{'gt' if term.above else 'lt'}": term.amount})
+        case _:
+            return any_of(_text(value) for value in term.values)
+
+
+def _text(value: str) -> Q:
+    text = Value(value)
+    return (
+        Q(key__icontains=value)
+        | Q(_ClaimContains(F("holders"), text))
+        | Q(_ClaimContains(F("waiters"), text))
+    )
+
+
+class _ClaimContains(Func):
+    """A case-insensitive SQL search for a text in a lock's JSON list of holders or waiters.
+
+    It is true if the `owner` or `context` of any entry contains the text.
+    """
+
+    template = "EXISTS (SELECT 1 FROM jsonb_array_elements(%(expressions)s)"
+    template += " IN lower(concat(c.item->>'owner', ' ', c.item->>'context'))) > 0)"
+    arg_joiner = ") AS c(item) WHERE position(lower("
+    output_field = BooleanField()
+
+
+class _LeaseMs(Func):
+    """SQL for the length in milliseconds of the lease that expires last. NULL if unknown."""
+
+    template = (
+        "(SELECT max(extract(epoch FROM (c.item->>'until')::timestamptz - coalesce("
+        "nullif(c.item->>'renewed_at', ''), c.item->>'since')::timestamptz) * 1000)"
+        " FROM jsonb_array_elements(%(expressions)s) AS c(item)"
+        " WHERE (c.item->>'until')::timestamptz = until)"
+    )
+    output_field = FloatField()
+
+
+def state_expression(now_ms: int) -> BaseExpression:
+    """Return the SQL equivalent of `LockDisplayRow.state_at()`."""
+    now = time_at(ms=now_ms)
+    left_ms = _MsUntil(F("until"), Value(now))
+    ending = Q(until__lt=now + timedelta(milliseconds=ENDING_MS)) & Q(
+        _LessThan(left_ms, _ExpiringThresholdMs(F("holders")))
+    )
+    return Case(
+        When(~Q(disputed=""), then=Value(LockState.DISPUTED.value)),
+        When(gap=True, then=Value(LockState.UNKNOWN.value)),
+        When(
+            Q(holding=0) | Q(until__isnull=True),
+            then=Case(
+                When(last_end="expired", then=Value(LockState.RAN_OUT.value)),
+                default=Value(LockState.FREE.value),
+            ),
+        ),
+        When(until__lte=now, then=Value(LockState.RAN_OUT.value)),
+        When(
+            Q(holders__contains=[{"state": "handed"}]) & ~Q(holders__contains=[{"state": "held"}]),
+            then=Value(LockState.HANDED.value),
+        ),
+        When(ending, then=Value(LockState.ENDING.value)),
+        default=Value(LockState.HELD.value),
+        output_field=TextField(),
+    )
+
+
+class _MsUntil(Func):
+    """SQL for the first timestamp minus the second, in milliseconds."""
+
+    template = "(extract(epoch FROM %(expressions)s) * 1000)"
+    arg_joiner = " - "
+    output_field = FloatField()
+
+
+class _ExpiringThresholdMs(_LeaseMs):
+    """SQL for the remaining time in milliseconds below which a lease is expiring."""
+
+    template = f"least({ENDING_MS}, {_LeaseMs.template} * {ENDING_SHARE})"
+
+
+class _LessThan(Func):
+    """SQL that tests whether the first expression is less than the second."""
+
+    template = "(%(expressions)s)"
+    arg_joiner = " < "
+    output_field = BooleanField()
+
+
+LIST: Final = ListQueries(
+    read=_read_page, cursor_of=LockCursor.of, cursor_from=LockCursor.parse, counts=count_by_state
+)

@@ -1,0 +1,309 @@
+"""Views for the lock list, a lock's detail page and its actions."""
+
+from __future__ import annotations
+
+import json
+import re
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any, Final
+
+from django.http import Http404, HttpRequest, HttpResponse
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy, ngettext
+from django.views.decorators.http import require_POST, require_safe
+
+from coordination.locks import operations
+from coordination.locks.operations import GRACE_S, ExpectedLockState
+
+from ..event_log.freshness import read_freshness
+from ..format import labels
+from ..format.guarantee_descriptions import EXCLUSION
+from ..format.links import lock_url
+from ..format.timestamps import now_ms
+from ..limits import GRANT_ROWS, WAITER_ROWS
+from ..lists.bulk_actions import RowAction, render_results, run_each
+from ..lists.filters import FilterTerm
+from ..lists.quick_filters import Facet, Facets, by_state
+from ..lists.selection import SelectionError, posted_ids
+from ..lists.views import ListPage
+from ..package import reverse_page
+from ..verdicts.queries import get_verdict, list_violations
+from ..web.actions import (
+    authorize,
+    disabled_reason,
+    form_error,
+    posted_reason,
+    redirect_with_message,
+    run_action,
+)
+from ..web.page import render_page
+from ..web.permissions import CAN_FORCE_RELEASE, CAN_REQUEST_RELEASE, viewer_required
+from ..web.recent_actions import recent_result, remember_result
+from . import queries
+from .queries import LIST, WITH_WAITERS
+from .rows import LOCK_GRAMMAR, LockDisplayRow, LockState
+from .table import TABLE
+
+_TOKENS_MAX = 10_000
+_TOKEN_DIGITS = 20
+_CONFIRM_DIGITS = 6
+_KEY = re.compile(r"([^\s/]+) ([a-z]+) (.+)")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LockListItem:
+    """A lock's row in the list, with its state and remaining lease at the time of rendering."""
+
+    row: LockDisplayRow
+    state: LockState
+    left_ms: int
+    share: int
+    """The remaining share of the lease, in percent."""
+
+    @classmethod
+    def at(cls, row: LockDisplayRow, now: int) -> LockListItem:
+        """Build the list item for `row` as of `now` (epoch milliseconds)."""
+        left_ms = max(0, (row.until_ms or now) - now)
+        lease_ms = row.lease_ms or left_ms
+        share = min(100, round(100 * left_ms / lease_ms)) if lease_ms else 0
+        return cls(row=row, state=row.state_at(now), left_ms=left_ms, share=share)
+
+
+_WITH_WAITERS_FACET: Final = Facet(
+    key=WITH_WAITERS,
+    label=gettext_lazy("With waiters"),
+    icon="glass",
+    term=FilterTerm(key="queue", values=(">0",)),
+    overlapping=True,
+)
+
+PAGE: Final = ListPage(
+    name="locks",
+    title=gettext_lazy("Locks"),
+    order=gettext_lazy("in use first, then most waiters, then by name"),
+    fast_keys=gettext_lazy("state, name or store"),
+    grammar=LOCK_GRAMMAR,
+    queries=LIST,
+    table=TABLE,
+    make_item=LockListItem.at,
+    facets=Facets(
+        items=[
+            *by_state(labels.LOCK_STATES, LockState.HELD),
+            _WITH_WAITERS_FACET,
+            *by_state(
+                labels.LOCK_STATES,
+                LockState.ENDING,
+                LockState.RAN_OUT,
+                LockState.DISPUTED,
+                LockState.UNKNOWN,
+                LockState.FREE,
+            ),
+        ]
+    ),
+)
+
+
+def _list_context(request: HttpRequest) -> dict[str, Any]:
+    return {
+        "ask_disabled_reason": disabled_reason(request, CAN_REQUEST_RELEASE),
+        "grace_s": GRACE_S,
+    }
+
+
+lock_list = PAGE.as_view(_list_context)
+
+
+@require_safe
+@viewer_required
+def lock_detail(request: HttpRequest, store: str, kind: str, name: str = "") -> HttpResponse:
+    """Render a lock's page."""
+    name = name or request.GET.get("name", "")
+    key = f"{store} {kind} {name}"
+    row = queries.get_row(key) if key.isprintable() else None
+    if row is None:
+        message = _("No {kind} named {name} was found in store {store}.")
+        raise Http404(message.format(kind=kind, name=name, store=store))
+    freshness = read_freshness()
+    now, history, verdict = freshness.as_of_ms, queries.history(key), get_verdict(EXCLUSION)
+    verdict_state = verdict.state_at(now_ms())
+    released = recent_result(request, "lock", key) or {"tokens": [], "at": None}
+    holders = tuple(each for each in row.holders if str(each.token) not in released["tokens"])
+    shown = replace(row, holders=holders, holding=len(holders))
+    grants = [
+        replace(grant, ended_ms=released["at"], ended="forced")
+        if str(grant.token) in released["tokens"] and not grant.ended
+        else grant
+        for grant in history.grants
+    ]
+    return render_page(
+        request,
+        "lock.html",
+        title=name,
+        current="locks",
+        crumbs=[(_("Locks"), reverse_page("locks"))],
+        data={
+            "key": key,
+            "row": row.to_detail_json(),
+            **history.to_json(),
+            "released": released,
+            "verdict": verdict_state,
+            "queue_rows": WAITER_ROWS,
+            "grant_rows": GRANT_ROWS,
+        },
+        freshness=freshness,
+        row=shown,
+        item=LockListItem.at(row, now),
+        updating=holders != row.holders,
+        mode=row.first.mode_label if row.first else _("not in use"),
+        queue=[(each, now - (each.since_ms or now)) for each in row.waiters[:WAITER_ROWS]],
+        past=[(grant, grant.status_at(now), grant.held_ms(now)) for grant in grants],
+        refusals=history.refusals,
+        verdict=verdict,
+        verdict_state=verdict_state,
+        violations=list_violations(EXCLUSION, gid=key),
+        tokens=",".join(shown.tokens),
+        **_actions_context(request, shown),
+    )
+
+
+@require_POST
+@viewer_required
+def request_release(request: HttpRequest, store: str, kind: str, name: str = "") -> HttpResponse:
+    """Ask the holders of a lock to release it."""
+    username, expected = (
+        authorize(request, CAN_REQUEST_RELEASE),
+        _expected_state(request, store, kind, name),
+    )
+
+    def run() -> str:
+        count = operations.request_revoke(expected, actor=username, reason=posted_reason(request))
+        return _describe_request(count)
+
+    return run_action(request, _lock_page_url(expected), run)
+
+
+@require_POST
+@viewer_required
+def request_release_of_selected(request: HttpRequest) -> HttpResponse:
+    """Ask the displayed holders of the selected locks to release them, and show each result."""
+    username, list_url = authorize(request, CAN_REQUEST_RELEASE), reverse_page("locks")
+    try:
+        selected = _selected_locks(request)
+    except SelectionError as error:
+        return redirect_with_message(request, list_url, str(error), failed=True)
+    if message := form_error(request):
+        return redirect_with_message(request, list_url, message, failed=True)
+
+    def run(expected: ExpectedLockState) -> tuple[bool, str]:
+        if not expected.tokens:
+            return False, _("The list showed no holder, so no request was sent.")
+        count = operations.request_revoke(expected, actor=username, reason=posted_reason(request))
+        return count > 0, _describe_request(count)
+
+    actions = [
+        RowAction(name=each.name, url=_lock_page_url(each), run=partial(run, each))
+        for each in selected
+    ]
+    title = _("Release requests for the selected locks")
+    return render_results(request, run_each(actions), title=title, origin=(PAGE.title, PAGE.name))
+
+
+@require_POST
+@viewer_required
+def force_release(request: HttpRequest, store: str, kind: str, name: str = "") -> HttpResponse:
+    """Force the release of a lock."""
+    username, expected = (
+        authorize(request, CAN_FORCE_RELEASE),
+        _expected_state(request, store, kind, name),
+    )
+
+    def run() -> str:
+        tokens = operations.force_release(expected, actor=username, reason=posted_reason(request))
+        if not tokens:
+            return _("The lock is no longer held, so nothing was released.")
+        texts = [str(token) for token in tokens]
+        key = f"{expected.store} {expected.kind} {expected.name}"
+        remember_result(request, "lock", key, tokens=texts)
+        return ngettext(
+            "Force-released token {tokens}. The next grant will have a higher token.",
+            "Force-released tokens {tokens}. The next grant will have a higher token.",
+            len(tokens),
+        ).format(tokens=", ".join(texts))
+
+    confirm_text = str(max(expected.tokens, default=0))[-_CONFIRM_DIGITS:]
+    return run_action(request, _lock_page_url(expected), run, confirm=confirm_text)
+
+
+def _describe_request(count: int) -> str:
+    if not count:
+        return _("The lock is no longer held, so no request was sent.")
+    if count == 1:
+        message = _("The holder was asked to release the lock. Lease renewal stops in {seconds} s.")
+    else:
+        message = _(
+            "{count} holders were asked to release the lock. Lease renewal stops in {seconds} s."
+        )
+    return message.format(count=count, seconds=GRACE_S)
+
+
+def _lock_page_url(expected: ExpectedLockState) -> str:
+    return lock_url(expected.store, expected.kind, expected.name)
+
+
+def _expected_state(request: HttpRequest, store: str, kind: str, name: str) -> ExpectedLockState:
+    """Return the lock named in the URL, with the holders' fencing tokens that the operator saw."""
+    name = name or request.GET.get("name", "")
+    tokens = _parse_tokens(request.POST.get("tokens", ""))
+    return ExpectedLockState(kind=kind, name=name, store=store, tokens=tokens)
+
+
+def _selected_locks(request: HttpRequest) -> list[ExpectedLockState]:
+    """Return the selected locks, with the holders' fencing tokens that the operator saw.
+
+    The field `holders` is a JSON object with the comma-separated tokens of each lock's key.
+
+    Raises:
+        SelectionError: The selection is empty, too large or malformed.
+    """
+    keys = posted_ids(request)
+    try:
+        holders = json.loads(request.POST.get("holders", ""))
+    except (ValueError, RecursionError):
+        holders = None
+    selected = []
+    for key in keys:
+        match = _KEY.fullmatch(key)
+        tokens = holders.get(key) if isinstance(holders, dict) else None
+        if match is None or not isinstance(tokens, str):
+            raise SelectionError(
+                _("The form did not include the displayed holders. Reload the page and try again.")
+            )
+        store, kind, name = match.groups()
+        selected.append(
+            ExpectedLockState(kind=kind, name=name, store=store, tokens=_parse_tokens(tokens))
+        )
+    return selected
+
+
+def _parse_tokens(text: str) -> frozenset[int]:
+    texts = text.split(",")[:_TOKENS_MAX]
+    return frozenset(int(each) for each in texts if each.isdecimal() and len(each) <= _TOKEN_DIGITS)
+
+
+def _actions_context(request: HttpRequest, row: LockDisplayRow) -> dict[str, Any]:
+    """Return the template context of the actions: their URLs, and why each is disabled."""
+    not_held = "" if row.holders else _("The lock is not held")
+    return {
+        "disabled_reasons": {
+            "ask": disabled_reason(request, CAN_REQUEST_RELEASE, not_held),
+            "force": disabled_reason(request, CAN_FORCE_RELEASE, not_held),
+        },
+        "may_ask": CAN_REQUEST_RELEASE.is_granted_to(request.user),
+        "may_force": CAN_FORCE_RELEASE.is_granted_to(request.user),
+        "urls": {
+            action: lock_url(row.store, row.kind, row.name, route=f"lock-{action}")
+            for action in ("ask", "force")
+        },
+        "grace_s": GRACE_S,
+    }

@@ -1,0 +1,1 @@
+"""The overview page: health, incidents, verdicts and figures, and the navigation's counts."""

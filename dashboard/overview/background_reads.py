@@ -1,0 +1,64 @@
+"""Reads that may hang, such as an app's panel, and that must not delay the health status."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Mapping
+from concurrent.futures import Future, wait
+from dataclasses import dataclass
+from typing import Generic, TypeVar
+
+from django.db import connections
+
+from coordination.runtime.clock import monotonic
+
+_Value = TypeVar("_Value")
+
+
+@dataclass(frozen=True, slots=True)
+class _RunningRead(Generic[_Value]):
+    future: Future[_Value]
+    deadline: float
+
+
+class BackgroundReads(Generic[_Value]):
+    """Runs named reads in threads, at most one at a time for each name."""
+
+    def __init__(self, timeout_s: float) -> None:
+        self._timeout_s = timeout_s
+        self._lock = threading.Lock()
+        self._running: dict[str, _RunningRead[_Value]] = {}
+
+    def read(self, reads: Mapping[str, Callable[[], _Value]]) -> dict[str, _Value]:
+        """Return the results of the reads that finish within the timeout.
+
+        A read that is still running from an earlier call is shared, and keeps its deadline. A read
+        that hangs therefore delays only the first callers.
+        """
+        with self._lock:
+            for name, read in reads.items():
+                if name not in self._running or self._running[name].future.done():
+                    self._running[name] = self._start(name, read)
+            running = {name: self._running[name] for name in reads}
+        for each in running.values():
+            wait([each.future], timeout=max(0.0, each.deadline - monotonic()))
+        return {name: each.future.result() for name, each in running.items() if each.future.done()}
+
+    def _start(self, name: str, read: Callable[[], _Value]) -> _RunningRead[_Value]:
+        future: Future[_Value] = Future()
+        threading.Thread(
+            target=_run, args=(read, future), name=f"concord-read-{name}", daemon=True
+        ).start()
+        return _RunningRead(future, monotonic() + self._timeout_s)
+
+
+def _run(read: Callable[[], _Value], future: Future[_Value]) -> None:
+    try:
+        try:
+            value = read()
+        finally:
+            connections.close_all()
+    except Exception as error:  # noqa: BLE001 - raised again in the caller's thread
+        future.set_exception(error)
+    else:
+        future.set_result(value)

@@ -1,0 +1,107 @@
+"""Queries for the parts of the overview page that follow the health status."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass
+from typing import Any, Final
+
+from django.db import ProgrammingError
+
+from concord_dashboard import panels
+from concord_dashboard.panels import Panel
+from coordination.health.api import read_health
+from coordination.health.types import Health
+from coordination.transactions.observe.records import TransactionRecord
+
+from ..database import query_timeout
+from ..format.problems import attention_json
+from ..format.timestamps import now_ms
+from ..history.incidents import IncidentRow, recent_incidents
+from ..interventions import queries as intervention_queries
+from ..interventions.queries import InterventionRow
+from ..limits import INCIDENT_ROWS, INTERVENTION_ROWS, SIDE_READ_S
+from ..verdicts.queries import VerdictRow, all_verdicts, count_open_violations
+from .background_reads import BackgroundReads
+from .figures import FigureGroup, read_figures
+from .transaction_rates import InDoubtSummary, RateBucket, read_rates, summarize_in_doubt
+
+_PANELS: Final = BackgroundReads[Panel](SIDE_READ_S)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class OverviewData:
+    """All data of the overview page except the event list, as read at `at_ms`."""
+
+    at_ms: int
+    health: Health
+    incidents: tuple[IncidentRow, ...]
+    verdicts: tuple[VerdictRow, ...]
+    broken: int
+    has_transactions: bool
+    doubt: InDoubtSummary
+    rates: tuple[RateBucket, ...]
+    figures: tuple[FigureGroup, ...]
+    interventions: tuple[InterventionRow, ...]
+    panels: tuple[Panel, ...]
+
+    def to_json(self) -> dict[str, Any]:
+        """Return this object as JSON-serializable data. The heartbeats carry the health."""
+        return {
+            "at": self.at_ms,
+            "attention": attention_json(self.health),
+            "incidents": [_incident_json(row) for row in self.incidents],
+            "verdicts": [verdict.to_json() for verdict in self.verdicts],
+            "broken": self.broken,
+            "has_transactions": self.has_transactions,
+            "doubt": asdict(self.doubt),
+            "rates": [rate.to_json() for rate in self.rates],
+            "figures": [asdict(group) for group in self.figures],
+            "interventions": [asdict(row) for row in self.interventions],
+            "panels": [panel.to_json() for panel in self.panels],
+        }
+
+
+def read_overview(as_of_ms: int) -> OverviewData:
+    """Read the overview's data, up to the time that the observer's records describe.
+
+    Raises:
+        QueryTimeoutError: A query took too long.
+    """
+    # These can wait for other servers, so they come before the values that age.
+    health, app_panels, figures = read_health(), _read_panels(), read_figures(as_of_ms)
+    with query_timeout() as using:
+        verdicts = all_verdicts()
+        return OverviewData(
+            at_ms=now_ms(),
+            health=health,
+            incidents=_past_incidents(),
+            verdicts=verdicts,
+            broken=max(count_open_violations(), sum(each.violations for each in verdicts)),
+            has_transactions=TransactionRecord.objects.using(using).exists(),
+            doubt=summarize_in_doubt(using, as_of_ms),
+            rates=read_rates(using, as_of_ms),
+            figures=figures,
+            interventions=intervention_queries.latest_interventions(using, limit=INTERVENTION_ROWS),
+            panels=app_panels,
+        )
+
+
+def _read_panels() -> tuple[Panel, ...]:
+    """Return the apps' panels. One that does not respond in time shows as unknown."""
+    sources = panels.registered()
+    found = _PANELS.read({source.key: source.read for source in sources})
+    return tuple(found.get(source.key) or source.unknown() for source in sources)
+
+
+def _past_incidents() -> tuple[IncidentRow, ...]:
+    try:
+        return tuple(recent_incidents(limit=INCIDENT_ROWS, ended_only=True))
+    except ProgrammingError:
+        # The upgrade's migration has not run yet, which the health status reports.
+        return ()
+
+
+def _incident_json(row: IncidentRow) -> dict[str, Any]:
+    # The script builds the URL, because the feed does not know the URL prefix.
+    names = ("id", "status", "title", "started_ms", "duration_ms")
+    return {name: getattr(row, name) for name in names}

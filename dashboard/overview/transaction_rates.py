@@ -1,0 +1,88 @@
+"""Queries for the overview's transaction figures: recent rates and in-doubt transactions."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from coordination.transactions.observe.records import RollUp, TransactionRecord
+
+from ..format.labels import WINDOWS
+from ..format.timestamps import epoch_ms
+from ..limits import COUNT_MAX, HISTORY_BUCKETS, IN_DOUBT_AFTER_MS
+from ..lists.conditions import time_at
+from ..transactions.queries import PREPARED
+
+BUCKET_MS: Final = 5_000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RateBucket:
+    """The transaction counts and timings of one five-second bucket."""
+
+    at_ms: int
+    begun: int = 0
+    committed: int = 0
+    aborted: int = 0
+    decide_ms_sum: int = 0
+    decide_ms_max: int = 0
+    windows: tuple[int, ...] = (0,) * len(WINDOWS)
+    """A histogram of the time from a transaction's decision until all of its branches had finished.
+
+    It holds one count of transactions for each range in `WINDOWS`: up to 10 ms, up to 100 ms and so
+    on.
+    """
+
+    def to_json(self) -> list[int]:
+        """Return this object as JSON-serializable data."""
+        counts = (self.begun, self.committed, self.aborted)
+        return [self.at_ms, *counts, self.decide_ms_sum, self.decide_ms_max, *self.windows]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class InDoubtSummary:
+    """The number of in-doubt transactions, and the start time of the oldest."""
+
+    count: int
+    oldest_ms: int | None
+
+
+def summarize_in_doubt(using: str, as_of_ms: int) -> InDoubtSummary:
+    """Count the transactions that are in doubt at `as_of_ms`. Counting stops after `COUNT_MAX`."""
+    undecided = TransactionRecord.objects.using(using).filter(
+        ended_at__isnull=True, outcome__isnull=True
+    )
+    before = time_at(ms=as_of_ms - IN_DOUBT_AFTER_MS)
+    queryset = undecided.filter(PREPARED, begun_at__lt=before).order_by("begun_at")
+    oldest = queryset.values_list("begun_at", flat=True).first()
+    count = queryset[: COUNT_MAX + 1].count() if oldest is not None else 0
+    return InDoubtSummary(count=count, oldest_ms=epoch_ms(oldest))
+
+
+def read_rates(using: str, now_ms: int) -> tuple[RateBucket, ...]:
+    """Return the transaction counts of the last complete five-second intervals, oldest first.
+
+    An interval without a record has zero counts.
+    """
+    end_ms = now_ms // BUCKET_MS * BUCKET_MS
+    start_ms = end_ms - HISTORY_BUCKETS * BUCKET_MS
+    start = time_at(ms=start_ms)
+    by_start = {
+        epoch_ms(row.bucket): row
+        for row in RollUp.objects.using(using).filter(bucket__gte=start).order_by("bucket")
+    }
+    return tuple(_rate(at_ms, by_start.get(at_ms)) for at_ms in range(start_ms, end_ms, BUCKET_MS))
+
+
+def _rate(at_ms: int, row: RollUp | None) -> RateBucket:
+    if row is None:
+        return RateBucket(at_ms=at_ms)
+    return RateBucket(
+        at_ms=at_ms,
+        begun=row.begun,
+        committed=row.committed,
+        aborted=row.aborted,
+        decide_ms_sum=row.decide_ms_sum,
+        decide_ms_max=row.decide_ms_max,
+        windows=tuple(getattr(row, column) for column in WINDOWS),
+    )

@@ -1,1 +1,0 @@
-"""Blocking reads of coordination's records into frozen rows; every list is capped."""

@@ -1,0 +1,229 @@
+"""Queries for a queue's detail page and for a message's history."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Any, Final
+
+from django.db.models import Count, Q
+
+from coordination.exceptions import CoordinationError
+from coordination.queues.bulk.tables import BulkAction, QueueSweep
+from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
+from coordination.queues.core.types import BATCH_MAX, MessageState
+from coordination.queues.observe.projection import MessageRecordState
+from coordination.queues.observe.records import MessageRecord, QueueRecord
+from coordination.queues.operations import QueueRef
+
+from ..database import query_timeout, records_alias
+from ..limits import (
+    BULK_OPERATION_ROWS,
+    MESSAGE_ROWS,
+    MESSAGES_SCANNED,
+    RATE_BUCKETS,
+    SPARK_BUCKETS,
+)
+from . import list_queries
+from .message_rows import BulkOperationRow, MessageRow
+from .rows import QueueBucketRow, QueueDisplayRow
+
+_PRESENT_STATES: Final = (MessageRecordState.WAITING.value, MessageRecordState.IN_FLIGHT.value)
+_LIST_COLUMNS: Final = tuple(
+    field.attname for field in MessageRecord._meta.concrete_fields if field.attname != "life"
+)
+SOURCES_MAX: Final = 20
+"""The number of queues that a dead-letter queue's page names as its sources."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class DeadLetterSummary:
+    """Where the dead letters on a queue's page are, and how many there are."""
+
+    holder: str = ""
+    """The dead-letter queue, which may be the page's own queue. Empty if there is none."""
+    sources: tuple[str, ...] = ()
+    """The queues that dead-letter into `holder`."""
+    count: int | None = 0
+    """None if `holder` has other messages too, and the records do not tell them apart."""
+
+    def to_json(self) -> dict[str, Any]:
+        """Return this object as JSON-serializable data."""
+        return {"holder": self.holder, "sources": list(self.sources), "count": self.count}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueueActivity:
+    """The rates, messages and bulk operations that a queue's detail page shows.
+
+    The messages are reconstructed from recorded events, not read from the queue's store.
+    """
+
+    buckets: tuple[QueueBucketRow, ...]
+    flight: tuple[MessageRow, ...]
+    """The messages in flight, ordered by lease expiry."""
+    letters: tuple[MessageRow, ...]
+    """The queue's dead letters, newest first, with the attempts that they had before."""
+    dead_letters: DeadLetterSummary
+    latest: tuple[MessageRow, ...]
+    sweeps: tuple[BulkOperationRow, ...]
+
+    def to_json(self) -> dict[str, Any]:
+        """Return this object as JSON-serializable data."""
+        return {
+            "buckets": [each.to_json() for each in self.buckets],
+            "flight": [each.to_json() for each in self.flight],
+            "letters": [each.to_json() for each in self.letters],
+            "dead_letters": self.dead_letters.to_json(),
+            "latest": [each.to_json() for each in self.latest],
+            "sweeps": [each.to_json() for each in self.sweeps],
+        }
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class QueueDetail:
+    """All data of one queue's page."""
+
+    row: QueueDisplayRow
+    related: QueueActivity
+
+
+def queue_detail(key: str, now_ms: int) -> QueueDetail | None:
+    """Return a queue's data, or None if it has no record. May raise QueryTimeoutError."""
+    with query_timeout():
+        row = list_queries.get_row(key)
+        if row is None:
+            return None
+        rates = list_queries.recent_buckets([key], now_ms=now_ms, count=RATE_BUCKETS).get(key, ())
+        summary, letters = _dead_letters(row)
+        related = QueueActivity(
+            buckets=rates,
+            flight=_in_flight(key),
+            letters=letters,
+            dead_letters=summary,
+            latest=_latest(key),
+            sweeps=_bulk_operations(row, summary),
+        )
+    return QueueDetail(row=row.with_rates(rates[-SPARK_BUCKETS:]), related=related)
+
+
+def message_rows(store: str, message_id: str) -> tuple[MessageRow, ...]:
+    """Return a message's row in each queue of the store that it has been in, in order of
+    arrival.
+    """
+    queryset = MessageRecord.objects.using(records_alias()).filter(message=message_id)
+    rows = [MessageRow.from_record(row) for row in queryset.order_by("id")]
+    return tuple(row for row in rows if row.store == store)
+
+
+def find_messages(message_id: str, *, limit: int) -> list[MessageRow]:
+    """Return the latest row of the message with exactly this id in each store."""
+    queryset = MessageRecord.objects.using(records_alias()).filter(message=message_id)
+    latest = {row.store: row for row in _rows(queryset.only(*_LIST_COLUMNS).order_by("changed_at"))}
+    return list(latest.values())[:limit]
+
+
+def _bulk_operations(
+    row: QueueDisplayRow, summary: DeadLetterSummary
+) -> tuple[BulkOperationRow, ...]:
+    """Return the most recent bulk operations on the queue or its dead letters, newest first."""
+    related = Q(queue__in={row.name, summary.holder})
+    if summary.holder == row.name:
+        related |= Q(queue__in=summary.sources, verb=BulkAction.REDRIVE)
+    queryset = QueueSweep.objects.using(records_alias()).filter(related, store=row.store)
+    return tuple(
+        map(BulkOperationRow.from_record, queryset.order_by("-began_at")[:BULK_OPERATION_ROWS])
+    )
+
+
+def _latest(key: str) -> tuple[MessageRow, ...]:
+    return _rows(_newest(key)[:MESSAGE_ROWS])
+
+
+def _in_flight(key: str) -> tuple[MessageRow, ...]:
+    newest = _newest(key).values("id")[:MESSAGES_SCANNED]
+    queryset = MessageRecord.objects.using(records_alias()).filter(
+        id__in=newest, state=MessageRecordState.IN_FLIGHT.value
+    )
+    return _rows(queryset.only(*_LIST_COLUMNS).order_by("until", "id")[:MESSAGE_ROWS])
+
+
+def _dead_letters(row: QueueDisplayRow) -> tuple[DeadLetterSummary, tuple[MessageRow, ...]]:
+    """Return the dead letters that failed in the queue, or that a dead-letter queue holds."""
+    is_holder = row.is_dead_letter_queue or not row.dead_letter
+    holder = QueueRef(store=row.store, name=row.name if is_holder else row.dead_letter)
+    records = QueueRecord.objects.using(records_alias()).filter(
+        store=row.store, dead_letter=holder.name
+    )
+    sources = tuple(records.order_by("name").values_list("name", flat=True)[:SOURCES_MAX])
+    if not sources and not row.is_dead_letter_queue:
+        return DeadLetterSummary(), ()
+    length = row.held if is_holder else row.dead
+    newest = _newest(f"{row.store} {holder.name}").values("id")[: MESSAGES_SCANNED if length else 0]
+    present = MessageRecord.objects.using(records_alias()).filter(
+        id__in=newest, state__in=_PRESENT_STATES
+    )
+    by_source = Counter(dict(present.order_by().values_list("source").annotate(Count("id"))))
+    count: int | None
+    if row.is_dead_letter_queue:
+        count = row.ready + row.delayed
+    elif is_holder:
+        present = present.exclude(source="")
+        count = length - by_source[""] if by_source.total() == length else None
+    else:
+        present = present.filter(source=row.name)
+        is_exclusive = sources == (row.name,) and holder.name.endswith(DEAD_LETTER_SUFFIX)
+        own = by_source[row.name] if by_source.total() == length else None
+        count = length if is_exclusive and own is None else own
+    letters = _rows(present.only(*_LIST_COLUMNS).order_by("-id")[:MESSAGE_ROWS])
+    if by_source.total() > length:
+        letters = _still_stored(holder, letters, length=length)
+    summary = DeadLetterSummary(holder=holder.name, sources=sources, count=count)
+    return summary, _with_original_attempts(letters)
+
+
+def _still_stored(
+    holder: QueueRef, letters: tuple[MessageRow, ...], *, length: int
+) -> tuple[MessageRow, ...]:
+    """Leave out the dead letters whose removal the observer has not recorded yet.
+
+    They are kept if the store does not respond, or if its `length` messages are too many to read.
+    """
+    if length >= BATCH_MAX:
+        return letters
+    try:
+        stored = {
+            each.id for state in MessageState for each in holder.queue.peek(BATCH_MAX, state=state)
+        }
+    except CoordinationError:
+        return letters
+    return tuple(each for each in letters if each.message in stored)
+
+
+def _with_original_attempts(letters: Sequence[MessageRow]) -> tuple[MessageRow, ...]:
+    """Give each dead letter the attempts and the error of the queue in which it failed."""
+    queryset = MessageRecord.objects.using(records_alias()).filter(
+        message__in=[each.message for each in letters]
+    )
+    rows = {(each.key, each.message): each for each in _rows(queryset.only(*_LIST_COLUMNS))}
+    originals = [rows.get((f"{each.store} {each.source}", each.message), each) for each in letters]
+    return tuple(
+        replace(each, attempts=original.attempts, error=each.error or original.error)
+        for each, original in zip(letters, originals, strict=True)
+    )
+
+
+def _newest(key: str) -> Any:
+    queryset = MessageRecord.objects.using(records_alias()).filter(key=key)
+    return queryset.only(*_LIST_COLUMNS).order_by("-id")
+
+
+def _rows(queryset: Any) -> tuple[MessageRow, ...]:
+    return tuple(map(_row_without_history, queryset))
+
+
+def _row_without_history(row: MessageRecord) -> MessageRow:
+    # Avoid loading the deferred history column, which the tables do not display.
+    row.life = []
+    return MessageRow.from_record(row)

@@ -1,0 +1,1 @@
+"""The search behind the top bar and the command palette."""

@@ -1,0 +1,218 @@
+"""Find objects by a part of their name, or by their id. Every query is bounded."""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Final
+from urllib.parse import urlencode
+
+from django.db import DatabaseError
+from django.db.models import Q, QuerySet
+from django.db.models.functions import Length
+from django.utils.translation import gettext as _
+
+from coordination.caches.observe.records import CacheRecord
+from coordination.counters.observe.records import CounterRecord
+from coordination.exceptions import CoordinationError
+from coordination.health.records import Incident
+from coordination.kernel.transaction_ids import is_gid, parse_branch_gid
+from coordination.locks.observe.records import LockRecord
+from coordination.queues.observe.records import QueueRecord
+from coordination.runtime.retry import RetryBackoff
+from coordination.transactions.observe.records import TransactionRecord
+from coordination.workers.heartbeat_store import get_heartbeat_store
+
+from ..caches.ring_queries import find_rings
+from ..database import QueryTimeoutError, query_timeout, records_alias
+from ..format import links
+from ..limits import OUTAGE_S
+from ..lists.filters import FilterTerm
+from ..package import reverse_page
+from ..queues.detail_queries import find_messages
+from ..task_results.backends import task_backends
+from ..task_results.details import find_task_result
+from .results import SearchResult
+
+logger = logging.getLogger(__name__)
+
+_RECENT_TRANSACTIONS: Final = 20_000
+_RECENT_INCIDENTS: Final = 200
+_ID_PART: Final = re.compile(r"[a-z0-9_-]*[0-9a-f]{6}[0-9a-f-]*")
+_ID_TAIL: Final = re.compile(r"[0-9a-f]{6}")
+_INCIDENT_ID: Final = re.compile(r"(?:incident ?)?#?([0-9]{1,18})")
+_HEARTBEAT_OUTAGE: Final = RetryBackoff(OUTAGE_S, OUTAGE_S)
+"""Keeps an unreachable Redis from delaying every keystroke."""
+
+
+def find_objects(text: str, limit: int) -> tuple[list[SearchResult], bool]:
+    """Return up to `limit` objects of each kind, and whether every kind could be searched."""
+    results: list[SearchResult] = []
+    is_complete = True
+    for find in _FINDERS if text else ():
+        try:
+            with query_timeout():
+                results += [*find(text, limit)][:limit]
+        except (QueryTimeoutError, DatabaseError, CoordinationError) as error:
+            logger.info("A search of the dashboard is incomplete: %r", error)
+            is_complete = False
+    return results, is_complete
+
+
+def _by_name(
+    records: QuerySet[Any], text: str, limit: int, *others: str, column: str = "name"
+) -> Iterable[Any]:
+    """Return the name and other columns of the matching records, shortest name first."""
+    matching = records.using(records_alias()).filter(**{f"{column}__icontains": text})
+    return matching.order_by(Length(column), "pk").values_list(column, *others)[:limit]
+
+
+def _locks(text: str, limit: int) -> Iterator[SearchResult]:
+    for name, store, kind in _by_name(LockRecord.objects.all(), text, limit, "store", "kind"):
+        yield SearchResult(
+            kind=_("Lock"),
+            icon="lock",
+            name=name,
+            url=links.lock_url(store, kind, name),
+            detail=store if kind == "lock" else f"{store} · {kind}",
+            exact=name == text,
+        )
+
+
+def _counters(text: str, limit: int) -> Iterator[SearchResult]:
+    for name, store in _by_name(CounterRecord.objects.filter(shard=0), text, limit, "store"):
+        url = links.counter_url(store, name)
+        yield SearchResult(
+            kind=_("Counter"), icon="counter", name=name, url=url, detail=store, exact=name == text
+        )
+
+
+def _queues(text: str, limit: int) -> Iterator[SearchResult]:
+    for name, store in _by_name(QueueRecord.objects.all(), text, limit, "store"):
+        url = links.queue_url(store, name)
+        yield SearchResult(
+            kind=_("Queue"), icon="queue", name=name, url=url, detail=store, exact=name == text
+        )
+
+
+def _caches(text: str, limit: int) -> Iterator[SearchResult]:
+    for (name,) in _by_name(CacheRecord.objects.all(), text, limit, column="key"):
+        url = links.cache_url(name)
+        yield SearchResult(kind=_("Cache"), icon="cache", name=name, url=url, exact=name == text)
+
+
+def _rings(text: str, limit: int) -> Iterator[SearchResult]:
+    for ring in find_rings(text, limit=limit):
+        yield SearchResult(
+            kind=_("Ring"),
+            icon="ring",
+            name=ring.name,
+            url=ring.url,
+            detail=ring.store,
+            exact=ring.name == text,
+        )
+
+
+def _recent_transactions() -> QuerySet[TransactionRecord]:
+    """Return the newest records, because no index serves a search for a part of a text."""
+    records = TransactionRecord.objects.using(records_alias()).order_by("-begun_at")
+    times = records.filter(begun_at__isnull=False).values_list("begun_at", flat=True)
+    oldest = times[_RECENT_TRANSACTIONS - 1 : _RECENT_TRANSACTIONS].first()
+    return records if oldest is None else records.filter(begun_at__gte=oldest)
+
+
+def _transactions(text: str, limit: int) -> Iterator[SearchResult]:
+    """Find transactions by gid, branch id, part of a gid or idempotency key."""
+    part = text.lower().lstrip("….")
+    gid = branch[0] if (branch := parse_branch_gid(part)) else part
+    if is_gid(gid):
+        records = TransactionRecord.objects.using(records_alias()).filter(gid=gid)
+    else:
+        by_part = Q(gid__contains=part) if _ID_PART.fullmatch(part) else Q()
+        records = _recent_transactions().filter(Q(key=text) | by_part)
+    for found, name, key in records.values_list("gid", "name", "key")[:limit]:
+        is_tail = _ID_TAIL.fullmatch(part) is not None and found.endswith(part)
+        yield SearchResult(
+            kind=_("Transaction"),
+            icon="tx",
+            name=found,
+            url=reverse_page("transaction", found),
+            detail=name,
+            exact=found == gid or key == text or is_tail,
+        )
+
+
+def _transaction_names(text: str, limit: int) -> Iterator[SearchResult]:
+    matching = _recent_transactions().filter(name__icontains=text).order_by("name")
+    for name in matching.values_list("name", flat=True).distinct()[:limit]:
+        # A comma or a quotation mark cannot be written in a filter value, but `?` matches it.
+        term = FilterTerm(key="name", values=(re.sub('[,"]', "?", name),))
+        url = f"{reverse_page('transactions')}?{urlencode({'q': term})}"
+        yield SearchResult(
+            kind=_("Transactions"), icon="tx", name=name, url=url, exact=name == text
+        )
+
+
+def _task_results(text: str, limit: int) -> Iterator[SearchResult]:
+    if found := find_task_result(task_backends(), text):
+        row = found.row
+        yield SearchResult(
+            kind=_("Task result"),
+            icon="check",
+            name=row.id,
+            url=row.url,
+            detail=row.task,
+            exact=True,
+        )
+
+
+def _messages(text: str, limit: int) -> Iterator[SearchResult]:
+    for row in find_messages(text, limit=limit):
+        url = links.message_url(row.store, row.message)
+        yield SearchResult(
+            kind=_("Message"), icon="mail", name=row.message, url=url, detail=row.queue, exact=True
+        )
+
+
+def _workers(text: str, limit: int) -> Iterator[SearchResult]:
+    if (store := get_heartbeat_store()) is None:
+        return
+    if _HEARTBEAT_OUTAGE.is_active:
+        raise CoordinationError("The heartbeats could not be read a moment ago.")
+    try:
+        names = sorted(heartbeat.name for heartbeat in store.read())
+    except CoordinationError:
+        _HEARTBEAT_OUTAGE.begin()
+        raise
+    url = reverse_page("workers")
+    for name in names:
+        if text.casefold() in name.casefold():
+            yield SearchResult(
+                kind=_("Worker"), icon="workers", name=name, url=url, exact=name == text
+            )
+
+
+def _incidents(text: str, limit: int) -> Iterator[SearchResult]:
+    incidents = Incident.objects.using(records_alias()).order_by("-started_at")
+    number = _INCIDENT_ID.fullmatch(text.lower())
+    for incident in incidents.filter(pk=number[1]) if number else incidents[:_RECENT_INCIDENTS]:
+        try:
+            title = incident.problem.title
+        except ValueError:  # a newer version recorded it
+            title = str(incident)
+        if number or text.casefold() in f"{title} {incident}".casefold():
+            yield SearchResult(
+                kind=_("Incident"),
+                icon="warning",
+                name=title,
+                url=reverse_page("incident", str(incident.pk)),
+                detail=f"#{incident.pk}",
+                exact=number is not None,
+            )
+
+
+_FINDERS: Final[tuple[Callable[[str, int], Iterable[SearchResult]], ...]] = (
+    *(_transactions, _transaction_names, _locks, _counters, _queues, _task_results, _messages),
+    *(_caches, _rings, _workers, _incidents),
+)

@@ -1,0 +1,34 @@
+"""The results of a search, and their order."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Any
+
+from coordination.translatable import Text
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SearchResult:
+    """A page or an object that a search found."""
+
+    kind: Text
+    icon: str
+    name: Text
+    url: str
+    detail: Text = ""
+    exact: bool = False
+    """Whether the text is the whole name or id."""
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the result as the palette receives it."""
+        return {name: getattr(self, name) for name in ("kind", "icon", "name", "url", "detail")}
+
+
+def rank_results(results: Iterable[SearchResult], text: str) -> list[SearchResult]:
+    """Put exact matches first, then names that start with the text. Otherwise keep the order."""
+    start = text.casefold()
+    return sorted(
+        results, key=lambda each: (not each.exact, not each.name.casefold().startswith(start))
+    )

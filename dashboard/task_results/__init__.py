@@ -1,0 +1,1 @@
+"""The pages for results of Django's tasks."""

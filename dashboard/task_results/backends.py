@@ -1,0 +1,50 @@
+"""The project's task backends that keep their results in Concord's table."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from django.core.exceptions import ImproperlyConfigured
+
+from coordination.exceptions import CoordinationError
+
+if TYPE_CHECKING:
+    from coordination.django_tasks.backend import QueueBackend
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskBackends:
+    """The `QueueBackend` entries of `TASKS`."""
+
+    has_framework: bool = True
+    """Whether Django's tasks framework or its backport is installed."""
+    usable: tuple[QueueBackend, ...] = ()
+    errors: tuple[str, ...] = ()
+    """A message for each entry with invalid settings."""
+
+    @property
+    def databases(self) -> list[str]:
+        """The aliases of the databases that hold results."""
+        return sorted({backend.database for backend in self.usable})
+
+    def named(self, alias: str) -> QueueBackend | None:
+        """Return the backend with this alias, or None if it is no longer configured."""
+        return next((backend for backend in self.usable if backend.alias == alias), None)
+
+
+def task_backends() -> TaskBackends:
+    """Read the backends from the settings, without any I/O."""
+    try:
+        from coordination.django_tasks import backend, framework
+    except ImportError:
+        return TaskBackends(has_framework=False)
+    usable, errors = [], []
+    for alias in framework.task_backends:
+        try:
+            configured = framework.task_backends[alias]
+            if isinstance(configured, backend.QueueBackend) and configured.database:
+                usable.append(configured)
+        except (CoordinationError, ImproperlyConfigured) as error:
+            errors.append(f"TASKS[{alias!r}]: {error}")
+    return TaskBackends(usable=tuple(usable), errors=tuple(errors))

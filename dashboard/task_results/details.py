@@ -1,0 +1,108 @@
+"""Read one task's result, with its arguments, return value and errors."""
+
+from __future__ import annotations
+
+import json
+from dataclasses import dataclass
+from typing import Any
+
+from coordination.connections.django_db.deadlines import statement_deadline
+from coordination.django_tasks import value_encoding
+from coordination.django_tasks.tables import TaskRow
+from coordination.kernel.text_sanitizer import storable
+
+from ..format.timestamps import epoch_ms
+from ..limits import BODY_CHARS
+from .backends import TaskBackends
+from .rows import TaskResultRow, whole_ms
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FormattedValue:
+    """A value as indented JSON, and whether the text was truncated."""
+
+    text: str
+    is_cut: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class FailedAttempt:
+    """The exception of one failed attempt."""
+
+    exception: str
+    traceback: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskResultDetail:
+    """Everything that is stored about one task."""
+
+    row: TaskResultRow
+    backend: str
+    priority: int
+    run_after_ms: int | None
+    last_attempted_ms: int | None
+    pruned_ms: int | None
+    workers: tuple[str, ...]
+    args: FormattedValue
+    kwargs: FormattedValue
+    value: FormattedValue
+    errors: tuple[FailedAttempt, ...]
+    """The most recent failures, newest first."""
+
+
+def find_task_result(backends: TaskBackends, result_id: str) -> TaskResultDetail | None:
+    """Return a task's result, or None if it is unknown or was pruned. Raises DatabaseError.
+
+    The task is not imported, so the result of a task that was renamed or removed still opens.
+    """
+    for using in backends.databases:
+        with statement_deadline(using):
+            stored = TaskRow.objects.using(using).filter(pk=storable(result_id)).first()
+        if stored is not None:
+            return _detail(stored)
+    return None
+
+
+def _detail(stored: TaskRow) -> TaskResultDetail:
+    # These modules need the tasks framework, which is optional.
+    from coordination.django_tasks import message_body, results
+
+    # The run time of an attempt whose worker was lost is unknown.
+    attempted, finished = stored.last_attempted_at, stored.finished_at
+    duration = finished - attempted if finished and attempted else None
+    results.fail_if_worker_lost(stored)
+    call = stored.call
+    return TaskResultDetail(
+        row=TaskResultRow(
+            id=stored.id,
+            status=stored.status.lower(),
+            task=str(call["task"]).removesuffix(message_body.ENCODED),
+            queue=str(call["queue"]),
+            attempts=len(stored.workers),
+            enqueued_ms=epoch_ms(stored.enqueued_at) or 0,
+            started_ms=epoch_ms(stored.started_at),
+            finished_ms=epoch_ms(stored.finished_at),
+            duration_ms=whole_ms(duration),
+        ),
+        backend=call["backend"],
+        priority=call["priority"],
+        run_after_ms=epoch_ms(call["run_after"]),
+        last_attempted_ms=epoch_ms(stored.last_attempted_at),
+        pruned_ms=epoch_ms(stored.forget_at),
+        workers=tuple(stored.workers),
+        args=_format_value(call["args"]),
+        kwargs=_format_value(call["kwargs"]),
+        value=_format_value(stored.value),
+        errors=tuple(
+            FailedAttempt(exception=error["exception_class_path"], traceback=error["traceback"])
+            for error in reversed(stored.errors)
+        ),
+    )
+
+
+def _format_value(stored: Any) -> FormattedValue:
+    text = json.dumps(value_encoding.decode(stored), ensure_ascii=False, indent=2)
+    # A lone surrogate cannot be sent in a response.
+    printable = text[:BODY_CHARS].encode(errors="backslashreplace").decode()
+    return FormattedValue(text=printable, is_cut=len(text) > BODY_CHARS)

@@ -1,0 +1,93 @@
+"""The list of task results, and the page of one task."""
+
+from __future__ import annotations
+
+from contextlib import nullcontext
+
+from django.db import DatabaseError
+from django.http import Http404, HttpRequest, HttpResponse
+from django.utils.translation import gettext as _
+from django.views.decorators.http import require_http_methods, require_safe
+
+from coordination.connections.django_db.deadlines import statement_deadline
+
+from ..database import records_alias
+from ..format.links import message_url, queue_url
+from ..limits import BODY_CHARS
+from ..package import reverse_page
+from ..queues.detail_queries import message_rows
+from ..web.page import render_page
+from ..web.permissions import viewer_required
+from .backends import TaskBackends, task_backends
+from .details import TaskResultDetail, find_task_result
+from .result_list import list_page, listed_database
+
+
+@require_http_methods(["GET", "HEAD", "POST"])
+@viewer_required
+def task_result_list(request: HttpRequest) -> HttpResponse:
+    """Render the list of task results, or explain how to set up the backend."""
+    backends = task_backends()
+    if not backends.usable:
+        return _render_unavailable(request, backends)
+    try:
+        database = listed_database(request, backends)
+        elsewhere = [each.alias for each in backends.usable if each.database != database]
+        # The list's own query timeout covers only the database of the observer's records.
+        with nullcontext() if database == records_alias() else statement_deadline(database):
+            return list_page(database).render(request, backends=backends, elsewhere=elsewhere)
+    except DatabaseError:
+        return _render_unavailable(request, backends)
+
+
+@require_safe
+@viewer_required
+def task_result_detail(request: HttpRequest, result_id: str) -> HttpResponse:
+    """Render a task's arguments, return value and errors."""
+    backends = task_backends()
+    try:
+        result = find_task_result(backends, result_id)
+    except DatabaseError:
+        return _render_unavailable(request, backends)
+    if result is None:
+        raise Http404(
+            _("No result of task {id} was found. It may have been pruned.").format(id=result_id)
+        )
+    return render_page(
+        request,
+        "task-result.html",
+        title=result.row.task,
+        current="task-results",
+        crumbs=[(_("Task results"), reverse_page("task-results"))],
+        data={"snapshot": True},
+        result=result,
+        row=result.row,
+        links=_queue_links(backends, result),
+        chars_max=BODY_CHARS,
+    )
+
+
+def _queue_links(backends: TaskBackends, result: TaskResultDetail) -> dict[str, str]:
+    """Return the URLs of the task's queue and message, if the observer has recorded them."""
+    backend = backends.named(result.backend)
+    if backend is None or not (rows := message_rows(backend.store, result.row.id)):
+        return {}
+    return {
+        "queue": queue_url(backend.store, rows[0].source or rows[0].queue),
+        "message": message_url(backend.store, result.row.id),
+    }
+
+
+def _render_unavailable(request: HttpRequest, backends: TaskBackends) -> HttpResponse:
+    """Explain why there are no results: a missing package or backend, or a failed query."""
+    response = render_page(
+        request,
+        "task-results-unavailable.html",
+        title=_("Task results"),
+        current="task-results",
+        data={"snapshot": True},
+        backends=backends,
+    )
+    if backends.usable:
+        response.status_code = 503
+    return response

@@ -1,0 +1,1 @@
+"""The transaction list and the detail page of a transaction."""

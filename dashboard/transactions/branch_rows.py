@@ -1,0 +1,136 @@
+"""The immutable row that describes one branch of a transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from django.utils.translation import gettext, gettext_lazy, pgettext_lazy
+
+from coordination.transactions.core.types import SKIPPED_REASON
+from coordination.translatable import Text
+
+from ..format.timestamps import epoch_ms
+
+_VOTES: Final[dict[str, Text]] = {
+    "yes": pgettext_lazy("vote", "yes"),
+    "no": pgettext_lazy("vote", "no"),
+    "read_only": pgettext_lazy("vote", "read only"),
+}
+_RESULTS: Final[dict[str, Text]] = {
+    "committed": gettext_lazy("Committed"),
+    "aborted": gettext_lazy("Rolled back"),
+    "read_only": gettext_lazy("Read only"),
+    "heuristic_commit": gettext_lazy("Heuristic commit"),
+    "heuristic_rollback": gettext_lazy("Heuristic rollback"),
+    "heuristic_hazard": gettext_lazy("Result unknown"),
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TransactionBranchRow:
+    """One branch of a transaction."""
+
+    seq: int
+    participant: str
+    node: str
+    using: str
+    mode: str
+    form: str
+    vote: str | None
+    reason: str
+    actual: str | None
+    attempts: int
+    voted_ms: int | None
+    finished_ms: int | None
+    phase: str | None
+    error: str
+    retry_ms: int | None
+
+    @classmethod
+    def from_record(cls, data: Mapping[str, Any]) -> TransactionBranchRow:
+        """Build the row from one entry of a record's `branches`."""
+        return cls(
+            seq=int(data["seq"]),
+            participant=data.get("participant") or "",
+            node=data.get("node") or "",
+            using=data.get("using") or "",
+            mode=data.get("mode") or "",
+            form=data.get("form") or "",
+            vote=data.get("vote"),
+            reason=data.get("reason") or "",
+            actual=data.get("actual"),
+            attempts=int(data.get("attempts") or 0),
+            voted_ms=epoch_ms(data.get("voted_at")),
+            finished_ms=epoch_ms(data.get("finished_at")),
+            phase=data.get("phase"),
+            error=data.get("error") or "",
+            retry_ms=epoch_ms(data.get("retry_at")),
+        )
+
+    @property
+    def prepared(self) -> bool:
+        """Whether the branch is prepared and waiting for the outcome."""
+        return self.vote == "yes" and self.actual is None and self.mode != "saga"
+
+    @property
+    def location(self) -> str:
+        """Where the branch runs: a local database alias, an HTTP service or another node."""
+        return self.using or (gettext("a service") if self.mode == "http" else self.node)
+
+    @property
+    def label(self) -> str:
+        """The participant's name, with its database if it has one."""
+        name = self.participant or gettext("branch {seq}").format(seq=self.seq)
+        if not self.using:
+            return name
+        return gettext("{participant} on {database}").format(participant=name, database=self.using)
+
+    @property
+    def skipped(self) -> bool:
+        """Whether the branch never ran, because another one had voted no."""
+        return self.vote == "no" and self.reason.startswith(SKIPPED_REASON)
+
+    @property
+    def is_heuristic(self) -> bool:
+        """Whether the branch's result contradicts the outcome."""
+        return self.actual is not None and self.actual.startswith("heuristic_")
+
+    @property
+    def vote_label(self) -> Text:
+        """The branch's vote, or a note that it has none."""
+        if self.skipped or (self.vote is None and self.actual is not None):
+            return pgettext_lazy("vote", "none")
+        return _VOTES.get(self.vote or "") or gettext("none yet")
+
+    @property
+    def state_label(self) -> Text:
+        """The branch's result, or that it is prepared or pending."""
+        if self.skipped:
+            return gettext("Skipped")
+        if self.actual is not None:
+            return _RESULTS.get(self.actual, self.actual)
+        return gettext("Prepared") if self.prepared else gettext("Pending")
+
+    @property
+    def vote_mark(self) -> str:
+        """The vote as a letter: `y` yes, `n` no, `r` read-only, `b` busy, `-` not requested."""
+        if self.skipped:
+            return "-"
+        if self.vote is not None:
+            return {"yes": "y", "no": "n", "read_only": "r"}[self.vote]
+        return "b" if self.phase == "prepare" else "-"
+
+    @property
+    def result_mark(self) -> str:
+        """The result as a letter.
+
+        The letters are `c` committed, `n` rolled back, `r` read-only, `x` heuristic, `u` failing
+        and `-` pending.
+        """
+        if self.actual is None:
+            return "u" if self.phase == "finish" and self.error else "-"
+        if self.is_heuristic:
+            return "x"
+        return {"committed": "c", "aborted": "n", "read_only": "r"}[self.actual]

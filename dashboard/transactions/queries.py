@@ -1,0 +1,225 @@
+"""Queries for the transaction list.
+
+Unfinished transactions come first (oldest first), then finished ones (newest first).
+"""
+
+from __future__ import annotations
+
+import operator
+import re
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from functools import reduce
+from typing import Final, Self
+
+from django.db.models import BooleanField, Case, F, Func, Q, QuerySet, TextField, Value, When
+from django.db.models.functions import Cast
+
+from coordination.transactions.core.types import Mode
+from coordination.transactions.observe.records import TransactionRecord
+
+from ..database import query_timeout, records_alias
+from ..limits import COUNT_MAX, IN_DOUBT_AFTER_MS
+from ..lists.conditions import (
+    any_member_matches,
+    any_of,
+    filter_to_q,
+    name_matches,
+    time_at,
+)
+from ..lists.filters import FilterTerm, RowFilter
+from ..lists.pagination import ListQueries, columns, matching_rows, seek
+from .rows import (
+    TRANSACTION_STATES,
+    TransactionDisplayRow,
+    TransactionDisplayState,
+)
+
+PREPARED: Final = reduce(
+    operator.or_,
+    (
+        Q(branches__contains=[{"vote": "yes", "actual": None, "mode": mode}])
+        for mode in Mode
+        if mode is not Mode.SAGA
+    ),
+)
+"""Matches records that have a prepared branch waiting for the outcome."""
+_COLUMNS: Final = columns(TransactionRecord)
+_UNDECIDED: Final = frozenset({TransactionDisplayState.VOTING, TransactionDisplayState.IN_DOUBT})
+_CURSOR: Final = re.compile(r"^([ou])\.(\d{1,17})\.([a-z0-9_-]{1,64})$")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TransactionCursor:
+    """A position in the transaction list: the sort key of a row."""
+
+    unfinished: bool
+    begun_us: int
+    gid: str
+
+    @classmethod
+    def of(cls, row: TransactionDisplayRow) -> Self:
+        """Return the cursor at `row`."""
+        return cls(unfinished=row.ended_ms is None, begun_us=row.begun_us, gid=row.gid)
+
+    @classmethod
+    def parse(cls, text: str) -> Self | None:
+        """Parse a cursor from a URL parameter. Return None if it is invalid."""
+        match = _CURSOR.match(text)
+        if match is None:
+            return None
+        return cls(unfinished=match[1] == "u", begun_us=int(match[2]), gid=match[3])
+
+    def __str__(self) -> str:
+        return f"{'u' if self.unfinished else 'o'}.{self.begun_us}.{self.gid}"
+
+    @property
+    def sort_values(self) -> tuple[datetime, str]:
+        """The start time and the gid at the cursor."""
+        return time_at(us=self.begun_us), self.gid
+
+
+def get_row(gid: str) -> TransactionDisplayRow | None:
+    """Return a transaction's row, or None if the observer has not recorded the transaction."""
+    row = TransactionRecord.objects.using(records_alias()).filter(gid=gid).values(*_COLUMNS).first()
+    return None if row is None else TransactionDisplayRow.from_record(row)
+
+
+def get_rows(gids: list[str]) -> dict[str, TransactionDisplayRow]:
+    """Return the rows of the given transactions, by gid."""
+    queryset = (
+        TransactionRecord.objects.using(records_alias()).filter(gid__in=gids).values(*_COLUMNS)
+    )
+    return {row["gid"]: TransactionDisplayRow.from_record(row) for row in queryset}
+
+
+def count_by_state(now_ms: int) -> dict[str, int]:
+    """Return the number of transactions in each state. Counting stops after `COUNT_MAX`."""
+    since = time_at(ms=now_ms) - timedelta(seconds=1)
+    counts: dict[str, int] = {}
+    with query_timeout() as using:
+        records = TransactionRecord.objects.using(using)
+        for state in TRANSACTION_STATES:
+            if state == TransactionDisplayState.IN_DOUBT:
+                queryset = records.filter(PREPARED, outcome__isnull=True, begun_at__lt=since)
+                queryset = queryset.filter(ended_at__isnull=True)
+            else:
+                queryset = records.filter(state=state)
+            counts[state] = queryset.order_by()[: COUNT_MAX + 1].count()
+    counts["voting"] = max(0, counts["voting"] - counts["in_doubt"])
+    return counts
+
+
+def _read_page(
+    row_filter: RowFilter,
+    cursor: TransactionCursor | None,
+    *,
+    backwards: bool,
+    now_ms: int,
+    limit: int,
+) -> list[TransactionDisplayRow]:
+    rows: list[TransactionDisplayRow] = []
+    with query_timeout() as using:
+        queryset = matching_records(using, row_filter, now_ms)
+        for unfinished in (not backwards, backwards):
+            if cursor is not None and cursor.unfinished != unfinished:
+                continue
+            order = ("begun_at" if unfinished else "-begun_at", "gid")
+            part = seek(
+                queryset.filter(ended_at__isnull=unfinished), order, cursor, backwards=backwards
+            )
+            remaining = limit - len(rows)
+            rows += matching_rows(
+                part,
+                TransactionDisplayRow.from_record,
+                row_filter=row_filter,
+                now_ms=now_ms,
+                limit=remaining,
+            )
+            cursor = None
+    return rows
+
+
+def matching_records(using: str, row_filter: RowFilter, now_ms: int) -> QuerySet[TransactionRecord]:
+    """Return the records that may match the filter."""
+    condition = filter_to_q(row_filter, lambda term: _condition(term, now_ms))
+    return TransactionRecord.objects.using(using).filter(condition)
+
+
+def state_expression(now_ms: int) -> Case:
+    """Return SQL for the displayed state. It measures the time in doubt from the start."""
+    since = time_at(ms=now_ms - IN_DOUBT_AFTER_MS)
+    in_doubt = PREPARED & Q(outcome__isnull=True, begun_at__lt=since)
+    return Case(
+        When(in_doubt, then=Value(TransactionDisplayState.IN_DOUBT.value)),
+        default="state",
+        output_field=TextField(),
+    )
+
+
+def _condition(term: FilterTerm, now_ms: int) -> Q | None:
+    match term.key:
+        case "state":
+            return _state(term)
+        case "outcome":
+            stored = Q(outcome__in=[value for value in term.values if value != "none"])
+            return stored | Q(outcome__isnull=True) if "none" in term.values else stored
+        case "protocol" | "node":
+            return Q(**{f"{term.key}__in": term.values})
+        case "name":
+            return name_matches(term)
+        case "participant":
+            return any_member_matches("branches", "participant", term)
+        case "age":
+            return _age(term, now_ms)
+        case _:
+            return any_of(_text(value) for value in term.values)
+
+
+def _state(term: FilterTerm) -> Q | None:
+    """Translate a `state:` filter term to a `Q`, or return None if it must be tested in memory.
+
+    The states `voting` and `in_doubt` are both stored as `voting` and differ only by age.
+    """
+    if term.negated and _UNDECIDED & set(term.values):
+        return None
+    stored = {"voting" if value in _UNDECIDED else value for value in term.values}
+    return Q(state__in=stored)
+
+
+def _age(term: FilterTerm, now_ms: int) -> Q:
+    age = timedelta(milliseconds=term.amount)
+    begun, ended = time_at(ms=now_ms) - age, F("begun_at") + age
+    if term.above:
+        return Q(ended_at__isnull=True, begun_at__lt=begun) | Q(ended_at__gt=ended)
+    return Q(ended_at__isnull=True, begun_at__gt=begun) | Q(ended_at__lt=ended)
+
+
+def _text(value: str) -> Q:
+    branches_text = Cast("branches", TextField())
+    return (
+        Q(gid__icontains=value)
+        | Q(name__icontains=value)
+        | Q(key__isnull=False, key__icontains=value)
+        | Q(reason__icontains=value)
+        | Q(_Contains(branches_text, Value(value)))
+    )
+
+
+class _Contains(Func):
+    """SQL that tests whether the first text contains the second, ignoring case and wildcards."""
+
+    template = "position(lower(%(expressions)s)) > 0"
+    arg_joiner = ") in lower("
+    output_field = BooleanField()
+
+    def __init__(self, text: Cast, value: Value) -> None:
+        super().__init__(value, text)
+
+
+LIST: Final = ListQueries(
+    read=_read_page,
+    cursor_of=TransactionCursor.of,
+    cursor_from=TransactionCursor.parse,
+    counts=count_by_state,
+)

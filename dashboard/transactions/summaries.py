@@ -1,0 +1,157 @@
+"""Describe a transaction's pending step or its result in the viewer's language.
+
+The record's `waits_for` column says the same in English, as a fragment that cannot be translated.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final, Protocol
+
+from django.utils.translation import gettext as _
+from django.utils.translation import ngettext
+
+from coordination.transactions.core import types
+
+from .branch_rows import TransactionBranchRow
+
+_NAMED_MAX: Final = 2
+_ACKNOWLEDGEMENT: Final = "; acknowledged by "
+"""The text in `waits_for` before the operator and the reason, which no other column holds."""
+
+
+class SummarizedTransaction(Protocol):
+    """The fields of a transaction's row that its summary depends on."""
+
+    @property
+    def protocol(self) -> str: ...
+    @property
+    def outcome(self) -> str | None: ...
+    @property
+    def reason(self) -> str: ...
+    @property
+    def branches(self) -> Sequence[TransactionBranchRow]: ...
+    @property
+    def begun_ms(self) -> int: ...
+    @property
+    def deadline_ms(self) -> int | None: ...
+    @property
+    def decided_ms(self) -> int | None: ...
+    @property
+    def ended_ms(self) -> int | None: ...
+    @property
+    def waits_for(self) -> str: ...
+
+
+def summarize(row: SummarizedTransaction) -> str:
+    """Return what must happen next or, for a finished transaction, how it ended."""
+    if row.ended_ms is None:
+        sentences = _undecided(row) if row.outcome is None else _decided(row)
+    elif any(branch.is_heuristic for branch in row.branches):
+        sentences = _heuristic(row)
+    else:
+        sentences = _committed(row) if row.outcome == "committed" else _aborted(row)
+    return " ".join(sentences)
+
+
+def no_voter(branches: Sequence[TransactionBranchRow]) -> TransactionBranchRow | None:
+    """Return the first branch that voted no, preferring one that ran to one that was skipped."""
+    voters = [branch for branch in branches if branch.vote == "no"]
+    return min(voters, key=lambda branch: branch.skipped, default=None)
+
+
+def _undecided(row: SummarizedTransaction) -> list[str]:
+    if voter := no_voter(row.branches):
+        return [_voted_no(voter), _("Waiting for the abort to be recorded.")]
+    if due := [branch for branch in row.branches if branch.phase == "prepare"]:
+        return _waiting(_("Waiting for {branches} to vote."), due)
+    if missing := [b for b in row.branches if b.vote is None and b.form != "forward"]:
+        return _waiting(_("Waiting for {branches} to be asked to vote."), missing)
+    if row.protocol == types.Protocol.THREE_PHASE:
+        return [_("Waiting for every participant to pre-commit, then for the register to decide.")]
+    return [_("Waiting for the register to return the outcome.")]
+
+
+def _decided(row: SummarizedTransaction) -> list[str]:
+    unfinished = [branch for branch in row.branches if branch.actual is None]
+    if not unfinished:
+        return [_("Waiting for the continuation to be sent.")]
+    due = [branch for branch in unfinished if branch.phase == "finish"] or unfinished
+    is_saga = all(branch.mode == "saga" for branch in due)
+    if is_saga and row.outcome == "committed":
+        return _waiting(_("Waiting for {branches} to be done."), due)
+    if is_saga:
+        return _waiting(_("Waiting for {branches} to be compensated."), due)
+    if row.outcome == "committed":
+        return _waiting(_("Waiting for {branches} to confirm the commit."), due)
+    return _waiting(_("Waiting for {branches} to confirm the rollback."), due)
+
+
+def _waiting(message: str, branches: Sequence[TransactionBranchRow]) -> list[str]:
+    sentences = [message.format(branches=_names(branches))]
+    if (retries := max(branch.attempts for branch in branches) - 1) > 0:
+        retried = ngettext("Retried {count} time.", "Retried {count} times.", retries)
+        sentences.append(retried.format(count=retries))
+    if error := next((branch.error for branch in branches if branch.error), ""):
+        sentences.append(_("Last error: {error}").format(error=error))
+    return sentences
+
+
+def _committed(row: SummarizedTransaction) -> list[str]:
+    read_only = sum(branch.actual == "read_only" for branch in row.branches)
+    applied = sum(branch.actual == "committed" for branch in row.branches)
+    total = len(row.branches) - read_only
+    message = _("{applied} of {total} applied.") if total else _("Nothing to apply.")
+    sentences = [message.format(applied=applied, total=total)]
+    if read_only:
+        message = ngettext("{count} was read only.", "{count} were read only.", read_only)
+        sentences.append(message.format(count=read_only))
+    return sentences
+
+
+def _aborted(row: SummarizedTransaction) -> list[str]:
+    if voter := no_voter(row.branches):
+        return [_voted_no(voter)]
+    if row.deadline_ms and row.decided_ms and row.decided_ms >= row.deadline_ms:
+        seconds = round((row.deadline_ms - row.begun_ms) / 1000, 1)
+        message = _("The deadline of {seconds} s passed before every branch had voted.")
+        return [message.format(seconds=f"{seconds:g}")]
+    return [
+        _("Aborted: {reason}.").format(reason=_clause(row.reason)) if row.reason else _("Aborted.")
+    ]
+
+
+def _heuristic(row: SummarizedTransaction) -> list[str]:
+    results = {
+        "heuristic_commit": _("{branch} was committed against the decision."),
+        "heuristic_rollback": _("{branch} was rolled back against the decision."),
+        "heuristic_hazard": _("{branch} ended with an unknown result."),
+    }
+    sentences = [
+        results[branch.actual].format(branch=branch.label)
+        for branch in row.branches
+        if branch.actual in results
+    ]
+    if acknowledgement := row.waits_for.partition(_ACKNOWLEDGEMENT)[2]:
+        actor, _separator, reason = acknowledgement.partition(": ")
+        message = _("Acknowledged by {actor}: {reason}.")
+        sentences.append(message.format(actor=actor, reason=_clause(reason)))
+    return sentences
+
+
+def _voted_no(branch: TransactionBranchRow) -> str:
+    message = _("{branch} voted no: {reason}.") if branch.reason else _("{branch} voted no.")
+    return message.format(branch=branch.participant, reason=_clause(branch.reason))
+
+
+def _clause(text: str) -> str:
+    return text.removesuffix(".")
+
+
+def _names(branches: Sequence[TransactionBranchRow]) -> str:
+    first = branches[0].label
+    if len(branches) > _NAMED_MAX:
+        return _("{first} and {count} more").format(first=first, count=len(branches) - 1)
+    if len(branches) == 1:
+        return first
+    return _("{first} and {second}").format(first=first, second=branches[1].label)

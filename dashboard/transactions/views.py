@@ -1,0 +1,297 @@
+"""Views for the transaction list, a transaction's detail page and its actions."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from django.http import Http404, HttpRequest, HttpResponse, JsonResponse
+from django.utils.translation import get_language, gettext_lazy, ngettext
+from django.utils.translation import gettext as _
+from django.views.decorators.http import require_POST, require_safe
+
+from coordination.admin_base.error_messages import describe_error
+from coordination.connections.django_db.database import StatementError
+from coordination.exceptions import CoordinationError
+from coordination.transactions import operations
+from coordination.transactions.diagnostics import stuck_transactions
+from coordination.transactions.diagnostics.explanation import Explanation, TransactionProgress
+
+from ..event_log import queries as event_queries
+from ..event_log.freshness import read_freshness
+from ..event_log.rows import EventRow
+from ..format import labels
+from ..format.guarantee_descriptions import ATOMICITY
+from ..limits import COUNT_MAX, PAYLOAD_CHARS
+from ..lists.bulk_actions import RowAction, render_results, run_each
+from ..lists.quick_filters import Facets, by_state
+from ..lists.selection import SelectionError, posted_ids
+from ..lists.views import ListPage
+from ..package import reverse_page
+from ..verdicts.queries import list_violations
+from ..web.actions import (
+    authorize,
+    disabled_reason,
+    form_error,
+    posted_reason,
+    redirect_with_message,
+    run_action,
+)
+from ..web.page import render_page
+from ..web.permissions import CAN_RESOLVE, viewer_required
+from .queries import LIST, get_row, get_rows
+from .rows import (
+    TRANSACTION_GRAMMAR,
+    TRANSACTION_STATES,
+    TransactionDisplayRow,
+    TransactionDisplayState,
+)
+from .summaries import no_voter
+from .table import TABLE
+
+_CONFIRM_CHARS = 6
+_OUTCOMES = frozenset({"committed", "aborted"})
+
+
+@require_safe
+@viewer_required
+def transaction_detail(request: HttpRequest, gid: str) -> HttpResponse:
+    """Render a transaction's page."""
+    row, events = get_row(gid), event_queries.transaction_events(gid)
+    if row is None:
+        raise Http404(_("No transaction {gid} was found.").format(gid=gid))
+    freshness = read_freshness()
+    now, progress = freshness.as_of_ms, _progress(row)
+    outcome = row.outcome or (progress.outcome if progress else None)
+    has_ended = row.ended_ms is not None or (progress is not None and progress.ended)
+    return render_page(
+        request,
+        "transaction.html",
+        title=gid[-_CONFIRM_CHARS:],
+        current="transactions",
+        crumbs=[(_("Transactions"), reverse_page("transactions"))],
+        data={
+            "gid": gid,
+            "row": row.to_detail_json(),
+            "events": [event.to_json() for event in events],
+            "outcome": outcome,
+            "payload_chars": PAYLOAD_CHARS,
+        },
+        freshness=freshness,
+        row=row,
+        outcome=outcome,
+        state=row.state_at(now),
+        age_ms=row.age_ms(now),
+        applied=sum(branch.actual is not None for branch in row.branches),
+        violations=list_violations(ATOMICITY, gid=gid),
+        explanation=_explanation(row),
+        disabled_reasons={
+            "act": disabled_reason(request, CAN_RESOLVE),
+            "retry": disabled_reason(
+                request, CAN_RESOLVE, _("The transaction has already finished") if has_ended else ""
+            ),
+            "resolve": disabled_reason(
+                request, CAN_RESOLVE, _("The transaction is already decided") if outcome else ""
+            ),
+        },
+        commit_disabled_reason=_commit_disabled_reason(row),
+    )
+
+
+@require_safe
+@viewer_required
+def download_events(request: HttpRequest, gid: str) -> HttpResponse:
+    """Return a transaction's events as a JSON download."""
+    rows: tuple[EventRow, ...] = event_queries.transaction_events(gid)
+    if not rows:
+        raise Http404(_("No transaction {gid} was found.").format(gid=gid))
+    response = JsonResponse({"gid": gid, "events": [event.to_json() for event in rows]})
+    response["Content-Disposition"] = f'attachment; filename="{gid}.json"'
+    return response
+
+
+@require_POST
+@viewer_required
+def retry(request: HttpRequest, gid: str) -> HttpResponse:
+    """Resend a transaction's pending requests immediately. This action is idempotent."""
+    username = authorize(request, CAN_RESOLVE)
+
+    return run_action(
+        request, _transaction_url(gid), lambda: _retry(gid, username)[1], needs_reason=False
+    )
+
+
+@require_POST
+@viewer_required
+def retry_selected(request: HttpRequest) -> HttpResponse:
+    """Resend the pending requests of the selected transactions, and show the result of each."""
+    username = authorize(request, CAN_RESOLVE)
+    try:
+        gids = posted_ids(request)
+    except SelectionError as error:
+        return redirect_with_message(request, reverse_page("transactions"), str(error), failed=True)
+    known = get_rows(gids)
+    actions = [
+        RowAction(
+            name=gid,
+            url=_transaction_url(gid) if gid in known else "",
+            run=partial(_retry, gid, username),
+        )
+        for gid in gids
+    ]
+    title = _("Retry of the selected transactions")
+    return render_results(request, run_each(actions), title=title, origin=(PAGE.title, PAGE.name))
+
+
+def _retry(gid: str, username: str) -> tuple[bool, str]:
+    if operations.retry_now([gid], actor=username, reason="retried from the dashboard"):
+        return True, _("Retried the pending requests.")
+    return False, _("The transaction has already finished, so there is nothing to retry.")
+
+
+@require_POST
+@viewer_required
+def resolve(request: HttpRequest, gid: str) -> HttpResponse:
+    """Try to commit or abort an in-doubt transaction, as the operator chose.
+
+    The outcome can be written only once, so an earlier decision wins.
+    """
+    username = authorize(request, CAN_RESOLVE)
+    outcome = request.POST.get("outcome", "")
+    error_text = _("Choose commit or abort.") if outcome not in _OUTCOMES else ""
+    error_text = error_text or form_error(request, confirm=gid[-_CONFIRM_CHARS:])
+    if error_text:
+        return redirect_with_message(request, _transaction_url(gid), error_text, failed=True)
+    try:
+        result = operations.resolve(
+            gid, outcome=outcome, actor=username, reason=posted_reason(request)
+        )
+    except CoordinationError as error:
+        return redirect_with_message(
+            request, _transaction_url(gid), describe_error(error), failed=True
+        )
+    if result.outcome != outcome:
+        message = (
+            _("Nothing was changed: the transaction was already committed.")
+            if result.outcome == "committed"
+            else _("Nothing was changed: the transaction was already aborted.")
+        )
+        return redirect_with_message(request, _transaction_url(gid), message, failed=True)
+    message = _("Resolved: committed.") if outcome == "committed" else _("Resolved: aborted.")
+    return redirect_with_message(request, _transaction_url(gid), message)
+
+
+@require_POST
+@viewer_required
+def retry_all(request: HttpRequest, gid: str) -> HttpResponse:
+    """Resend the pending requests of all transactions, then redirect to the page of `gid`."""
+    username = authorize(request, CAN_RESOLVE)
+
+    def run() -> str:
+        count = operations.retry_all_now(actor=username, reason="retried all from the dashboard")
+        if not count:
+            return _("No transaction has pending requests.")
+        return _("Transactions retried: {count}.").format(count=count)
+
+    return run_action(request, _transaction_url(gid), run, needs_reason=False)
+
+
+@require_POST
+@viewer_required
+def acknowledge(request: HttpRequest, gid: str) -> HttpResponse:
+    """Record that the operator has dealt with a heuristic outcome."""
+    username = authorize(request, CAN_RESOLVE)
+
+    def run() -> str:
+        count = operations.acknowledge(gid, actor=username, reason=posted_reason(request))
+        return _("Acknowledged: {count}.").format(count=count)
+
+    return run_action(request, _transaction_url(gid), run)
+
+
+def _progress(row: TransactionDisplayRow) -> TransactionProgress | None:
+    """Read an unfinished transaction from the coordinator's rows, which are ahead of its record.
+
+    Return None if the record is final, the rows are gone or the query fails.
+    """
+    if row.ended_ms is not None:
+        return None
+    try:
+        return next(iter(stuck_transactions.read([row.gid])), None)
+    except (CoordinationError, StatementError):
+        return None
+
+
+def _explanation(row: TransactionDisplayRow) -> Explanation | None:
+    """Explain what the transaction is waiting for.
+
+    Return None if the transaction has no next step or the query fails.
+    """
+    if row.ended_ms and not row.heuristic:
+        return None
+    try:
+        explanation = stuck_transactions.explain_transaction(row.gid, language=get_language())
+    except (CoordinationError, StatementError):
+        return None
+    return explanation if explanation.next else None
+
+
+def _transaction_url(gid: str) -> str:
+    return reverse_page("transaction", gid)
+
+
+def _commit_disabled_reason(row: TransactionDisplayRow) -> str:
+    missing = sum(b.vote is None and b.form != "forward" for b in row.branches)
+    if voter := no_voter(row.branches):
+        return _("Unavailable: {branch} voted no.").format(branch=voter.participant)
+    if missing:
+        return ngettext(
+            "Unavailable: {count} of {total} votes is missing.",
+            "Unavailable: {count} of {total} votes are missing.",
+            missing,
+        ).format(count=missing, total=len(row.branches))
+    return ""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TransactionListItem:
+    """A transaction's row in the list, with its state and age at the time of rendering."""
+
+    row: TransactionDisplayRow
+    state: TransactionDisplayState
+    age_ms: int
+    stuck: bool
+
+    @classmethod
+    def at(cls, row: TransactionDisplayRow, now: int) -> TransactionListItem:
+        """Build the list item for `row` as of `now` (epoch milliseconds)."""
+        return cls(
+            row=row, state=row.state_at(now), age_ms=row.age_ms(now), stuck=row.is_stuck_at(now)
+        )
+
+    @property
+    def doubt(self) -> bool:
+        """Whether the transaction is in doubt, which colours its decision mark amber."""
+        return self.state is TransactionDisplayState.IN_DOUBT
+
+
+PAGE: Final = ListPage(
+    name="transactions",
+    title=gettext_lazy("Transactions"),
+    order=gettext_lazy("unfinished first, then newest"),
+    fast_keys=gettext_lazy("state, name or age"),
+    grammar=TRANSACTION_GRAMMAR,
+    queries=LIST,
+    table=TABLE,
+    make_item=TransactionListItem.at,
+    facets=Facets(
+        items=by_state(labels.TRANSACTION_STATES, *TRANSACTION_STATES),
+        count_max=COUNT_MAX,
+    ),
+)
+
+
+transaction_list = PAGE.as_view(
+    lambda request: {"retry_disabled_reason": disabled_reason(request, CAN_RESOLVE)}
+)

@@ -1,0 +1,1 @@
+"""The verdict pages, which show whether each guarantee holds."""

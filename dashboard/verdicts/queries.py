@@ -1,0 +1,234 @@
+"""Queries for verdicts and violations. An outdated verdict is displayed as UNPROVEN."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from django.db.models import QuerySet
+from django.utils.text import format_lazy
+from django.utils.translation import gettext_lazy as _
+from django.utils.translation import ngettext_lazy
+
+from coordination.observing.records import Verdict, Violation
+from coordination.observing.verdict_state import VerdictState
+from coordination.translatable import Text
+
+from ..database import records_alias
+from ..format.guarantee_descriptions import ATOMICITY, GUARANTEES
+from ..format.humanize import number
+from ..format.links import object_url
+from ..format.timestamps import epoch_ms
+from ..limits import VIOLATION_ROWS
+from .evidence import evidence_facts
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class VerdictRow:
+    """The latest result of checking one guarantee. `checked_ms` is None before the first check."""
+
+    name: str
+    stored: VerdictState
+    reason: Text
+    checked: int
+    violations: int
+    acknowledged: int
+    window_start_ms: int | None
+    checked_ms: int | None
+    period_ms: int
+    evidence: Mapping[str, Any] = field(default_factory=dict)
+
+    @property
+    def title(self) -> Text:
+        """The name of the guarantee."""
+        return GUARANTEES[self.name].title
+
+    @property
+    def claim(self) -> Text:
+        """The statement of the guarantee."""
+        return GUARANTEES[self.name].claim
+
+    @property
+    def also(self) -> str:
+        """An optional extra line of text that the check stored in the verdict's evidence, or an
+        empty string.
+        """
+        return str(self.evidence.get("also", ""))
+
+    @property
+    def caption(self) -> Text:
+        """How much was checked, such as "9,604 grants checked"."""
+        return format_lazy(GUARANTEES[self.name].checked(self.checked), count=number(self.checked))
+
+    @property
+    def summary(self) -> Text:
+        """One sentence about the stored state, which applies until the verdict is outdated."""
+        if self.stored is VerdictState.VIOLATED:
+            text = ngettext_lazy(
+                "{count} violation is open.", "{count} violations are open.", self.violations
+            )
+            return format_lazy(text, count=number(self.violations))
+        if self.stored is VerdictState.HOLDS:
+            sentence = GUARANTEES[self.name].holds(self.checked)
+            return format_lazy(sentence, count=number(self.checked))
+        if self.stored is VerdictState.CHECKING:
+            return format_lazy(_("The auditor is catching up: {reason}."), reason=self.reason)
+        return format_lazy(_("The guarantee is unproven: {reason}."), reason=self.reason)
+
+    @property
+    def facts(self) -> list[dict[str, Any]]:
+        """The labelled values of the evidence."""
+        return evidence_facts(self.evidence)
+
+    def is_outdated_at(self, now_ms: int) -> bool:
+        """Return whether the auditor has reported once, but not recently."""
+        return self.checked_ms is not None and now_ms - self.checked_ms > 2 * self.period_ms
+
+    def state_at(self, now_ms: int, *, is_data_stale: bool = False) -> VerdictState:
+        """Return the state to display at `now_ms`, taking the verdict's age into account."""
+        age_ms = None if self.checked_ms is None or is_data_stale else now_ms - self.checked_ms
+        return self.stored.after(age_ms, period=self.period_ms)
+
+    def to_json(self) -> dict[str, Any]:
+        """Return the row as JSON-serializable data. The page checks the verdict's age itself."""
+        return {
+            "name": self.name,
+            "title": self.title,
+            "claim": self.claim,
+            "state": self.stored.value,
+            "reason": self.reason,
+            "checked": self.checked,
+            "violations": self.violations,
+            "acknowledged": self.acknowledged,
+            "at": self.checked_ms,
+            "period": self.period_ms,
+            "since": self.window_start_ms,
+            "also": self.also,
+            "caption": self.caption,
+            "summary": self.summary,
+            "facts": self.facts,
+        }
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ViolationDisplayRow:
+    """One violation of a guarantee, with its evidence."""
+
+    pk: int
+    verdict: str
+    gid: str
+    """The affected object: a transaction's gid, or the key of a lock, counter, queue or cache."""
+    branch_seq: int
+    kind: str
+    sentence: str
+    found_ms: int
+    evidence: Mapping[str, Any]
+    acknowledged_ms: int | None
+    acknowledged_by: str
+    acknowledged_reason: str
+
+    @property
+    def guarantee(self) -> Text:
+        """The name of the violated guarantee."""
+        return GUARANTEES[self.verdict].title
+
+    @property
+    def object(self) -> str:
+        """The type of the affected object, such as "lock"."""
+        return GUARANTEES[self.verdict].object
+
+    @property
+    def url(self) -> str:
+        """The URL of the affected object's page."""
+        return object_url(self.object, self.gid)
+
+
+def get_verdict(name: str) -> VerdictRow:
+    """Return one verdict. It is UNPROVEN if no auditor has written it yet."""
+    row = Verdict.objects.using(records_alias()).filter(name=name).first()
+    if row is None:
+        return VerdictRow(
+            name=name,
+            stored=VerdictState.UNPROVEN,
+            reason=_("no auditor has run yet"),
+            checked=0,
+            violations=0,
+            acknowledged=0,
+            window_start_ms=None,
+            checked_ms=None,
+            period_ms=0,
+        )
+    verdict = VerdictRow(
+        name=row.name,
+        stored=VerdictState(row.state),
+        reason=row.reason,
+        checked=row.checked,
+        violations=row.violations,
+        acknowledged=row.acknowledged,
+        window_start_ms=epoch_ms(row.window_start),
+        checked_ms=epoch_ms(row.checked_at),
+        period_ms=int(row.period_s * 1000),
+        evidence=row.evidence,
+    )
+    return _with_acknowledgements(verdict) if verdict.violations else verdict
+
+
+def _with_acknowledgements(verdict: VerdictRow) -> VerdictRow:
+    """Apply the acknowledgements that the auditor will count only in its next pass."""
+    violations = Violation.objects.using(records_alias()).filter(verdict=verdict.name)
+    acknowledged = violations.filter(acknowledged_at__isnull=False).count()
+    if acknowledged <= verdict.acknowledged:
+        return verdict
+    still_open = violations.filter(acknowledged_at__isnull=True).count()
+    verdict = replace(verdict, violations=still_open, acknowledged=acknowledged)
+    if still_open:
+        return verdict
+    reason = _("the violations were acknowledged after its last check")
+    return replace(verdict, stored=VerdictState.CHECKING, reason=reason)
+
+
+def all_verdicts() -> tuple[VerdictRow, ...]:
+    """Return the atomicity verdict, and every other verdict that an auditor has written."""
+    written = set(Verdict.objects.using(records_alias()).values_list("name", flat=True))
+    return tuple(get_verdict(name) for name in GUARANTEES if name == ATOMICITY or name in written)
+
+
+def count_open_violations() -> int:
+    """Return the number of unacknowledged violations, up to `VIOLATION_ROWS`."""
+    queryset = Violation.objects.using(records_alias()).filter(
+        verdict__in=list(GUARANTEES), acknowledged_at__isnull=True
+    )
+    return queryset.order_by()[:VIOLATION_ROWS].count()
+
+
+def list_violations(
+    name: str, *, gid: str | None = None, open_only: bool = False, limit: int = VIOLATION_ROWS
+) -> tuple[ViolationDisplayRow, ...]:
+    """Return the violations of one guarantee, open ones first, then newest first."""
+    queryset: QuerySet[Violation] = Violation.objects.using(records_alias()).filter(verdict=name)
+    if gid is not None:
+        queryset = queryset.filter(gid=gid)
+    unacknowledged = list(
+        queryset.filter(acknowledged_at__isnull=True).order_by("-found_at")[:limit]
+    )
+    if open_only or len(unacknowledged) == limit:
+        return tuple(map(_violation, unacknowledged))
+    rest = queryset.filter(acknowledged_at__isnull=False).order_by("-found_at")
+    return tuple(map(_violation, [*unacknowledged, *rest[: limit - len(unacknowledged)]]))
+
+
+def _violation(row: Violation) -> ViolationDisplayRow:
+    return ViolationDisplayRow(
+        pk=row.pk,
+        verdict=row.verdict,
+        gid=row.gid,
+        branch_seq=row.branch_seq,
+        kind=row.kind,
+        sentence=row.sentence,
+        found_ms=epoch_ms(row.found_at) or 0,
+        evidence=row.evidence,
+        acknowledged_ms=epoch_ms(row.acknowledged_at),
+        acknowledged_by=row.acknowledged_by,
+        acknowledged_reason=row.acknowledged_reason,
+    )

@@ -1,0 +1,1 @@
+"""The page that shows the wait-for graph of locks, and deadlocks."""

@@ -1,0 +1,1 @@
+"""What all pages share: permissions, login, the page frame, action handling and scripts."""

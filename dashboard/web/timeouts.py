@@ -1,0 +1,27 @@
+"""The page that is shown when a page's database query times out."""
+
+from __future__ import annotations
+
+from http import HTTPStatus
+
+from django.http import HttpRequest, HttpResponse
+
+from coordination.translatable import Text
+
+from ..limits import QUERY_S
+from .page import render_page
+
+
+def render_timeout(request: HttpRequest, *, title: Text, current: str) -> HttpResponse:
+    """Respond with 503 and say that the database was too slow, not that the object is missing."""
+    response = render_page(
+        request,
+        "timeout.html",
+        title=title,
+        current=current,
+        data={},
+        script="concord/js/shell.js",
+        seconds=f"{QUERY_S:g}",
+    )
+    response.status_code = HTTPStatus.SERVICE_UNAVAILABLE
+    return response

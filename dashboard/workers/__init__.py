@@ -1,0 +1,1 @@
+"""The page that shows the running processes and the Celery queues."""

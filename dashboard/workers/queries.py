@@ -1,0 +1,112 @@
+"""Read the processes' heartbeats from Redis, and the queue lengths from Celery's broker."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass
+from typing import Any, Final
+
+from celery import current_app
+from django.utils.translation import gettext_lazy as _
+
+from coordination import conf
+from coordination.celery_support.backlog import backlog
+from coordination.celery_support.routing import can_reach_workers
+from coordination.exceptions import CoordinationError
+from coordination.runtime.retry import RetryBackoff
+from coordination.translatable import Text
+from coordination.workers.heartbeat_store import get_heartbeat_store
+from coordination.workers.types import ProcessStatus
+
+from ..limits import OUTAGE_S, WORKER_ROWS
+from .rows import (
+    CeleryQueueRow,
+    CeleryQueueState,
+    WorkerRow,
+    WorkersSummary,
+    celery_queue_rows,
+    summarize_workers,
+)
+
+_PHASES: Final = ("prepare", "finish", "decide", "call")
+_NO_REDIS_STORE: Final = _(
+    "Processes send heartbeats to a Redis store, but COORDINATION has none, or MAILBOX is None."
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WorkersData:
+    """All data of the workers page."""
+
+    at_ms: int
+    lead: WorkersSummary
+    queues: tuple[CeleryQueueRow, ...]
+    rows: tuple[WorkerRow, ...]
+    left: int
+    """The number of processes omitted from `rows`."""
+
+    def to_json(self) -> dict[str, Any]:
+        """Return this object as JSON-serializable data."""
+        return {
+            "at": self.at_ms,
+            "lead": asdict(self.lead),
+            "queues": [row.to_json() for row in self.queues],
+            "rows": [row.to_json() for row in self.rows],
+            "left": self.left,
+        }
+
+
+def read_workers(now_ms: int) -> WorkersData:
+    """Read the data of the workers page. An unreachable server is reported in the result."""
+    rows, problem = _read_heartbeats(now_ms)
+    node = conf.current().node
+    names: list[str] = []
+    if can_reach_workers():
+        names += [f"{node}.{phase}" for phase in _PHASES]
+        names.append(str(current_app.conf.task_default_queue))
+    names += [name for row in rows for name in row.report.queues]
+    queues = celery_queue_rows(rows, names, backlog(dict.fromkeys(names)))
+    missing = {
+        name for row in queues if row.state is CeleryQueueState.DESERTED for name in row.silent
+    }
+    # List first the silent workers whose queues have no other worker, and other silent ones last.
+    ordered = sorted(rows, key=lambda row: (row.name not in missing, not row.alive, row.name))
+    return WorkersData(
+        at_ms=now_ms,
+        lead=summarize_workers(rows, queues, problem),
+        queues=queues,
+        rows=tuple(ordered[:WORKER_ROWS]),
+        left=max(0, len(ordered) - WORKER_ROWS),
+    )
+
+
+def live_reports() -> list[ProcessStatus] | None:
+    """Return the last report of each running process, or None if the heartbeats cannot be read."""
+    rows, error = _read_heartbeats(0)
+    return None if error else [row.report for row in rows if row.alive]
+
+
+class _Outage:
+    """Remembers the last failure to read the heartbeats from Redis, and pauses reads for
+    `OUTAGE_S`.
+
+    Every page reads the heartbeats, so an unreachable Redis would otherwise block every request.
+    """
+
+    pause = RetryBackoff(OUTAGE_S, OUTAGE_S)
+    why = ""
+
+
+def _read_heartbeats(now_ms: int) -> tuple[list[WorkerRow], Text]:
+    """Return the processes that have sent heartbeats, and an error message if they cannot be
+    read.
+    """
+    if (heartbeats := get_heartbeat_store()) is None:
+        return [], _NO_REDIS_STORE
+    if _Outage.pause.is_active:
+        return [], _Outage.why
+    try:
+        return [WorkerRow.from_heartbeat(heartbeat, now_ms) for heartbeat in heartbeats.read()], ""
+    except CoordinationError as error:
+        _Outage.pause.begin()
+        _Outage.why = str(error)
+        return [], _Outage.why

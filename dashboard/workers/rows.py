@@ -1,0 +1,230 @@
+"""Immutable rows that describe the running processes and the Celery queues, from heartbeats."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import asdict, dataclass
+from enum import StrEnum
+from typing import Any, Final
+
+from django.utils.text import format_lazy
+from django.utils.translation import gettext_lazy as _
+from django.utils.translation import ngettext_lazy
+
+from coordination.translatable import Text
+from coordination.workers.types import LastHeartbeat, ProcessKind, ProcessStatus
+
+from ..format.humanize import number
+
+
+class WorkerState(StrEnum):
+    """The state of a process according to its last heartbeat."""
+
+    SILENT = "silent"
+    WORKING = "working"
+    IDLE = "idle"
+    RUNNING = "running"
+
+
+class CeleryQueueState(StrEnum):
+    """Whether a Celery queue has a worker."""
+
+    DESERTED = "deserted"
+    UNKNOWN = "unknown"
+    TAKEN = "taken"
+    UNUSED = "unused"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WorkerRow:
+    """One process that is running or has recently stopped sending heartbeats."""
+
+    name: str
+    state: WorkerState
+    heard_ms: int
+    up_since_ms: int
+    report: ProcessStatus
+
+    @classmethod
+    def from_heartbeat(cls, heartbeat: LastHeartbeat, now_ms: int) -> WorkerRow:
+        """Build the row from a heartbeat, with timestamps on this process's clock."""
+        heard_ms = now_ms - heartbeat.ago_ms
+        return cls(
+            name=heartbeat.name,
+            state=_state(heartbeat),
+            heard_ms=heard_ms,
+            up_since_ms=heard_ms - heartbeat.report.up_ms,
+            report=heartbeat.report,
+        )
+
+    @property
+    def display_name(self) -> str:
+        """The name to display: a Celery worker's own name, or the command of any other process."""
+        kind = self.report.kind
+        return self.name if kind is ProcessKind.WORKER else f"concord {kind}"
+
+    @property
+    def alive(self) -> bool:
+        """Whether the process has sent a heartbeat recently."""
+        return self.state is not WorkerState.SILENT
+
+    def to_json(self) -> dict[str, Any]:
+        """Return this object as JSON-serializable data."""
+        rest = {
+            "id": self.name,
+            "state": self.state,
+            "called": self.display_name,
+            "heard": self.heard_ms,
+        }
+        jobs = [asdict(job) for job in self.report.jobs]
+        return asdict(self.report) | rest | {"up": self.up_since_ms, "jobs": jobs}
+
+
+def _state(heartbeat: LastHeartbeat) -> WorkerState:
+    report = heartbeat.report
+    if heartbeat.is_silent:
+        return WorkerState.SILENT
+    if report.kind is not ProcessKind.WORKER:
+        return WorkerState.RUNNING
+    return WorkerState.WORKING if report.busy or report.rate else WorkerState.IDLE
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class CeleryQueueRow:
+    """One Celery queue and the workers that consume it."""
+
+    name: str
+    waiting: int | None
+    """The number of waiting messages, or None if the broker did not report it."""
+    takers: tuple[str, ...]
+    silent: tuple[str, ...]
+    """The workers of this queue that have stopped sending heartbeats."""
+    left_ms: int | None = None
+    """The time of the last heartbeat from any of the silent workers."""
+
+    @property
+    def state(self) -> CeleryQueueState:
+        """The state of the Celery queue, based on whether a live worker consumes it.
+
+        Without a live worker, the queue is DESERTED if it has waiting messages or workers that
+        stopped sending heartbeats. Otherwise it is UNUSED, or UNKNOWN if the broker did not report
+        its length.
+        """
+        if self.takers:
+            return CeleryQueueState.TAKEN
+        if self.waiting or self.silent:
+            return CeleryQueueState.DESERTED
+        return CeleryQueueState.UNKNOWN if self.waiting is None else CeleryQueueState.UNUSED
+
+    def to_json(self) -> dict[str, Any]:
+        """Return this object as JSON-serializable data."""
+        return asdict(self) | {"state": self.state}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WorkersSummary:
+    """The status line at the top of the workers page."""
+
+    icon: str
+    hue: str
+    text: Text
+    more: Text = ""
+
+
+def celery_queue_rows(
+    workers: Iterable[WorkerRow], names: Iterable[str], waiting: Mapping[str, int] | None
+) -> tuple[CeleryQueueRow, ...]:
+    """Return a row for each Celery queue in `names` or in a heartbeat, those with no worker
+    first.
+    """
+    workers = tuple(workers)
+    queue_names = dict.fromkeys(
+        [*names, *(name for each in workers for name in each.report.queues)]
+    )
+    rows = []
+    for name in queue_names:
+        consumers = [each for each in workers if name in each.report.queues]
+        silent = [each for each in consumers if not each.alive]
+        row = CeleryQueueRow(
+            name=name,
+            waiting=None if waiting is None else waiting.get(name),
+            takers=tuple(each.name for each in consumers if each.alive),
+            silent=tuple(each.name for each in silent),
+            left_ms=max((each.heard_ms for each in silent), default=None),
+        )
+        rows.append(row)
+    return tuple(sorted(rows, key=lambda row: row.state is not CeleryQueueState.DESERTED))
+
+
+def summarize_workers(
+    workers: Iterable[WorkerRow], queues: Iterable[CeleryQueueRow], error: Text = ""
+) -> WorkersSummary:
+    """Summarize the state of all processes. `error` says why the heartbeats could not be read."""
+    if error:
+        return WorkersSummary(
+            icon="unknown",
+            hue="unknown",
+            text=_("The status of the workers is unknown."),
+            more=error,
+        )
+    workers = tuple(workers)
+    unserved = [row for row in queues if row.state is CeleryQueueState.DESERTED]
+    if unserved:
+        return _unserved_summary(unserved)
+    alive = [each.report for each in workers if each.alive]
+    absent = frozenset({ProcessKind.SWEEP, ProcessKind.OBSERVE} - {each.kind for each in alive})
+    if absent:
+        text, advice = _MISSING_PROCESS_WARNINGS[absent], _("Run “manage.py concord run”.")
+        return WorkersSummary(icon="clock", hue="wait", text=text, more=advice)
+    reports = [each for each in alive if each.kind is ProcessKind.WORKER]
+    if not reports:
+        return WorkersSummary(
+            icon="ended", hue="idle", text=_("No worker is running, and no task is waiting.")
+        )
+    text = format_lazy(
+        ngettext_lazy(
+            "{count} worker is online, with {busy} of {slots} task slots in use.",
+            "{count} workers are online, with {busy} of {slots} task slots in use.",
+            len(reports),
+        ),
+        count=number(len(reports)),
+        busy=number(sum(each.busy for each in reports)),
+        slots=number(sum(each.slots for each in reports)),
+    )
+    return WorkersSummary(icon="ok", hue="ok", text=text)
+
+
+_MISSING_PROCESS_WARNINGS: Final[dict[frozenset[ProcessKind], Text]] = {
+    frozenset({ProcessKind.SWEEP}): _(
+        "No sweeper is running, so interrupted work is not recovered."
+    ),
+    frozenset({ProcessKind.OBSERVE}): _("No observer is running, so the pages are not updated."),
+    frozenset({ProcessKind.SWEEP, ProcessKind.OBSERVE}): _(
+        "No sweeper or observer is running, so interrupted work is not recovered and the pages "
+        "are not updated."
+    ),
+}
+
+
+def _unserved_summary(rows: list[CeleryQueueRow]) -> WorkersSummary:
+    waiting = sum(row.waiting or 0 for row in rows)
+    text = (
+        ngettext_lazy(
+            "No worker is consuming {queues}; {count} message is waiting.",
+            "No worker is consuming {queues}; {count} messages are waiting.",
+            waiting,
+        )
+        if waiting
+        else _("No worker is consuming {queues}; no messages are waiting yet.")
+    )
+    advice = _(
+        "Run “manage.py concord run”, start a worker with --queues {queues}, or check why the "
+        "previous workers stopped."
+    )
+    names = [row.name for row in rows]
+    return WorkersSummary(
+        icon="bad",
+        hue="bad" if waiting else "wait",
+        text=format_lazy(text, queues=", ".join(names), count=number(waiting)),
+        more=format_lazy(advice, queues=",".join(names)),
+    )

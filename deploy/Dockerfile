@@ -1,0 +1,26 @@
+# Build in the repository's root: docker build --file deploy/Dockerfile --tag concord .
+FROM python:3.11-slim
+
+ENV PYTHONUNBUFFERED=1
+WORKDIR /app
+
+COPY requirements.txt ./
+RUN pip install --no-cache-dir --requirement requirements.txt
+
+# Copy by name, so that no .env file or local key ends up in the image.
+COPY manage.py ./
+COPY config config
+COPY coordination coordination
+COPY concord_dashboard concord_dashboard
+COPY dashboard dashboard
+COPY templates templates
+COPY static static
+RUN python manage.py collectstatic --no-input
+# The user below cannot write bytecode, so every process would compile the code again.
+RUN python -m compileall -q .
+
+RUN useradd --uid 10001 --no-create-home --shell /usr/sbin/nologin concord
+USER 10001
+
+# Docker kills a container 10 seconds after SIGTERM. Run it with --stop-timeout 30.
+CMD ["python", "manage.py", "concord", "run", "--drain-timeout", "25"]

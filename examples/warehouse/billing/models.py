@@ -1,0 +1,11 @@
+from django.db import models
+
+
+class Account(models.Model):
+    """A customer's prepaid balance."""
+
+    customer = models.CharField(primary_key=True, max_length=32)
+    cents = models.PositiveBigIntegerField()
+
+    def __str__(self) -> str:
+        return f"{self.customer}: {self.cents} cents"

@@ -1,0 +1,14 @@
+from django.db.models import F
+
+from coordination import Context, participant
+from stock.models import Item
+
+
+@participant("stock.reserve", using="default")
+def reserve(ctx: Context, sku: str, quantity: int) -> None:
+    """Take items out of the available stock, or abort the order."""
+    if quantity < 1:
+        ctx.vote_no(f"quantity must be at least 1, not {quantity}")
+    item = Item.objects.filter(sku=sku, available__gte=quantity)
+    if not item.update(available=F("available") - quantity):
+        ctx.vote_no(f"not enough {sku} in stock")

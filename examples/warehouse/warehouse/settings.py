@@ -1,0 +1,28 @@
+"""Settings of the warehouse. It serves no pages, so it needs no URLs and no secret key."""
+
+import environ
+
+env = environ.Env()
+REDIS_SERVER = env.str("REDIS_SERVER", default="redis://localhost:6379")
+
+INSTALLED_APPS = ["coordination", "stock", "billing"]
+DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
+
+DATABASES = {
+    "default": env.db_url("WAREHOUSE_DATABASE_URL", default="postgres:///warehouse"),
+    "billing": env.db_url("BILLING_DATABASE_URL", default="postgres:///billing"),
+}
+DATABASE_ROUTERS = ["coordination.routers.CoordinationRouter", "billing.routers.BillingRouter"]
+
+COORDINATION = {
+    "NODE": "warehouse",
+    "STORES": {"redis": {"BACKEND": "redis", "LOCATION": f"{REDIS_SERVER}/1"}},
+    # These participants run in the workers that `concord run` starts.
+    "PARTICIPANTS": [("stock.*", "warehouse"), ("billing.*", "warehouse")],
+    # The only task that a caller may name as the callback of a transaction.
+    "CONTINUATIONS": ["orders.tasks.record_outcome"],
+}
+
+# The shop uses the same two URLs. Without the result backend it would get no responses.
+CELERY_BROKER_URL = f"{REDIS_SERVER}/0"
+CELERY_RESULT_BACKEND = f"{REDIS_SERVER}/2"

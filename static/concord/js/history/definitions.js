@@ -1,0 +1,49 @@
+// The charts of each primitive. A line is [series name, label, hue]. The first chart is the one
+// that a compact view shows.
+import { number, span } from "../format.js";
+import { t } from "../i18n.js";
+
+// Keep two significant digits of a small value, so that a rare event does not read as zero.
+const plain = (value) => (value >= 100 ? number(value) : String(Number(value < 1 ? value.toPrecision(2) : value.toFixed(1))));
+const time = (ms) => (ms > 0 && ms < 10 ? t("{count} ms", { count: plain(ms) }) : span(ms));
+const percent = (value) => `${plain(value)} %`;
+
+const chart = (id, title, lines, options = {}) =>
+  ({ id, title, format: plain, lines: lines.map(([name, label, hue]) => ({ name, label, hue })), ...options });
+
+export const GROUPS = {
+  transactions: {
+    title: t("Transactions"),
+    charts: [
+      chart("transactions", t("Transactions per second"), [["committed", t("Committed"), "ok"], ["aborted", t("Aborted"), "bad"]]),
+      chart("decide", t("Time to decide"), [["decide_ms", t("Mean"), "busy"], ["decide_ms_max", t("Longest"), "idle"]], { format: time }),
+      chart("doubt", t("Transactions in doubt"), [["in_doubt", t("Peak in doubt"), "wait"]], { whole: true }),
+    ],
+  },
+  locks: {
+    title: t("Locks"),
+    charts: [
+      chart("locks", t("Lock requests per second"), [["grants", t("Grants"), "ok"], ["waits", t("Waits"), "wait"]]),
+      chart("conflicts", t("Deadlocks and stale writes"), [["deadlocks", t("Deadlocks"), "bad"], ["stale_writes", t("Stale writes"), "wait"]], { whole: true }),
+    ],
+  },
+  counters: {
+    title: t("Counters"),
+    charts: [chart("counters", t("Counter changes per second"), [["changes", t("Changes"), "busy"]])],
+  },
+  queues: {
+    title: t("Queues"),
+    charts: [
+      chart("queues", t("Messages per second"), [["published", t("Published"), "busy"], ["acked", t("Acked"), "ok"]]),
+      chart("backlog", t("Backlog"), [["backlog", t("Peak ready messages"), "wait"]], { whole: true }),
+      chart("dead", t("Dead letters"), [["dead", t("Peak dead letters"), "bad"]], { whole: true }),
+    ],
+  },
+  caches: {
+    title: t("Caches"),
+    charts: [
+      chart("caches", t("Cache hit rate"), [["hit_rate", t("Local hit rate"), "ok"]], { format: percent, top: 100 }),
+      chart("staleness", t("Cache staleness"), [["stale_ms", t("Highest staleness"), "busy"]], { format: time }),
+    ],
+  },
+};

@@ -1,0 +1,2 @@
+// The page that explains why no task results can be listed.
+import "../shell.js";

@@ -1,0 +1,102 @@
+// The history charts of one primitive, one queue or cache, or every primitive in use.
+import { useEffect, useState } from "preact/hooks";
+import { shell } from "../boot.js";
+import { GROUPS } from "../history/definitions.js";
+import { Key, Plot, describeIntervention, pointStart } from "../history/plot.js";
+import { RangePicker, currentRange, rangeKey, rangeUrl } from "../history/range.js";
+import { t, tn } from "../i18n.js";
+import { subscribe, unsubscribe } from "../live/socket.js";
+import { Topic } from "../live/topic.js";
+import { html, objectUrl, Time } from "../ui.js";
+
+const HOUR_MS = 3_600_000;
+
+// Return the latest content of a topic. After a change of topic, the old content stays until the
+// new one arrives, so that the page does not jump.
+function useTopic(name) {
+  const [state, setState] = useState({ name: null, data: null, error: null });
+  useEffect(() => {
+    const show = ([data]) => setState({ name, data: data ?? null, error: data ? null : t("This range cannot be shown.") });
+    subscribe(new Topic(name, {
+      onSnap: (frame) => show(frame.rows),
+      onDelta: (frame) => show(frame.up),
+      onError: (error) => setState({ name, data: null, error }),
+    }));
+    return () => unsubscribe(name);
+  }, [name]);
+  return { ...state, isLoading: state.name !== name };
+}
+
+function describeStep(ms) {
+  if (ms < 60_000) return tn("One point per {count} second", "One point per {count} seconds", ms / 1000);
+  if (ms < HOUR_MS) return tn("One point per {count} minute", "One point per {count} minutes", ms / 60_000);
+  return tn("One point per {count} hour", "One point per {count} hours", ms / HOUR_MS);
+}
+
+// A <details> whose content is rendered only while it is open.
+function Disclosure({ summary, content }) {
+  const [isOpen, setOpen] = useState(false);
+  return html`<details onToggle=${(event) => setOpen(event.target.open)}><summary>${summary}</summary>${isOpen && content()}</details>`;
+}
+
+// The points of `plots` that have any value, newest first.
+function ValueTable({ plots, data, title }) {
+  const columns = plots.flatMap(({ chart, series }) => chart.lines.map(({ name, label }) => ({ label, chart, values: series[name] })));
+  const indexes = [...columns[0].values.keys()].filter((i) => columns.some(({ values }) => values[i] != null)).reverse();
+  return html`<div class="hist-table" tabindex="0" role="region" aria-label=${t("Values of {title}", { title })}><table class="t">
+    <thead><tr><td></td>${plots.map(({ chart }) => html`<th scope="colgroup" class="r" colspan=${chart.lines.length}>${chart.title}</th>`)}</tr>
+      <tr><th scope="col">${t("Time")}</th>${columns.map(({ label }) => html`<th scope="col" class="r">${label}</th>`)}</tr></thead>
+    <tbody>${indexes.map((i) => html`<tr><td class="mono"><${Time} ms=${pointStart(data, i)} format="date" /></td>
+      ${columns.map(({ chart, values }) => html`<td class="r mono">${values[i] == null ? "–" : chart.format(values[i])}</td>`)}</tr>`)}</tbody></table></div>`;
+}
+
+function MarkerList({ data }) {
+  const markers = [
+    ...data.incidents.map((each) => ({ at: each.started_ms, url: `${shell.incidents}${each.id}/`, text: each.title, hue: each.status === "down" ? "bad" : "wait" })),
+    ...data.interventions.map((each) => ({ at: each.at_ms, url: objectUrl(each.object, each.key), text: describeIntervention(each), hue: "accent" })),
+  ].sort((a, b) => b.at - a.at);
+  return html`<ul class="hist-markers">${markers.map(({ at, url, text, hue }) => html`<li>
+      <${Key} hue=${hue} dashed=${hue === "accent"} /><${Time} ms=${at} format="auto" /><a class="link" href=${url}>${text}</a></li>`)}
+    ${data.has_more_markers && html`<li class="dim">${t("Only the newest are marked. Choose a shorter range to see the others.")}</li>`}</ul>`;
+}
+
+function Markers({ data }) {
+  if (data.incidents.length + data.interventions.length === 0) return null;
+  const summary = html`<span class="lg">
+    <span><i class="hist-key band"></i>${tn("{count} incident", "{count} incidents", data.incidents.length)}</span>
+    <span><${Key} hue="accent" dashed />${tn("{count} intervention", "{count} interventions", data.interventions.length)}</span></span>`;
+  return html`<${Disclosure} summary=${summary} content=${() => html`<${MarkerList} data=${data} />`} />`;
+}
+
+function Plots({ plots, data, title }) {
+  return html`<div class="hist-grid">${plots.map((plot) => html`<${Plot} key=${plot.chart.id} ...${plot} data=${data} />`)}</div>
+    <${Disclosure} summary=${t("Values as a table")} content=${() => html`<${ValueTable} plots=${plots} data=${data} title=${title} />`} />`;
+}
+
+const plotsOf = (data, group, count) => GROUPS[group].charts.slice(0, count).map((chart) => ({ chart, series: data.series[group] }));
+
+// `group` is a key of GROUPS; without it, every primitive in use is shown. `object` is the key of
+// one queue or cache. `range` applies if the URL has none. `compact` shows one chart per primitive.
+export function HistoryCharts({ group = "all", object = "", range: fallback = "1h", compact = false, title = t("History") }) {
+  const { range, error: rangeError } = currentRange(fallback);
+  const { data, error, isLoading } = useTopic(`history:${rangeKey(range)} ${group}${object && ` ${object}`}`);
+  const groups = Object.keys(data?.series ?? {});
+  const hasCardPerGroup = group === "all" && !compact;
+  const shown = data ? { from: data.from_ms, to: data.to_ms } : { from: Date.now() - HOUR_MS, to: Date.now() };
+  return html`<div class="hist stack" aria-busy=${isLoading}>
+    <section class="card">
+      <header><h2>${hasCardPerGroup ? t("Time range") : title}</h2>
+        ${data && html`<span class="hist-step dim">${describeStep(data.step_ms)}</span>`}
+        ${compact && html`<a class="link" href=${rangeUrl(range, shell.history)}>${t("All charts")}</a>`}
+        <${RangePicker} range=${range} fallback=${fallback} shown=${shown} /></header>
+      ${[rangeError, error].filter(Boolean).map((text) => html`<p class="pad bad" role="alert">${text}</p>`)}
+      ${!data && !error && html`<div class="hist-loading"></div>`}
+      ${data && groups.length === 0 && html`<p class="pad dim">${t("No history yet. The observer records it while transactions, locks, counters, queues or caches are in use.")}</p>`}
+      ${groups.length > 0 && !hasCardPerGroup && html`<${Plots} data=${data} title=${title}
+        plots=${groups.flatMap((name) => plotsOf(data, name, compact ? 1 : undefined))} />`}
+      ${data && html`<${Markers} data=${data} />`}
+    </section>
+    ${hasCardPerGroup && groups.map((name) => html`<section class="card" key=${name} data-group=${name}>
+      <header><h2>${GROUPS[name].title}</h2></header><${Plots} plots=${plotsOf(data, name)} data=${data} title=${GROUPS[name].title} /></section>`)}
+  </div>`;
+}

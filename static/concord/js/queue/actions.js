@@ -1,0 +1,97 @@
+// The buttons that redrive, move, purge and export messages. Each opens a dialog that the server
+// renders from what the store holds at that moment.
+import { data } from "../boot.js";
+import { t, tn } from "../i18n.js";
+import { setUpDialog } from "../parts/dialog.js";
+import { html, Icon, render } from "../ui.js";
+
+const TIMEOUT_MS = 60_000;
+const ICONS = { redrive: "undo", move: "arrow", purge: "x" };
+
+// kind of messages → verb → the label for a count
+const LABELS = {
+  dead: {
+    redrive: (n) => tn("Redrive {count} dead letter", "Redrive {count} dead letters", n),
+    move: (n) => tn("Move {count} dead letter", "Move {count} dead letters", n),
+    purge: (n) => tn("Purge {count} dead letter", "Purge {count} dead letters", n),
+  },
+  uncounted: { redrive: () => t("Redrive dead letters"), move: () => t("Move dead letters"), purge: () => t("Purge dead letters") },
+  selectedDead: {
+    redrive: (n) => tn("Redrive {count} selected dead letter", "Redrive {count} selected dead letters", n),
+    move: (n) => tn("Move {count} selected dead letter", "Move {count} selected dead letters", n),
+    purge: (n) => tn("Purge {count} selected dead letter", "Purge {count} selected dead letters", n),
+  },
+  ready: {
+    move: (n) => tn("Move {count} ready message", "Move {count} ready messages", n),
+    purge: (n) => tn("Purge {count} ready message", "Purge {count} ready messages", n),
+  },
+  waiting: {
+    move: (n) => tn("Move {count} waiting message", "Move {count} waiting messages", n),
+    purge: (n) => tn("Purge {count} waiting message", "Purge {count} waiting messages", n),
+  },
+  selected: {
+    move: (n) => tn("Move {count} selected message", "Move {count} selected messages", n),
+    purge: (n) => tn("Purge {count} selected message", "Purge {count} selected messages", n),
+  },
+};
+
+function download(fields) {
+  const form = document.getElementById("export");
+  form.querySelectorAll("[data-field]").forEach((field) => field.remove());
+  for (const [name, value] of Object.entries(fields)) {
+    const field = Object.assign(document.createElement("input"), { type: "hidden", name, value });
+    field.dataset.field = "";
+    form.append(field);
+  }
+  form.submit();
+}
+
+async function fetchDialog(fields) {
+  const form = document.getElementById("confirm");
+  const body = new FormData(form);
+  for (const [name, value] of Object.entries(fields)) body.set(name, value);
+  const response = await fetch(form.action, { method: "POST", body, signal: AbortSignal.timeout(TIMEOUT_MS) });
+  return new DOMParser().parseFromString(await response.text(), "text/html").querySelector("dialog#bulk");
+}
+
+function failureDialog() {
+  const spot = document.createElement("div");
+  render(html`<dialog class="dlg small" aria-labelledby="bulk-title"><header role="none"><h2 id="bulk-title">${t("Nothing was changed")}</h2>
+    <p>${t("The server did not answer, or your session has ended. Reload the page and try again.")}</p></header>
+    <footer><span class="grow"></span><button class="btn" type="button" data-close>${t("Close")}</button></footer></dialog>`, spot);
+  return spot.firstChild;
+}
+
+let isOpening = false;
+
+async function openDialog(button, fields) {
+  if (isOpening) return;
+  isOpening = true;
+  button.setAttribute("aria-busy", "true");
+  const dialog = await fetchDialog(fields).catch(() => null) ?? failureDialog();
+  isOpening = false;
+  button.removeAttribute("aria-busy");
+  document.getElementById("bulk-dialog").replaceChildren(dialog);
+  setUpDialog("bulk");
+  dialog.querySelector("#bulk-export")?.addEventListener("click", () => {
+    const posted = [...new FormData(dialog.querySelector("form"))];
+    download(Object.fromEntries(posted.filter(([name]) => ["scope", "ids", "last_seq"].includes(name))));
+  });
+  dialog.showModal();
+}
+
+// The buttons for one set of messages. `count` is null if only the dialog can tell it. With `ids`,
+// they act on exactly those messages.
+export function Actions({ prefix, scope, kind, count, ids = null }) {
+  const fields = ids === null ? { scope } : { scope, ids: ids.join(" ") };
+  const buttons = Object.entries(LABELS[kind]).map(([verb, label]) => {
+    const obstacle = data.denied[verb === "purge" ? "purge" : "manage"] || data.able[verb] || (ids !== null && data.able.pick)
+      || (count === 0 ? t("There are no such messages") : "");
+    return html`<button key=${verb} class=${verb === "purge" ? "btn warn" : "btn"} type="button" id=${`${prefix}${verb}-open`} aria-haspopup="dialog"
+      disabled=${obstacle !== ""} title=${obstacle} onClick=${(event) => openDialog(event.currentTarget, { ...fields, verb })}><${Icon} name=${ICONS[verb]} />${label(count)}…</button>`;
+  });
+  const exportLabel = ids === null ? t("Export as JSON") : tn("Export {count} selected message", "Export {count} selected messages", count);
+  const noExport = data.able.export || (count === 0 ? t("There are no such messages") : "");
+  return html`${buttons}<button class="btn" type="button" id=${`${prefix}export-json`} disabled=${noExport !== ""} title=${noExport}
+    onClick=${() => download(fields)}><${Icon} name="download" />${exportLabel}</button>`;
+}

@@ -1,0 +1,57 @@
+// The table of a transaction's branches.
+import { t, tp } from "../i18n.js";
+import { html, Icon, Time } from "../ui.js";
+import { locationOf, wasSkipped } from "./reducer.js";
+
+// [icon, hue, label]
+const VOTES = {
+  yes: ["check", "ok", tp("vote", "yes")],
+  no: ["x", "idle", tp("vote", "no")],
+  read_only: ["check", "idle", tp("vote", "read only")],
+};
+const RESULTS = {
+  committed: ["ok", "ok", t("Committed")],
+  aborted: ["ended", "idle", t("Rolled back")],
+  read_only: ["ended", "idle", t("Read only")],
+  heuristic_commit: ["bolt", "bad", t("Heuristic commit")],
+  heuristic_rollback: ["bolt", "bad", t("Heuristic rollback")],
+  heuristic_hazard: ["bolt", "bad", t("Result unknown")],
+};
+
+function resultOf(branch) {
+  if (branch.mode !== "saga" || branch.actual !== "aborted" || branch.vote === "no") return RESULTS[branch.actual];
+  return ["ended", "idle", branch.vote === null ? t("Never started") : t("Compensated")];
+}
+
+// Return [icon, hue, label], or null if the branch has not been requested yet. No event says that a
+// worker received a request, so a branch without a response is never shown as running.
+function stateOf(branch, outcome) {
+  if (wasSkipped(branch)) return ["ended", "idle", t("Skipped")];
+  if (branch.actual !== null) return resultOf(branch);
+  if (branch.error) return ["cut", "wait", t("Failing")];
+  if (branch.vote === "yes" && branch.mode === "saga") return ["ok", "wait", outcome === "aborted" ? t("Waiting for its compensation") : t("Done")];
+  if (branch.vote === "yes") return ["lock", "wait", t("Prepared")];
+  if (branch.phase === null) return null;
+  return branch.attempts > 1 ? ["glass", "wait", t("No response")] : ["send", "idle", t("Requested")];
+}
+
+const Badge = ({ style: [icon, hue, label], title }) => html`<span class="st" data-s=${hue} title=${title}><${Icon} name=${icon} />${label}</span>`;
+
+function Vote({ branch }) {
+  if (wasSkipped(branch)) return html`<span class="dim">${tp("vote", "none")}</span>`;
+  if (branch.vote !== null) return html`<${Badge} style=${VOTES[branch.vote]} title=${branch.reason} />`;
+  return html`<span class="dim">${branch.actual === null ? t("none yet") : tp("vote", "none")}</span>`;
+}
+
+function Branch({ branch, outcome }) {
+  const state = stateOf(branch, outcome);
+  const location = locationOf(branch);
+  return html`<tr><td class="pm main cut" title=${`${branch.participant}, ${location}`}>${branch.seq} <span class="mono">${branch.participant}</span> <span class="under">${location}</span></td>
+    <td class="pa"><${Vote} branch=${branch} /></td>
+    <td class="ps">${state === null ? html`<span class="dim">${t("not started yet")}</span>` : html`<${Badge} style=${state} title=${branch.error || branch.reason} />`}</td>
+    <td class="mono"><${Time} ms=${branch.finished ?? branch.voted} format="ms" /></td><td class="r mono">${branch.attempts}</td></tr>`;
+}
+
+export const Branches = ({ tx }) => html`<table class="t ph2 branches"><thead><tr><th scope="col">${t("Branch")}</th><th scope="col">${t("Vote")}</th>
+  <th scope="col">${t("State")}</th><th scope="col">${t("Since")}</th><th scope="col" class="r">${t("Tries")}</th></tr></thead>
+  <tbody>${tx.branches.map((branch) => html`<${Branch} key=${branch.seq} branch=${branch} outcome=${tx.outcome} />`)}</tbody></table>`;

@@ -1,0 +1,66 @@
+// The status summary at the top of a transaction's page.
+import { duration, span } from "../format.js";
+import { t } from "../i18n.js";
+import { html, Time } from "../ui.js";
+import { locationOf } from "./reducer.js";
+
+const STYLES = { committed: ["ok", "ok"], aborted: ["ended", "idle"], heuristic: ["bolt", "bad"], in_doubt: ["doubt", "wait"] };
+const styleOf = (state) => STYLES[state] ?? ["glass", "busy"];
+const exactTime = (ms) => html`<${Time} ms=${ms} format="ms" />`;
+const between = (start, end) => span(Math.max(0, end - start));
+const sentences = (...parts) => parts.filter(Boolean).flatMap((part, i) => (i === 0 ? [part] : [" ", part]));
+
+function decidedDetail({ outcome, decided, branches }, now) {
+  const values = { time: exactTime(decided) };
+  const retries = branches.map((branch) => branch.retry).filter((time) => time > now);
+  return sentences(
+    outcome === "committed" ? t("The decision is commit, durable at {time}, and can no longer change.", values)
+      : t("The decision is abort, durable at {time}, and can no longer change.", values),
+    retries.length > 0 && t("Next retry in {duration}.", { duration: duration(Math.min(...retries) - now) }),
+  );
+}
+
+function undecidedDetail({ deadline, branches }, now) {
+  const locked = branches.filter((branch) => branch.vote === "yes" && branch.actual === null && branch.mode !== "saga").map(locationOf);
+  return sentences(
+    deadline && deadline > now ? t("Undecided; the deadline is in {duration}.", { duration: duration(deadline - now) })
+      : t("Undecided after its deadline. The next sweep will abort the transaction."),
+    locked.length > 0 && t("Its locks in {databases} stay held until the decision.", { databases: [...new Set(locked)].join(", ") }),
+  );
+}
+
+function endedDetail({ begun, decided, ended }) {
+  if (begun === null || decided === null) return "";
+  return t("Decided {deciding} after the start, and finished {finishing} after the decision.",
+    { deciding: between(begun, decided), finishing: between(decided, ended) });
+}
+
+// Return [icon, hue, headline, explanation] for the latest state.
+export function summarize(row, tx, state, now) {
+  if (tx.ended !== null) return [...styleOf(state), row.summary, endedDetail(tx)];
+  const detail = tx.outcome === null ? undecidedDetail(tx, now) : decidedDetail(tx, now);
+  if (row.stuck_at === null || now < row.stuck_at) return [...styleOf(state), row.summary, detail];
+  const stuck = t("Stuck for {duration}.", { duration: duration(now - (row.decided ?? row.begun)) });
+  return ["doubt", "wait", sentences(stuck, row.summary), detail];
+}
+
+function nextStep({ ended, outcome, branches }) {
+  const named = (some) => ({ branches: some.map((branch) => branch.participant || t("branch {seq}", branch)).join(", ") });
+  if (ended !== null) return outcome === "committed" ? t("Committed.") : t("Aborted.");
+  if (outcome !== null) {
+    const open = branches.filter((branch) => branch.actual === null);
+    return open.length ? t("Waiting for {branches} to apply the decision.", named(open)) : t("Waiting for its completion to be recorded.");
+  }
+  const asked = branches.filter((branch) => branch.vote === null && branch.form !== "forward");
+  return asked.length ? t("Waiting for {branches} to vote.", named(asked)) : t("Waiting for the decision.");
+}
+
+// Return the summary after event number `place` of `count`, for replaying the history.
+export const summarizePast = (tx, state, { place, count, at }) =>
+  [...styleOf(state), nextStep(tx), t("As of event {place} of {count}, {time}.", { place, count, time: exactTime(at) })];
+
+// Return the summary of an outcome that the coordinator has and the observer has not recorded yet.
+export const summarizeUnrecorded = (outcome) => [
+  "glass", "unknown", outcome === "committed" ? t("The decision is commit.") : t("The decision is abort."),
+  t("The observer has not recorded the decision yet. The timeline, branches and events below are older."),
+];

@@ -1,0 +1,15 @@
+"""Django's checks cannot see the field behind a column of `AdminColumns`."""
+
+from django.contrib import admin
+from django.contrib.admin.utils import flatten_fieldsets
+
+from coordination.admin import __all__ as admin_names
+
+
+def test_every_column_names_a_field():
+    pages = [page for page in admin.site._registry.values() if type(page).__name__ in admin_names]
+    assert len(pages) == len(admin_names)
+    for page in pages:
+        columns = filter(callable, [*page.list_display, *flatten_fieldsets(page.fieldsets)])
+        fields = {field.attname for field in page.opts.concrete_fields}
+        assert {column.__name__ for column in columns} <= fields

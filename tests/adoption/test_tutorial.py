@@ -1,0 +1,261 @@
+"""A new user can follow docs/tutorial.md word for word, with Concord installed from its wheel."""
+
+import json
+import os
+import re
+import signal
+import socket
+import subprocess
+import sys
+from contextlib import closing, contextmanager
+from pathlib import Path
+from urllib.parse import unquote, urlsplit
+
+import psycopg
+import pytest
+from playwright.sync_api import expect, sync_playwright
+
+from config.servers import binaries
+from config.servers.ports import free_port
+from tests.support.adoption.tutorial_reader import CodeBlock, TutorialReader, blocks_of
+from tests.support.stack import wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
+
+ROOT = Path(__file__).resolve().parents[2]
+DATABASES = ("tutorial_shop", "tutorial_bank")
+CONCORD_RUN = "python manage.py concord run"
+WAIT_S = 90
+
+
+@pytest.fixture(scope="module")
+def environment(tmp_path_factory):
+    """Return a shell's variables, with the test servers in place of the reader's own."""
+    folder = tmp_path_factory.mktemp("wheel")
+    build = [sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "-w", folder, ROOT]
+    subprocess.run(build, check=True)
+    (wheel,) = folder.glob("*.whl")
+    database = urlsplit(os.environ["DATABASE_URL"])
+    # pip's configuration may be in the environment, but the checkout and its settings must not be.
+    inherited = {
+        name: value
+        for name, value in os.environ.items()
+        if not name.startswith(("DJANGO_", "PYTHON", "PYTEST_", "CELERY_", "VIRTUAL_ENV"))
+    }
+    return inherited | {
+        "CONCORD": str(wheel),
+        "PATH": os.pathsep.join(
+            [str(Path(sys.executable).resolve().parent), str(binaries.postgresql()), os.defpath]
+        ),
+        "PIP_CONSTRAINT": str(ROOT / "requirements.txt"),
+        "UVICORN_LOG_LEVEL": "warning",
+        "PGHOST": database.hostname,
+        "PGPORT": str(database.port),
+        "PGUSER": database.username,
+        "PGPASSWORD": unquote(database.password),
+    }
+
+
+@pytest.fixture(scope="module")
+def installed(environment, tmp_path_factory):
+    """Follow the tutorial's installation once. Each test then starts a project of its own."""
+    reader = TutorialReader(tmp_path_factory.mktemp("installation"), environment)
+    reader.follow(blocks_of(1)[0])
+    return reader
+
+
+@pytest.fixture
+def reader(installed, tmp_path):
+    """A reader who has just started the project and created its databases."""
+    (tmp_path / "venv").symlink_to(installed.folder / "venv")
+    reader = TutorialReader(tmp_path, installed.environment | {"UVICORN_PORT": str(free_port())})
+    reader.activation = installed.activation
+    try:
+        reader.follow(*blocks_of(1)[1:])
+        yield reader
+    finally:
+        print(reader.terminals())
+        for command in list(reader.processes):
+            reader.stop(command)
+        for name in DATABASES:
+            for gid in prepared_in(name):
+                with closing(connect(name)) as connection:
+                    connection.execute(f"ROLLBACK PREPARED '{gid}'")
+            # Not --force, which this role may not apply to autovacuum.
+            reader.run(f"dropdb --if-exists {name}")
+
+
+def connect(database):
+    return psycopg.connect(os.environ["DATABASE_URL"], dbname=database, autocommit=True)
+
+
+def query(database, statement, *parameters):
+    with closing(connect(database)) as connection:
+        return [row[0] for row in connection.execute(statement, parameters)]
+
+
+def prepared_in(database):
+    return query("postgres", "SELECT gid FROM pg_prepared_xacts WHERE database = %s", database)
+
+
+def stock_and_money():
+    return (
+        *query("tutorial_shop", 'SELECT "left" FROM orders_stock'),
+        *query("tutorial_bank", "SELECT cents FROM orders_account"),
+    )
+
+
+def is_listening(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+@contextmanager
+def signed_in(reader, chromium):
+    """Open the tutorial's dashboard URL, sign in, and fail on any error in the browser."""
+    port = int(reader.environment["UVICORN_PORT"])
+    wait_until("the web server listens", lambda: is_listening(port), within_s=WAIT_S)
+    problems = []
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=chromium, args=["--no-sandbox"])
+        page = browser.new_page(base_url=f"http://127.0.0.1:{port}")
+        page.set_default_timeout(WAIT_S * 1000)
+        page.on("pageerror", lambda error: problems.append(error.stack))
+        page.on("console", lambda each: each.type == "error" and problems.append(each.text))
+        page.goto("/concord/transactions/")
+        page.get_by_label("User name").fill("admin")
+        page.get_by_label("Password").fill("tutorial")
+        page.get_by_role("button", name="Sign in").click()
+        expect(page.locator("#live b")).to_have_text("Live", timeout=WAIT_S * 1000)
+        yield page
+        browser.close()
+    assert problems == []
+
+
+def place_orders_and_watch_them(reader, page):
+    assert "Inter" in page.evaluate("getComputedStyle(document.body).fontFamily")
+    page.evaluate("window.wasNotReloaded = true")
+
+    reader.follow(*blocks_of(5))
+
+    for outcome in ("Committed", "Aborted"):
+        row = page.locator("#rows tr", has_text="checkout").filter(has_text=outcome)
+        expect(row).to_have_count(1, timeout=WAIT_S * 1000)
+    expect(row).to_contain_text("payment.take voted no: not enough money", timeout=WAIT_S * 1000)
+    assert page.evaluate("window.wasNotReloaded")
+
+
+def crash_caller_and_wait_for_recovery(reader, failpoint):
+    """Kill an order's process while the bank is prepared. Return whether it committed."""
+    stock, money = stock_and_money()
+    failpoints = reader.folder / "failpoints"
+    failpoints.mkdir(exist_ok=True)
+    (failpoints / f"{failpoint}.arm").write_text(json.dumps({"action": "kill"}))
+    # With `concord run` stopped, the test can see that the crash left prepared transactions.
+    reader.stop(CONCORD_RUN)
+    reader.run(
+        f"CONCORD_FAILPOINTS_DIR={failpoints} exec python manage.py shell",
+        stdin="from orders.checkout import checkout\ncheckout('ada', 'kettle', cents=1)",
+        status=-signal.SIGKILL,
+    )
+    # The shop's database is also the coordinator's, so its own commit decides the outcome.
+    assert len(prepared_in("tutorial_bank")) == 1
+
+    reader.start(CONCORD_RUN)
+
+    wait_until("recovery", lambda: not any(map(prepared_in, DATABASES)), within_s=WAIT_S)
+    assert stock_and_money() in {(stock, money), (stock - 1, money - 1)}
+    return stock_and_money() != (stock, money)
+
+
+def test_tutorial_reaches_a_live_dashboard_and_then_workers(reader, chromium):
+    reader.follow(*blocks_of(2), *blocks_of(3), *blocks_of(4))
+    assert len(reader.processes) == 2
+    with signed_in(reader, chromium) as page:
+        place_orders_and_watch_them(reader, page)
+
+    settings, restart, *order = blocks_of(6)
+    reader.follow(settings, restart)
+    wait_until("ready", lambda: reader.terminals().count("ready for tasks") == 3, within_s=WAIT_S)
+    reader.follow(*order)
+
+    assert "Traceback" not in reader.terminals()
+
+
+def test_tutorial_needs_at_most_15_lines_of_wiring():
+    lines = [line for block in blocks_of(2) for line in block.text.splitlines()]
+
+    assert 0 < len([line for line in lines if line and not line.startswith("#")]) <= 15
+
+
+@pytest.mark.parametrize("broker", [False, True], ids=["no broker", "broker"])
+def test_concord_run_heals_a_caller_that_was_killed_after_prepare(reader, broker):
+    reader.follow(*blocks_of(2), *blocks_of(3))
+    reader.append("mysite/settings.py", 'COORDINATION["FAILPOINTS"] = True\n')
+    if broker:
+        reader.append("mysite/settings.py", f"CELERY_BROKER_URL = {os.environ['REDIS_URL']!r}\n")
+    reader.follow(*blocks_of(5)[:2])
+
+    crash_caller_and_wait_for_recovery(reader, "branch.vote.before")  # either outcome is right
+    assert crash_caller_and_wait_for_recovery(reader, "branch.finish.before")  # already decided
+
+
+def test_example_of_the_readme_runs_in_the_tutorials_project(reader):
+    readme = (ROOT / "README.md").read_text().replace("from shop.", "from orders.")
+    _settings, participants, checkout = re.findall(r"(?ms)^```python\n(.*?)^```", readme)
+    reader.follow(*blocks_of(2), *blocks_of(3), *blocks_of(5)[:2])
+    (reader.folder / "orders/participants.py").write_text(participants)
+    report = (
+        "tx.result(until='applied')\n"
+        "from coordination import counter, queue\n"
+        "print(counter('sold:kettle').get(), queue('emails').stats().ready)"
+    )
+
+    output = reader.run("python manage.py shell", stdin=checkout + report)
+
+    assert output.endswith("1 1\n")
+    assert stock_and_money() == (3, 1002)
+
+
+OWN_DASHBOARD = {
+    "dashboard/__init__.py": "",
+    "dashboard/templates/dashboard/base.html": "The project's own dashboard",
+    "dashboard/urls.py": (
+        "from django.urls import path\n"
+        "from django.views.generic import TemplateView\n"
+        "app_name = 'dashboard'\n"
+        "home = TemplateView.as_view(template_name='dashboard/base.html')\n"
+        "urlpatterns = [path('', home, name='home')]\n"
+    ),
+}
+
+
+def test_tutorial_works_in_a_project_with_its_own_dashboard_app(reader, chromium):
+    for path, text in OWN_DASHBOARD.items():
+        (reader.folder / path).parent.mkdir(parents=True, exist_ok=True)
+        (reader.folder / path).write_text(text)
+    reader.append("mysite/settings.py", "INSTALLED_APPS += ['dashboard']\n")
+    reader.append(
+        "mysite/urls.py",
+        "from django.urls import include\nurlpatterns += [path('own/', include('dashboard.urls'))]",
+    )
+
+    reader.follow(*blocks_of(2), *blocks_of(3), *blocks_of(4))
+
+    with signed_in(reader, chromium) as page:
+        place_orders_and_watch_them(reader, page)
+        page.goto("/own/")
+        expect(page.locator("body")).to_have_text("The project's own dashboard")
+    assert "no issues" in reader.run("python manage.py check")
+
+
+def test_readme_installs_from_a_git_url(installed, tmp_path):
+    readme = (ROOT / "README.md").read_text()
+    (command,) = re.findall(r"^\$ (pip install .*git\+file.*)$", readme, re.MULTILINE)
+    reader = TutorialReader(tmp_path, installed.environment | {"CONCORD": str(ROOT)})
+    reader.activation = f". {installed.folder}/venv/bin/activate; "
+
+    reader.follow(CodeBlock("console", f"$ {command} --no-deps --target from-git"))
+
+    for path in ("coordination/apps.py", "concord_dashboard/asgi.py", "dashboard/static/concord"):
+        assert (tmp_path / "from-git" / path).exists()

@@ -1,0 +1,139 @@
+"""Conventions for the layout of the code and for tests."""
+
+import ast
+import subprocess
+from collections import Counter, defaultdict
+from functools import cache
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+CODE = ("concord_dashboard", "config", "coordination", "dashboard", "examples", "bench", "tests")
+LONGEST_FUNCTION = 70
+VAGUE_NAMES = {"utils", "util", "helpers", "common", "misc", "manager", "base", "core"}
+MAX_MODULES_PER_FOLDER = 20
+
+
+@cache
+def files() -> tuple[Path, ...]:
+    """Return every Python file of the project."""
+    return tuple(path for folder in CODE for path in sorted((ROOT / folder).rglob("*.py")))
+
+
+@cache
+def tree(path: Path) -> ast.Module:
+    return ast.parse(path.read_text(), filename=str(path))
+
+
+def name(path: Path) -> str:
+    return path.relative_to(ROOT).as_posix()
+
+
+def assert_none(found: list[str]) -> None:
+    assert not found, "\n".join(found)
+
+
+def test_no_function_is_longer_than_70_lines() -> None:
+    assert_none(
+        [
+            f"{name(path)}:{node.lineno} {node.name}: {lines} lines"
+            for path in files()
+            for node in ast.walk(tree(path))
+            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
+            and (lines := (node.end_lineno or node.lineno) - node.lineno + 1) > LONGEST_FUNCTION
+        ]
+    )
+
+
+def test_no_module_has_a_vague_name() -> None:
+    vague = {name(path) for path in files() if path.stem in VAGUE_NAMES}
+    # Django requires this name of a database backend's module.
+    assert_none(sorted(vague - {"tests/support/setups/project/rotating/base.py"}))
+
+
+def test_no_test_sleeps() -> None:
+    """Tests wait for a condition with a deadline, because ``time.sleep`` assumes a speed."""
+    assert_none(
+        [
+            f"{name(path)}:{node.lineno}"
+            for path in files()
+            if path.is_relative_to(ROOT / "tests")
+            for node in ast.walk(tree(path))
+            if isinstance(node, ast.Call) and ast.unparse(node.func) in ("time.sleep", "sleep")
+        ]
+    )
+
+
+def test_no_mock_library_is_imported() -> None:
+    banned = {"unittest.mock", "mock", "fakeredis"}
+    assert_none(
+        [
+            f"{name(path)}: {module}"
+            for path in files()
+            for module in imported(path)
+            if any(module == each or module.startswith(f"{each}.") for each in banned)
+        ]
+    )
+
+
+def test_no_folder_has_too_many_modules():
+    folders = Counter(
+        path.parent
+        for path in files()
+        if path.name not in ("__init__.py", "conftest.py") and path.parent.name != "migrations"
+    )
+    assert_none([f"{name(path)}: {n}" for path, n in folders.items() if n > MAX_MODULES_PER_FOLDER])
+
+
+def test_test_modules_are_not_imported():
+    """Shared code belongs in tests/support."""
+    modules = {
+        name(path).removesuffix(".py").replace("/", ".")
+        for path in files()
+        if path.name.startswith("test_") or path.name == "conftest.py"
+    }
+    assert_none([f"{name(path)}: {each}" for path in files() for each in imported(path) & modules])
+
+
+def test_class_names_of_the_packages_are_unique():
+    paths = defaultdict(list)
+    for path in files():
+        if name(path).startswith(("concord_dashboard/", "coordination/", "dashboard/")):
+            for node in tree(path).body:
+                if isinstance(node, ast.ClassDef):
+                    paths[node.name.lstrip("_")].append(name(path))
+    # Django requires the first two names. `Barrier` is a released class and a released model.
+    for allowed in ("Command", "Migration", "Barrier"):
+        paths.pop(allowed)
+    assert_none([f"{each}: {found}" for each, found in paths.items() if len(found) > 1])
+
+
+def test_no_file_contains_a_home_directory() -> None:
+    listed = subprocess.run(
+        ["git", "ls-files", "--cached", "--others", "--exclude-standard"],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        check=True,
+    ).stdout.split()
+    texts = {".py", ".md", ".toml", ".txt", ".yml", ".html", ".js", ".css", ".sh", ""}
+    homes = ("/ho" + "me/", "/ro" + "ot/")
+    assert_none(
+        [
+            path
+            for path in listed
+            if (ROOT / path).suffix in texts
+            and (ROOT / path).is_file()
+            and "vendor" not in path
+            and any(home in (ROOT / path).read_text(errors="replace") for home in homes)
+        ]
+    )
+
+
+def imported(path: Path) -> set[str]:
+    modules: set[str] = set()
+    for node in ast.walk(tree(path)):
+        if isinstance(node, ast.Import):
+            modules |= {alias.name for alias in node.names}
+        elif isinstance(node, ast.ImportFrom) and node.module:
+            modules |= {node.module} | {f"{node.module}.{alias.name}" for alias in node.names}
+    return modules

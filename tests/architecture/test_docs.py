@@ -1,0 +1,75 @@
+"""The links, files and tests that the documentation names exist, and the manual stands alone."""
+
+import re
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).resolve().parents[2]
+PAGES = sorted(
+    path.relative_to(ROOT).as_posix()
+    for pattern in ("*.md", "docs/**/*.md", "coordination/**/*.md", "examples/**/*.md")
+    for path in ROOT.glob(pattern)
+)
+
+MANUAL = [page for page in PAGES if page.startswith("docs/")]
+
+
+@cache
+def names_in_tests():
+    """Return the names of all test functions and test modules."""
+    names = set()
+    for path in [*(ROOT / "tests").rglob("*.py"), *(ROOT / "coordination/testing").glob("*.py")]:
+        names |= {path.stem, *re.findall(r"\btest_\w+", path.read_text())}
+    return names
+
+
+def anchors(page):
+    headings = re.findall(r"^#+ (.*)$", prose(page), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def prose(page):
+    return re.sub(r"```.*?```", "", (ROOT / page).read_text(), flags=re.DOTALL)
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_links_lead_to_existing_files_and_headings(page):
+    broken = []
+    for path, anchor in re.findall(r"\]\((?!https?:)([^)#\s]*)#?([^)\s]*)\)", prose(page)):
+        target = (ROOT / page).parent / path if path else ROOT / page
+        if not target.exists() or (anchor and anchor not in anchors(target)):
+            broken.append(f"{path}#{anchor}")
+    assert broken == []
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_cited_tests_exist(page):
+    names = set(re.findall(r"\btest_\w+", prose(page)))
+    paths = set(re.findall(r"`(tests/[\w/.]+)(?:::\w+)?`", prose(page)))
+
+    assert names - names_in_tests() == set()
+    assert {path for path in paths if not (ROOT / path).exists()} == set()
+
+
+@pytest.mark.parametrize("page", MANUAL)
+def test_manual_links_to_no_file_outside_it(page):
+    paths = re.findall(r"\]\((?!https?:)([^)#\s]+)", prose(page))
+    targets = [((ROOT / page).parent / path).resolve() for path in paths]
+
+    assert [path for path in targets if not path.is_relative_to(ROOT / "docs")] == []
+
+
+def test_every_decision_is_in_the_index():
+    folder = ROOT / "docs/decisions"
+    listed = re.findall(r"\]\((\d+-[\w-]+\.md)\)", (folder / "README.md").read_text())
+
+    assert listed == sorted(path.name for path in folder.glob("[0-9]*.md"))
+
+
+def test_runbook_covers_every_alert():
+    alerts = re.findall(r"alert: (\w+)", (ROOT / "docs/alerts.yml").read_text())
+    covered = re.findall(r"`(Concord\w+)`", prose("docs/operations/runbook.md"))
+
+    assert set(alerts) == set(covered)

@@ -1,0 +1,86 @@
+"""`ON_STALE` decides what a read does when no copy is fresh."""
+
+import time
+
+import pytest
+
+from coordination.caches.backends.coherent import CoherentCache
+from coordination.caches.core.types import NEVER
+from coordination.exceptions import StoreUnavailable
+from tests.support.caches.backends import Make, is_copied
+from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.stack import wait_until
+
+__all__ = ["own_redis"]
+
+
+def copied(cache: CoherentCache) -> None:
+    """Write a value and wait for a fresh local copy of it."""
+    cache.set("key", 1)
+    wait_until("there is a copy", lambda: is_copied(cache, "key"))
+
+
+@pytest.mark.parametrize("end", ["freeze", "kill"])
+def test_serve_returns_the_stale_copy_while_redis_is_down(
+    make: Make, own_redis: OwnRedis, end: str
+) -> None:
+    cache = make(at=own_redis.url, options={"ON_STALE": "serve", "DEADLINE": 0.3})
+    copied(cache)
+    own_redis.freeze() if end == "freeze" else own_redis.process.kill()
+
+    def is_noticed() -> bool:
+        assert cache.get("key") == 1
+        return cache.tiers.near.fresh_at == NEVER
+
+    wait_until("the connection is given up", is_noticed)
+    assert cache.get("key") == 1
+    with pytest.raises(StoreUnavailable):
+        cache.get("another")
+
+
+def test_raise_fails_fast_during_an_outage_but_not_after_idling(
+    make: Make, own_redis: OwnRedis
+) -> None:
+    cache = make(at=own_redis.url, options={"ON_STALE": "raise", "DEADLINE": 0.3})
+    for _ in range(2):
+        copied(cache)
+        quiet_at = time.monotonic()
+        wait_until("copies are old", lambda since=quiet_at: time.monotonic() - since > 0.3)
+        assert cache.get("key") == 1
+
+    own_redis.freeze()
+
+    def fails_at_once() -> bool:
+        try:
+            return cache.get("key") != 1
+        except StoreUnavailable as error:
+            return "ON_STALE" in str(error)
+
+    wait_until("it fails without a call", fails_at_once)
+    own_redis.thaw()
+
+    def is_read() -> bool:
+        try:
+            return cache.get("key") == 1
+        except StoreUnavailable:
+            return False
+
+    wait_until("it is read again", is_read)
+
+
+def test_outage_is_detected_when_readers_find_no_idle_connection(
+    make: Make, own_redis: OwnRedis, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After a timeout has closed the last idle connection, only the listener can send a probe."""
+    cache = make(at=own_redis.url, options={"ON_STALE": "serve", "DEADLINE": 0.3})
+    copied(cache)
+    listener = cache.tiers.listener
+    monkeypatch.setattr(type(cache.tiers.values), "send_probe_nowait", lambda *_: False)
+    wait_until("every probe is answered", lambda: not listener.is_probe_overdue(0))
+    own_redis.freeze()
+
+    def is_detected() -> bool:
+        assert cache.get("key") == 1
+        return cache.tiers.near.fresh_at == NEVER
+
+    wait_until("the outage is detected", is_detected, within_s=10)

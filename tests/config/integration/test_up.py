@@ -1,0 +1,68 @@
+"""`make up` starts everything, and leaves no process behind."""
+
+import json
+import os
+import signal
+import socket
+import subprocess
+
+import psutil
+import pytest
+
+from config.servers.ports import free_port
+from tests.support.make_up import ROOT, Up, arguments_of, up
+from tests.support.stack import wait_until
+
+__all__ = ["up"]
+
+PARTS = {
+    "config.asgi:application",
+    "--queues=bank.prepare",
+    "--queues=bank.call,celery",
+    "observe",
+    "sweep",
+    "demo",
+}
+
+
+def assert_gone(processes: list[psutil.Process]) -> None:
+    _, alive = psutil.wait_procs(processes, timeout=30)
+    assert not alive
+
+
+@pytest.mark.timeout(240)
+def test_up_announces_itself_when_ready_and_killing_make_leaves_no_process(up: Up) -> None:
+    said = "".join(up.lines)
+    assert f"http://127.0.0.1:{up.port}/" in said
+    assert "login demo, password seen-by-the-test" in said
+    status, body = up.get("/readyz")
+    assert (status, json.loads(body)) == (200, {"ready": True, "problems": {}})
+    wait_until("every part runs", lambda: up.arguments() >= PARTS, within_s=90)
+    family = up.family()
+    up.make.send_signal(signal.SIGKILL)
+    assert_gone(family)
+
+
+@pytest.mark.timeout(240)
+def test_a_part_that_dies_is_started_again_and_ctrl_c_leaves_no_process(up: Up) -> None:
+    wait_until("the sweeper runs", lambda: "sweep" in up.arguments(), within_s=90)
+    next(process for process in up.family() if "sweep" in arguments_of(process)).kill()
+    for line in up.make.stdout:
+        if "sweep was killed by signal 9; restarting it" in line:
+            break
+    family = up.family()
+    # Signal the whole foreground group, as a terminal does.
+    for process in [up.make, *(p for p in family if os.getpgid(p.pid) == os.getpgid(0))]:
+        process.send_signal(signal.SIGINT)
+    assert_gone(family)
+
+
+def test_a_port_that_is_taken_is_an_error_that_names_it() -> None:
+    port = free_port()
+    environment = dict(os.environ) | {"PORT": str(port)}
+    with socket.create_server(("127.0.0.1", port)):
+        done = subprocess.run(
+            ["make", "up"], cwd=ROOT, env=environment, capture_output=True, text=True, check=False
+        )
+    assert done.returncode != 0
+    assert f"port {port} cannot be used" in done.stdout

@@ -1,0 +1,106 @@
+"""The files in deploy/ name commands, options, variables and folders that exist."""
+
+import json
+import re
+import shlex
+from configparser import ConfigParser
+from pathlib import Path
+
+import pytest
+import yaml
+from django.core.management import get_commands, load_command_class
+from uvicorn.importer import import_from_string
+from uvicorn.main import main as uvicorn_command
+
+from coordination.doctor.database import PREPARED_MIN
+
+ROOT = Path(__file__).resolve().parents[3]
+DOCKERFILE = (ROOT / "deploy/Dockerfile").read_text()
+COMPOSE = (ROOT / "deploy/compose.yaml").read_text()
+SERVICES = yaml.safe_load(COMPOSE)["services"]
+PROCFILE = dict(line.split(": ") for line in (ROOT / "deploy/Procfile").read_text().splitlines())
+UNIT = ConfigParser()
+UNIT.read(ROOT / "deploy/concord.service")
+HEROKU_STOP_TIMEOUT = "30"
+#: Each long-running command, and the seconds after which its platform kills it.
+DAEMONS = {
+    "Dockerfile": (
+        shlex.join(json.loads(re.search(r"^CMD (.*)", DOCKERFILE, re.MULTILINE)[1])),
+        re.search(r"--stop-timeout (\d+)", DOCKERFILE)[1],
+    ),
+    "unit": (UNIT["Service"]["ExecStart"], UNIT["Service"]["TimeoutStopSec"]),
+    **{f"Procfile {name}": (PROCFILE[name], HEROKU_STOP_TIMEOUT) for name in ("web", "worker")},
+    **{
+        f"compose {name}": (SERVICES[name]["command"], SERVICES[name]["stop_grace_period"])
+        for name in ("web", "worker")
+    },
+}
+
+
+def parse(command):
+    """Return a command's options, as the parser of its own program reads them."""
+    program, *arguments = shlex.split(command.replace("$PORT", "8000"))
+    if program == "uvicorn":
+        options = uvicorn_command.make_context(program, arguments).params
+        assert callable(import_from_string(options["app"]))
+        return options
+    script, name, *rest = arguments
+    assert (Path(program).name, script) == ("python", "manage.py")
+    parser = load_command_class(get_commands()[name], name).create_parser(script, name)
+    return vars(parser.parse_args(rest))
+
+
+@pytest.mark.parametrize("name", DAEMONS)
+def test_daemon_drains_before_it_is_killed(name):
+    command, stop_timeout = DAEMONS[name]
+    option = "timeout_graceful_shutdown" if name.endswith("web") else "drain_timeout"
+
+    assert 0 < parse(command)[option] < int(stop_timeout.removesuffix("s"))
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        PROCFILE["release"],
+        SERVICES["migrate"]["command"],
+        re.search(r"^RUN (python manage\.py .*)", DOCKERFILE, re.MULTILINE)[1],
+    ],
+)
+def test_setup_command_asks_no_questions(command):
+    assert parse(command)["interactive"] is False
+
+
+def test_settings_read_every_variable_that_compose_sets():
+    read = re.findall(r'(?:env\.\w+|_database)\("(\w+)"', (ROOT / "config/settings.py").read_text())
+
+    assert set(SERVICES["worker"]["environment"]) <= set(read)
+
+
+def test_secrets_have_no_defaults():
+    secrets = set(re.findall(r"\$\{(\w*(?:SECRET|PASSWORD)\w*)(.{0,2})", COMPOSE))
+
+    assert secrets == {
+        (name, ":?")
+        for name in ("SECRET_KEY", "POSTGRES_PASSWORD", "REDIS_PASSWORD", "RABBITMQ_PASSWORD")
+    }
+
+
+def test_nothing_runs_as_root():
+    users = [service.get("user") for service in SERVICES.values() if "image" in service]
+    users += [re.findall(r"^USER (.*)", DOCKERFILE, re.MULTILINE)[-1], UNIT["Service"]["User"]]
+
+    assert not {None, "root", "0"} & set(users)
+
+
+def test_postgresql_can_prepare_transactions():
+    limit = re.search(r"max_prepared_transactions=(\d+)", SERVICES["postgres"]["command"])[1]
+
+    assert int(limit) >= PREPARED_MIN
+
+
+def test_image_has_every_package_of_the_project():
+    copied = set(re.findall(r"^COPY (\S+)", DOCKERFILE, re.MULTILINE))
+    packages = {path.parent.name for path in ROOT.glob("*/__init__.py")}
+
+    assert all((ROOT / name).exists() for name in copied)
+    assert packages - copied == {"bench", "examples", "tests"}

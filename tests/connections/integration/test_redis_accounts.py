@@ -1,0 +1,100 @@
+"""Concord works with the restricted Redis accounts of hosted servers and careful operators."""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from pytest_django import Settings
+
+from coordination.caches.backends.write_back import WriteBackCache
+from coordination.caches.backends.write_notify import WriteNotifyCache
+from coordination.doctor import Probe
+from coordination.doctor import redis as redis_probe
+from coordination.exceptions import NotSupportedByStore
+from tests.support.connections.own_redis import OwnRedis, own_redis
+
+__all__ = ["own_redis"]
+
+CONCORD_KEYS = ("~concord:*", "resetchannels", "&concord:*")
+NO_ADMIN = ("+@all", "-@admin", "-@dangerous")
+
+
+@pytest.fixture
+def signed_in(own_redis: OwnRedis) -> Callable[..., str]:
+    """Return a function that creates an account with these ACL rules and returns its URL."""
+
+    def make(*rights: str) -> str:
+        with own_redis.client() as client:
+            client.execute_command("ACL", "SETUSER", "app", "reset", "on", ">word", *rights)
+        return own_redis.url.replace("//", "//app:word@")
+
+    return make
+
+
+def test_account_limited_to_concord_keys_can_clear_a_cache(
+    signed_in: Callable[..., str],
+) -> None:
+    cache = WriteNotifyCache(signed_in(*CONCORD_KEYS, *NO_ADMIN), {})
+    cache.set("key", 1)
+
+    cache.clear()
+
+    assert cache.get("key") is None
+    cache.tiers.close()
+
+
+def write_back_works(url: str, durability: str) -> bool:
+    """Return whether a write-back cache accepts a value."""
+    options = {"SOURCE": "tests.support.shop.sources.Sink", "DURABILITY": durability}
+    cache = WriteBackCache(url, {"OPTIONS": options})
+    try:
+        cache.set("key", 1)
+        return bool(cache.get("key") == 1)
+    finally:
+        cache.tiers.close()
+
+
+@pytest.mark.parametrize("more", [(), ("+info",)], ids=["without INFO", "with INFO"])
+def test_a_write_back_cache_needs_no_right_to_read_the_servers_settings(
+    signed_in: Callable[..., str], more: tuple[str, ...]
+) -> None:
+    url = signed_in(*CONCORD_KEYS, *NO_ADMIN, *more)
+
+    assert write_back_works(url, "memory")
+    with pytest.raises(NotSupportedByStore, match="DURABILITY 'aof' needs `appendonly yes`"):
+        write_back_works(url, "aof")
+
+
+def test_write_back_cache_reads_aof_from_info_when_config_is_disabled(tmp_path: Path) -> None:
+    server = OwnRedis(tmp_path, "--appendonly", "yes", "--rename-command", "CONFIG", "")
+    try:
+        assert write_back_works(server.url, "aof")
+        with pytest.raises(NotSupportedByStore, match=r"unknown command.*CONFIG"):
+            write_back_works(server.url, "fsync")
+    finally:
+        server.kill()
+
+
+def probed(url: str, settings: Settings) -> Probe:
+    """Run the doctor's probe on a store at this URL."""
+    stores = {"redis": {"BACKEND": "redis", "LOCATION": url}}
+    settings.COORDINATION = {"NODE": "test", "STORES": stores}
+    return redis_probe.probe("redis")
+
+
+def test_w133_server_without_info_is_not_reported_as_down(
+    signed_in: Callable[..., str], settings: Settings
+) -> None:
+    probe = probed(signed_in(*CONCORD_KEYS, *NO_ADMIN), settings)
+
+    assert probe.answered
+    assert [message.id for message in probe.messages] == ["concord.W133"]
+    assert "eviction policy" in probe.messages[0].msg
+
+
+def test_e135_account_without_channels_is_reported(
+    signed_in: Callable[..., str], settings: Settings
+) -> None:
+    probe = probed(signed_in("~*", "resetchannels", "+@all"), settings)
+
+    assert [message.id for message in probe.messages] == ["concord.W126", "concord.E135"]

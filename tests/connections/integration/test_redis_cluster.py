@@ -1,0 +1,223 @@
+"""In a Redis Cluster, each command goes to the server that holds its key."""
+
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from itertools import count
+from pathlib import Path
+
+import pytest
+from celery import Celery
+
+from config.servers.ports import free_port
+from coordination import queue, registry
+from coordination.connections.redis.aio import AsyncRedisConnection
+from coordination.connections.redis.cluster import ClusterRouter
+from coordination.connections.redis.pool import RedisPool
+from coordination.connections.redis.single_server_client import RedisServer
+from coordination.connections.redis.slots import NodeAddress
+from coordination.connections.redis.store import RedisStore
+from coordination.consensus.stores.redis.acceptor import RedisAcceptor
+from coordination.doctor import broker
+from coordination.doctor import redis as redis_probe
+from coordination.exceptions import NotSupportedByStore, StoreUnavailable
+from coordination.queues.stores.redis.keys import keys_of, shard_of
+from coordination.queues.stores.redis.store import RedisQueues
+from tests.support.connections.own_redis import OwnRedis
+from tests.support.connections.redis_cluster import RedisCluster
+from tests.support.stack import wait_until
+
+KEYS = [f"key-{number}" for number in range(30)]
+
+
+@pytest.fixture
+def store(redis_cluster: RedisCluster) -> Iterator[RedisStore]:
+    """Yield a new store, which has not detected the cluster yet."""
+    made = RedisStore("redis", redis_cluster.url)
+    yield made
+    made.close()
+
+
+@pytest.fixture
+def name() -> str:
+    """Return a key that no other test uses."""
+    return f"key-of-{next(_numbers)}"
+
+
+_numbers = count()
+
+
+def id_of(server: OwnRedis) -> bytes:
+    with server.client() as client:
+        return client.execute_command("CLUSTER MYID").encode()
+
+
+def test_each_command_of_a_batch_is_answered_by_the_server_of_its_key(store: RedisStore) -> None:
+    writing = [("SET", key, key) for key in KEYS]
+    reading = [("GET", key) for key in KEYS]
+
+    for _ in range(2):  # the second time, the store has the slot map
+        assert store.pipeline(writing) == [b"OK"] * len(KEYS)
+        assert store.pipeline(reading) == [key.encode() for key in KEYS]
+
+
+def test_script_runs_on_the_server_of_each_key(store: RedisStore) -> None:
+    adding = store.script("return redis.call('INCRBY', KEYS[1], ARGV[1])")
+    calls = [([f"{key}:n"], [5]) for key in KEYS]
+    before = adding.many([(keys, [0]) for keys, _ in calls])
+    assert adding.many(calls) == [number + 5 for number in before]
+
+
+def test_keyless_command_goes_to_the_server_of_the_adjacent_key(
+    store: RedisStore, redis_cluster: RedisCluster
+) -> None:
+    for key in KEYS:
+        there = id_of(redis_cluster.server_of(key))
+        assert store.call_at_key(key, "CLUSTER", "MYID") == there
+        assert store.pipeline([("GET", key), ("CLUSTER", "MYID")])[1] == there
+
+
+def test_scan_covers_every_primary(redis_cluster: RedisCluster) -> None:
+    RedisStore("other", redis_cluster.url).pipeline([("SET", f"seen:{key}", 1) for key in KEYS])
+    store = RedisStore("redis", redis_cluster.url)
+
+    found = {key for page in store.keys("seen:*") for key in page}
+
+    assert found == {f"seen:{key}".encode() for key in KEYS}
+    assert len(store.call_all("PING")) == 3
+
+
+def test_publish_counts_its_subscriber(redis_cluster: RedisCluster) -> None:
+    for key in KEYS:
+        listener, publisher = (RedisStore("redis", redis_cluster.url) for _ in range(2))
+        subscription = listener.subscribe(key)
+        publisher.call("EXISTS", key)
+        assert publisher.call("PUBLISH", key, "word") == 1
+        assert subscription.message(5) == b"word"
+        subscription.close()
+
+
+def test_keys_are_found_during_a_slot_migration(
+    store: RedisStore, redis_cluster: RedisCluster, name: str
+) -> None:
+    here, there = f"{{{name}}}:1", f"{{{name}}}:2"
+    source = redis_cluster.server_of(name)
+    to = next(each for each in redis_cluster.servers if each is not source)
+    store.call("SET", here, "old")
+    redis_cluster.start_migration(name, to)
+
+    assert store.pipeline([("SET", there, "new"), ("GET", here)]) == [b"OK", b"old"]
+    with to.client() as client:
+        client.execute_command("ASKING")
+        assert client.get(there) == "new"
+
+    # No server can serve both keys until the migration ends.
+    with pytest.raises(StoreUnavailable):
+        store.call("MGET", here, there, deadline_ms=100)
+    with ThreadPoolExecutor(1) as thread:
+        waiting = thread.submit(store.call, "MGET", here, there, deadline_ms=10_000)
+        redis_cluster.migrate_keys(name, source, to)
+        redis_cluster.finish_migration(name, source, to)
+        assert waiting.result() == [b"old", b"new"]
+
+
+def test_removed_server_is_ignored_and_disconnected(
+    redis_cluster: RedisCluster, tmp_path: Path
+) -> None:
+    removed = OwnRedis(tmp_path, "--cluster-enabled", "yes", "--cluster-port", str(free_port()))
+    try:
+        until = time.monotonic() + 10
+        cluster = ClusterRouter(
+            RedisServer("redis", RedisPool(redis_cluster.url, connect_ms=1_000)), until
+        )
+
+        cluster.refresh(until, preferred=cluster._server_at(NodeAddress("127.0.0.1", removed.port)))
+
+        assert cluster.exchange([("SET", key, 1) for key in KEYS], until) == [b"OK"] * len(KEYS)
+        with removed.client() as client:
+            wait_until("we have left it", lambda: len(client.client_list()) == 1, within_s=5)
+    finally:
+        removed.kill()
+
+
+async def test_asyncio_connection_goes_to_the_server_of_its_key(
+    store: RedisStore, redis_cluster: RedisCluster
+) -> None:
+    first = KEYS[0]
+    other = next(
+        key for key in KEYS if redis_cluster.server_of(key) is not redis_cluster.server_of(first)
+    )
+    connection = AsyncRedisConnection("redis", redis_cluster.url, location_of=store.location_of)
+
+    assert await connection.call("SET", first, "x") == b"OK"
+    with pytest.raises(StoreUnavailable, match="MOVED"):
+        await connection.call("SET", other, "y")
+    assert await connection.call("SET", other, "y") == b"OK"
+    await connection.aclose()
+
+
+@pytest.mark.parametrize(
+    ("act", "pattern"),
+    [
+        (lambda url: RedisStore("redis", url).call("MGET", "foo", "bar"), "several of its servers"),
+        (lambda url: RedisStore("redis", f"{url[:-1]}1").call("PING"), "LOCATION with /0"),
+    ],
+    ids=["keys of several slots", "another database"],
+)
+def test_unsupported_operation_names_the_cluster_rule(
+    redis_cluster: RedisCluster, act: Callable[[str], object], pattern: str
+) -> None:
+    with pytest.raises(NotSupportedByStore, match=pattern):
+        act(redis_cluster.url)
+
+
+def test_unreachable_dead_letter_queue_is_rejected_before_publishing(
+    clustered: str,
+) -> None:
+    far = next(f"far-{number}" for number in count() if shard_of(f"far-{number}") != shard_of("q"))
+
+    with pytest.raises(NotSupportedByStore, match=r"Only 'q' and 'q\.dlq'"):
+        queue("q", dead_letter=far, using=clustered).publish("body")
+
+    near = queue("q", using=clustered)
+    near.publish("body")
+    with pytest.raises(NotSupportedByStore, match=f"from queue 'q' to '{far}'"):
+        near.move(far)
+    assert near.stats().ready == 1
+
+
+def test_message_wakes_one_waiter(clustered: str) -> None:
+    store = registry.redis_store(clustered)
+    for name in (f"waited-{number}" for number in range(6)):  # in several slots
+        of_three = [RedisQueues(store, node="test") for _ in range(3)]  # as three processes
+        declared = of_three[0].declare(name, {})
+        with ExitStack() as stack:
+            for number, each in enumerate(of_three):
+                wakeup = stack.enter_context(each.wakeup(declared, str(number)))
+                each.reserve(
+                    declared, op=str(number), count=1, waiter_ttl_ms=60_000, result_ttl_ms=1_000
+                )
+                assert wakeup.wait(10), "it listens now"
+
+            queue(name, using=clustered).publish("body")
+
+            assert store.call("ZCARD", keys_of(name)[9]) == 2
+
+
+def test_doctor_probes_every_primary(redis_cluster: RedisCluster, clustered: str) -> None:
+    probe = redis_probe.probe(clustered)
+
+    assert ", a cluster of 3, noeviction" in probe.detail
+    messages = [each.msg for each in probe.messages if each.id == "concord.W126"]
+    ports = {server.port for server in redis_cluster.servers}
+    assert {port for port in ports for one in messages if f":{port}/" in one} == ports
+
+
+def test_e134_broker_is_a_cluster(redis_cluster: RedisCluster) -> None:
+    probe = broker.probe(Celery("shop", broker=redis_cluster.url, set_as_current=False))
+    assert [message.id for message in probe.messages] == ["concord.E134"]
+
+
+def test_cluster_cannot_be_an_acceptor(store: RedisStore) -> None:
+    assert RedisAcceptor(store).read_info(deadline_ms=2_000).error == "it is in cluster mode"

@@ -1,0 +1,62 @@
+"""A signal handler may raise while a thread waits for Redis."""
+
+import json
+import os
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from coordination import lock
+from coordination.locks.stores.backends import lock_store
+from coordination.locks.stores.redis.store import RedisLocks
+from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.locks.redis_locks import own
+from tests.support.locks.store_requests import held, until
+
+__all__ = ["own", "own_redis"]
+
+SECONDS = 4
+WOKEN_WITHIN_S = 0.7
+"""Shorter than a waiter's polling interval, so only a notification is this fast."""
+
+
+@pytest.mark.timeout(60)
+def test_waiters_are_still_notified_after_interrupted_waits() -> None:
+    ran = subprocess.run(
+        [sys.executable, "-m", "tests.support.runtime.interrupted_waits", str(SECONDS)],
+        env=os.environ,
+        capture_output=True,
+        text=True,
+        timeout=50,
+        check=False,
+    )
+
+    assert ran.returncode == 0, ran.stderr[-2000:]
+    counts = json.loads(ran.stdout)
+    assert counts["interrupted"] > 20
+    assert counts["granted"] > 20
+    assert counts["slowest_s"] < WOKEN_WITHIN_S
+
+
+def test_next_waiter_takes_over_an_abandoned_reader_role(own: OwnRedis) -> None:
+    store = lock_store("redis")
+    assert isinstance(store, RedisLocks)
+    bells = store._notifier
+    with bells.register("gone") as gone:
+        assert bells._become_reader(gone)
+    first = held(lock("a", renew=False).acquire())
+    heard = threading.Event()
+
+    def second() -> None:
+        lock("a", renew=False).acquire(wait=10)
+        heard.set()
+
+    with ThreadPoolExecutor() as pool:
+        pool.submit(second)
+        until(lambda: len(lock("a").info().waiters) == 1)
+        until(lambda: bells._reader.get(None) not in (None, gone))
+        first.release()
+        assert heard.wait(WOKEN_WITHIN_S)

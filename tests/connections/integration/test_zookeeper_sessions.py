@@ -1,0 +1,68 @@
+"""Concord uses the session timeout that the server granted, not the requested one."""
+
+import contextlib
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from coordination import counter, lock, registry
+from coordination.doctor import zookeeper_rabbitmq
+from coordination.exceptions import CoordinationError
+from coordination.membership.stores.backends import member_store
+from tests.support.connections.own_zookeeper import OwnZooKeeper
+from tests.support.locks.zookeeper_store import frozen, root, use
+from tests.support.stack import wait_until
+
+__all__ = ["root", "use"]
+
+GRANTED_S = 6
+
+
+@pytest.fixture(scope="module")
+def server(zookeeper_installed, tmp_path_factory):
+    server = OwnZooKeeper(tmp_path_factory.mktemp("short"), peers=("maxSessionTimeout=6000",))
+    server.start()
+    yield server
+    server.kill()
+
+
+@pytest.fixture(autouse=True)
+def long_session(server, use, root):
+    use(f"{server.hosts}{root}", deadline_s=30, session_s=60)
+
+
+def test_holder_learns_of_a_silent_server_before_the_granted_session_ends(server):
+    """Steady requests stop kazoo's pings, and none times out, so neither reveals the frozen
+    server.
+    """
+    grant = lock("order", ttl=60, renew=False).acquire()
+
+    def read():
+        with contextlib.suppress(CoordinationError):
+            counter("stock").get()
+
+    with ThreadPoolExecutor(32) as threads, frozen(server):
+        started = time.monotonic()
+        while grant.lost is None and time.monotonic() - started < GRANTED_S:
+            threads.submit(read)
+            threading.Event().wait(0.25)
+        assert grant.lost is not None
+
+
+def test_member_lease_and_doctor_use_the_latest_granted_session_timeout(server):
+    members = member_store("zookeeper")
+
+    assert "session timeout 6 s" in zookeeper_rabbitmq.probe("zookeeper", "zookeeper").detail
+    assert members.lease_ms == GRANTED_S * 1000
+
+    server.kill()
+    server._peers = ("maxSessionTimeout=5000",)
+    server.start()
+    wait_until(
+        "the client has reconnected",
+        lambda: zookeeper_rabbitmq.probe("zookeeper", "zookeeper").answered,
+    )
+
+    assert members.lease_ms == registry.zookeeper_store("zookeeper").session_ms == 5_000

@@ -1,0 +1,45 @@
+"""Within two minutes of `make up`, the dashboard shows each feature, and the demo is healthy."""
+
+import time
+
+import pytest
+from playwright.sync_api import expect
+
+from tests.support.make_up import up
+from tests.support.stack import wait_until
+
+__all__ = ["up"]
+
+pytestmark = [pytest.mark.soak, pytest.mark.alone, pytest.mark.timeout(400)]
+
+WITHIN_S = 120
+# address → a text that appears there once the demo has staged its scene
+SCENES = {
+    "/caches/": "write-back",
+    "/rings/": "bank.tellers",
+    "/transactions/?q=name:bank.loan state:aborted": "credit score",
+    "/waits/": "auditor-",
+    "/locks/redis/lock/interest-rate": "bank.InterestRate",
+    "/transactions/?q=name:bank.card state:in_doubt": "bank.card.register",
+    "/transactions/?q=name:bank.card state:committed": "2 of 2",
+}
+
+
+def test_demo_shows_every_scene_and_stays_healthy(up, browser):
+    give_up_at = time.monotonic() + WITHIN_S
+    page = browser.new_page(base_url=f"http://127.0.0.1:{up.port}")
+    page.goto("/login/")
+    page.fill("[name=username]", "demo")
+    page.fill("[name=password]", "seen-by-the-test")
+    page.keyboard.press("Enter")
+    page.wait_for_url("/")
+
+    for address, text in SCENES.items():
+
+        def is_shown(address=address, text=text):
+            return text in page.request.get(address).text()
+
+        wait_until(f"{address} shows {text}", is_shown, within_s=give_up_at - time.monotonic())
+
+    expect(page.locator("h1")).to_have_attribute("data-health", "ok")
+    assert page.request.get("/incidents/?format=json").json()["rows"] == []

@@ -1,0 +1,124 @@
+"""The overview's problems, and the frame that all pages share."""
+
+import re
+from datetime import timedelta
+
+from django.utils import timezone
+from playwright.sync_api import expect
+
+from coordination.health.records import Incident
+from coordination.observing.records import Verdict
+from tests.support.dashboard import locks, queues
+from tests.support.dashboard.browser import cache_scenes, counter_scenes
+from tests.support.dashboard.browser.looks import take
+from tests.support.dashboard.browser.pages import MARKS, live
+from tests.support.dashboard.browser.transaction_scenes import verdict
+from tests.support.dashboard.freshness import resume_observer, stop_observer
+from tests.support.dashboard.transactions import Story, observe
+from tests.support.dashboard.users import operator, viewer
+from tests.support.dashboard.workers import tell
+from tests.support.health import all_processes_running
+
+pytestmark = MARKS
+
+LONG_NAME = "x" * 196
+
+
+def expect_health(page, status):
+    expect(page.locator("h1")).to_have_attribute("data-health", status)
+    expect(page.locator(".rail [data-rail-health]")).to_have_attribute("data-rail-health", status)
+
+
+def test_problems_come_first_with_their_fixes(web, open_tab):
+    counter_scenes.every_state()
+    cache_scenes.every_state()
+    locks.save(locks.record("a", holders=[locks.held("web-1", 1)]))
+    queues.record(LONG_NAME, dead=2, seen_at=queues.ago(-600))
+    ended_at = timezone.now() - timedelta(hours=1)
+    incident = Incident.objects.create(
+        cause="sweeper_missing",
+        status="degraded",
+        started_at=ended_at - timedelta(minutes=3),
+        ended_at=ended_at,
+    )
+    with all_processes_running(), open_tab(web, operator()) as page:
+        page.context.grant_permissions(["clipboard-read", "clipboard-write"])
+        live(page, "/")
+        tell("prepare", "bank.prepare", ago_s=60)
+        expect_health(page, "down")
+        problem = page.locator("[data-cause=prepare_worker_missing]")
+        problem.get_by_label("Copy the command").click()
+        expect(problem.get_by_role("status")).to_have_text("Copied")
+        assert page.evaluate("navigator.clipboard.readText()").endswith("run --only prepare")
+        expect(page.locator(".rail [data-rail=workers]")).to_contain_text("1")
+        expect(page.locator("[data-cause=dead_letters] .btn")).to_have_attribute(
+            "href", f"/queues/redis/{LONG_NAME}#dead-letters"
+        )
+        expect(page.locator("#incidents a")).to_have_attribute("href", f"/incidents/{incident.pk}/")
+        expect(page.locator("#figures h2")).to_have_text(
+            ["Locks", "Counters", "Queues", "Caches", "Workers"]
+        )
+        take(page, "overview-down")
+
+
+def test_pages_say_how_old_their_data_is_while_the_observer_is_stopped(web, open_tab):
+    observe(Story(ago_s=20).committed(), Story(ago_s=20).refused("no funds"))
+    verdict(state="HOLDS", checked=1, period_s=3600)
+    with all_processes_running(), open_tab(web, viewer()) as page:
+        live(page, "/")
+        expect_health(page, "ok")
+        expect(page.locator("#stale-notice")).to_be_hidden()
+        for label in ("Committed", "Aborted"):
+            expect(page.locator("#stats .stat", has_text=label)).to_contain_text("1 in 5 min")
+        stop_observer(ago_s=7200)
+        expect(page.locator("#stale-notice")).to_contain_text("The data is 2 h")
+        expect(page.locator("#live b")).to_contain_text("Delayed")
+        expect(page.locator("#stats .v").first).to_have_text("–")  # noqa: RUF001
+        expect(page.locator("#tiles .st")).to_have_text("UNPROVEN")
+        expect_health(page, "degraded")
+        take(page, "overview-stale")
+
+        page.route_web_socket("**/ws/concord-feed*", lambda socket: socket.close())
+        page.goto("/workers/")
+        expect(page.locator("#stale-notice")).to_contain_text("The data is 2 h")
+        resume_observer()
+        expect(page.locator("#live b")).to_have_text("Polling")
+        expect(page.locator("#stale-notice")).to_be_hidden()
+
+
+def test_the_headline_is_not_ok_without_the_server(web, open_tab):
+    with all_processes_running(), open_tab(web, viewer()) as page:
+        live(page, "/")
+        expect_health(page, "ok")
+        web.kill()
+        try:
+            expect_health(page, "unknown")
+            expect(page.locator("#stale-notice")).to_contain_text("has received no updates")
+        finally:
+            web.start()
+        expect_health(page, "ok")
+
+
+def test_the_summary_and_the_evidence_of_a_verdict_change_together(web, open_tab):
+    verdict(state="HOLDS", checked=7_432, period_s=3600)
+    with open_tab(web, viewer()) as page:
+        live(page, "/verdicts/atomicity/")
+        Verdict.objects.update(checked=7_621)
+        expect(page.locator("#sentence .lead")).to_contain_text("All 7,621")
+        expect(page.locator("#evidence dd").first).to_have_text("7,621")
+
+
+def test_the_frame_follows_the_viewers_zone_and_language(web, open_tab):
+    with open_tab(web, viewer()) as page:
+        session = page.context.new_cdp_session(page)
+        session.send("Emulation.setTimezoneOverride", {"timezoneId": "Asia/Kolkata"})
+        live(page, "/workers/?kept=1")
+        expect(page.locator("[data-zone]")).to_have_text("UTC+5:30")
+        expect(page.locator("#live")).not_to_contain_text("seq 0")
+        page.locator(".top [name=language]").click()
+        expect(page.locator("html")).to_have_attribute("lang", "zh-hans")
+        assert page.url.endswith("/workers/?kept=1")
+        live(page)
+        page.evaluate("for (const key of 'gi') document.body.dispatchEvent("
+                      "new KeyboardEvent('keydown', { key, bubbles: true }))")  # fmt: skip
+        expect(page).to_have_url(re.compile("/incidents/$"))

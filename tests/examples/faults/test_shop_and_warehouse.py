@@ -1,0 +1,148 @@
+"""The shop and the warehouse, run as their READMEs say, stay consistent when workers are killed."""
+
+from collections import Counter
+from contextlib import ExitStack, contextmanager
+from types import SimpleNamespace
+
+import psutil
+import psycopg
+import pytest
+
+from tests.support.connections.own_redis import own_redis
+from tests.support.examples.projects import ROOT, ExampleProject, kill_tree, new_database_url
+from tests.support.stack import wait_until
+
+__all__ = ["own_redis"]
+
+SHOP_WORKER = ("-m", "celery", "--app", "shop", "worker", "--concurrency", "1")
+WAITING = "FROM pg_locks JOIN pg_class c ON c.oid = relation WHERE relname = '{}' AND NOT granted"
+ORDERS = ("ada 1 teapot", "bob 1 tea", "ada 3 tea")
+PLACE_ORDERS = """
+from django.core.management import call_command
+for order in {orders!r}:
+    call_command("order", *order.split())
+"""
+
+
+@pytest.fixture
+def site(own_redis):
+    """Set both projects up, and yield them with the URLs of their databases."""
+    with new_database_url() as orders, new_database_url() as stock, new_database_url() as billing:
+        redis = own_redis.url.removesuffix("/0")
+        # Only the warehouse can import Concord.
+        shop = ExampleProject("shop", REDIS_SERVER=redis, SHOP_DATABASE_URL=orders)
+        warehouse = ExampleProject(
+            "warehouse",
+            REDIS_SERVER=redis,
+            WAREHOUSE_DATABASE_URL=stock,
+            BILLING_DATABASE_URL=billing,
+            PYTHONPATH=str(ROOT),
+        )
+        shop.manage("migrate")
+        shop.manage("loaddata", "products")
+        for alias, fixture in (("default", "items"), ("billing", "accounts")):
+            warehouse.manage("migrate", "--database", alias)
+            warehouse.manage("loaddata", "--database", alias, fixture)
+        yield SimpleNamespace(
+            shop=shop, warehouse=warehouse, orders=orders, stock=stock, billing=billing
+        )
+
+
+def query(url, sql):
+    with psycopg.connect(url, autocommit=True) as connection:
+        return connection.execute(sql).fetchall()
+
+
+def place(site, *orders):
+    site.shop.manage("shell", "--command", PLACE_ORDERS.format(orders=orders))
+
+
+def states(site):
+    return Counter(state for (state,) in query(site.orders, "SELECT state FROM orders_order"))
+
+
+def finished(site):
+    return query(site.stock, "SELECT count(ended_at) FROM concord_transaction")[0][0]
+
+
+def eventually(what, condition):
+    wait_until(what, condition, within_s=120, pause_s=0.2)
+
+
+@contextmanager
+def writes_blocked(url, table):
+    """Block writes to a table. Those that wait at the end are never executed."""
+    with psycopg.connect(url) as connection:
+        connection.execute(f"LOCK TABLE {table} IN SHARE MODE")
+        yield
+        query(url, f"SELECT pg_terminate_backend(pid, 30000) {WAITING.format(table)}")
+
+
+def wait_for_blocked_write(url, table):
+    eventually("a worker is writing", lambda: query(url, f"SELECT pid {WAITING.format(table)}"))
+
+
+def prepare_worker(supervisor):
+    children = psutil.Process(supervisor.pid).children()
+    return next(each for each in children if "prepare" in " ".join(each.cmdline()))
+
+
+def assert_consistent(site, report):
+    """Assert that stock, money, invoices and counters reflect exactly the confirmed orders."""
+    confirmed = query(
+        site.orders,
+        "SELECT id, customer, product_id, quantity, cents FROM orders_order "
+        "WHERE state = 'confirmed'",
+    )
+    sold, spent = Counter(), Counter()
+    for _, customer, sku, quantity, cents in confirmed:
+        sold[sku] += quantity
+        spent[customer] += cents
+
+    stock = dict(query(site.stock, "SELECT sku, available FROM stock_item"))
+    assert stock == {"tea": 100 - sold["tea"], "teapot": 3 - sold["teapot"]}
+    money = dict(query(site.billing, "SELECT customer, cents FROM billing_account"))
+    assert money == {"ada": 50_000 - spent["ada"], "bob": 1_000 - spent["bob"]}
+    invoices = query(site.orders, "SELECT order_id FROM orders_invoice")
+    assert sorted(invoices) == sorted(row[:1] for row in confirmed)
+    assert report[-2:] == [f"tea sold: {sold['tea']}", f"teapot sold: {sold['teapot']}"]
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_orders_stay_consistent_when_a_worker_is_killed_on_each_side(site):
+    with ExitStack() as stack:
+        supervisor = stack.enter_context(site.warehouse.running("manage.py", "concord", "run"))
+        shop_worker = stack.enter_context(site.shop.running(*SHOP_WORKER))
+        place(site, "ada 2 tea", "bob 1 teapot", "ada 4 teapot")
+        eventually("the callbacks arrive", lambda: not states(site)["pending"])
+        outcomes = query(site.orders, "SELECT state, reason FROM orders_order")
+        assert {(state, reason.rpartition(": ")[2]) for state, reason in outcomes} == {
+            ("confirmed", ""),
+            ("rejected", "bob cannot pay 2500 cents"),
+            ("rejected", "not enough teapot in stock"),
+        }
+
+        with ExitStack() as shop_blocked:
+            with writes_blocked(site.stock, "stock_item"):
+                # Fewer orders than worker processes, so that one is free to resume the first order.
+                place(site, *ORDERS)
+                shop_blocked.enter_context(writes_blocked(site.orders, "orders_order"))
+                # The worker has prepared an order's charge, and is about to reserve its stock.
+                wait_for_blocked_write(site.stock, "stock_item")
+                kill_tree(prepare_worker(supervisor).pid)
+            # The worker has acked a callback, so the broker will not deliver it again.
+            wait_for_blocked_write(site.orders, "orders_order")
+            kill_tree(shop_worker.pid)
+        stack.enter_context(site.shop.running(*SHOP_WORKER))
+        eventually("the interrupted transactions finish", lambda: finished(site) == 6)
+        place(site, *ORDERS * 3)
+
+        eventually("all transactions finish", lambda: finished(site) == 15)
+        assert states(site)["pending"] > 0
+        report = site.shop.manage("sync").splitlines()
+
+        assert states(site).keys() == {"confirmed", "rejected"}
+        assert states(site)["confirmed"] > 1
+        assert_consistent(site, report)
+    assert supervisor.returncode == 0

@@ -1,0 +1,49 @@
+"""The demo's mail room delivers statements, produces dead letters, and stops on request."""
+
+import pytest
+
+from coordination import queue
+from examples.bank import mail_room
+from examples.bank.mail_room import MailRoom, statements
+from tests.support.connections.own_redis import OwnRedis, own, own_redis
+from tests.support.locks.store_requests import until
+from tests.support.queues.consumption import balanced
+
+__all__ = ["own", "own_redis"]
+
+
+def acked() -> int:
+    totals = statements().stats().totals
+    assert totals is not None
+    return totals.acked
+
+
+def test_statements_are_acked_or_dead_lettered(
+    own: OwnRedis, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(mail_room, "FAILS_ALWAYS", 0.3)
+    room = MailRoom(40)
+    room.start()
+    until(lambda: acked() > 20 and statements().stats().dead > 0, within_s=40)
+    room.stop(within_s=15)
+    assert statements().stats().in_flight == 0
+    balanced(statements())
+    (letter,) = queue("bank.statements.dlq").peek(1)
+    assert "NoSuchAddress" in str(letter.error)
+
+
+def test_the_post_room_outlives_an_outage_of_its_store(own: OwnRedis) -> None:
+    room = MailRoom(20)
+    room.start()
+    until(lambda: acked() > 3, within_s=30)
+    own.kill()
+    own.start()
+    until(lambda: acked() > 3, within_s=40)
+    room.stop(within_s=15)
+    assert statements().stats().in_flight == 0
+
+
+def test_rate_of_zero_starts_no_threads() -> None:
+    room = MailRoom(0)
+    room.start()
+    room.stop(within_s=0)

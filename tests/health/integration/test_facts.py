@@ -1,0 +1,276 @@
+"""`read_health()` on real servers."""
+
+import threading
+from datetime import timedelta
+
+import pytest
+from celery import Celery
+from django.db import connections
+from django.db.models.functions import Now
+
+from coordination import distributed_transaction
+from coordination.caches.observe.records import CacheRecord
+from coordination.health import server_checks
+from coordination.health.api import read_health, read_observer_progress, reset_health
+from coordination.health.types import AffectedObject, Cause, HealthStatus
+from coordination.observing.event_log import BATCH_EVENTS_MAX
+from coordination.observing.records import Violation
+from coordination.observing.tables import Event
+from coordination.queues.observe.records import QueueBucket
+from coordination.transactions.core.types import Outcome
+from coordination.transactions.execution import action_runner
+from coordination.transactions.stores.tables import Branch, Transaction
+from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.dashboard import locks, queues
+from tests.support.dashboard.workers import tell
+from tests.support.databases import WITH_LEDGERS
+from tests.support.health import all_processes_running, observer_reported
+from tests.support.observing.observing import move
+from tests.support.stack import wait_until
+
+__all__ = ["own_redis"]
+pytestmark = WITH_LEDGERS
+
+
+@pytest.fixture(autouse=True)
+def _running(ledgers):
+    with all_processes_running():
+        yield
+
+
+def ago(seconds):
+    return Now() - timedelta(seconds=seconds)
+
+
+def problems():
+    """Return the current problems by cause, without the memory of earlier ones."""
+    reset_health()
+    return {problem.cause: problem for problem in read_health(fresh=True).problems}
+
+
+def submit(second="bank.b.deposit"):
+    tx = distributed_transaction("transfer", deadline=600, wait=False)
+    tx.enlist("bank.a.deposit", account=2, cents=1)
+    tx.enlist(second, account=1, cents=1)
+    tx.submit()
+    # No sweeper runs, so keep its next step from becoming overdue.
+    Transaction.objects.filter(gid=tx.gid).update(next_at=ago(-600))
+    return tx.gid
+
+
+def configure(settings, **changes):
+    settings.COORDINATION = settings.COORDINATION | changes
+
+
+def test_a_working_system_is_ok_and_leaves_no_threads():
+    move(), move(500)
+
+    health = read_health(fresh=True)
+    reset_health()
+
+    assert (health.status, health.problems, health.unknown) == (HealthStatus.OK, (), set())
+    assert not [each for each in threading.enumerate() if each.name.startswith("concord-health")]
+
+
+def test_transactions_are_assessed_while_the_observer_is_stopped():
+    in_doubt, stuck = submit(), submit()
+    Branch.objects.filter(transaction=in_doubt, seq=1).update(vote="yes", voted_at=ago(20))
+    Transaction.objects.filter(gid=in_doubt).update(created_at=ago(20))
+    Transaction.objects.filter(gid=stuck).update(deadline_at=ago(20))
+    queues.record("emails", ready=5, oldest_s=600)
+    observer_reported(ago_s=300)
+    tell("observe", kind="observe", ago_s=300)
+
+    found = problems()
+
+    assert set(found) == {Cause.OBSERVER_MISSING, Cause.IN_DOUBT, Cause.STUCK}
+    assert found[Cause.IN_DOUBT].affected == (AffectedObject("transaction", in_doubt, "transfer"),)
+    assert stuck in found[Cause.STUCK].command
+    assert found[Cause.OBSERVER_MISSING].params["age_ms"] >= 300_000
+
+
+def test_timeouts_mean_that_commits_have_stopped_until_one_commits():
+    for gid in (submit(), submit(), submit()):
+        Transaction.objects.filter(gid=gid).update(deadline_at=ago(1))
+        action_runner.decide(gid, Outcome.ABORTED, reason="the deadline passed")
+    stopped = problems()
+    move()
+
+    assert len(stopped[Cause.COMMITS_STOPPED].affected) == 3
+    assert Cause.COMMITS_STOPPED not in problems()
+
+
+def test_without_heartbeats_undone_work_shows_the_missing_processes(settings):
+    configure(settings, TRANSACTIONS=settings.COORDINATION["TRANSACTIONS"] | {"MAILBOX": None})
+    assert problems() == {}
+    Transaction.objects.filter(gid=submit()).update(created_at=ago(20), next_at=ago(20))
+
+    assert set(problems()) == {Cause.PREPARE_WORKER_MISSING, Cause.SWEEPER_MISSING}
+
+
+def test_a_participants_own_queue_without_a_worker(settings):
+    configure(settings, PARTICIPANTS=[("bank.b.*", "legacy"), ("bank.*", "bank")])
+    Transaction.objects.filter(gid=submit()).update(created_at=ago(20))
+
+    (problem,) = problems().values()
+
+    assert problem.key == (Cause.PARTICIPANT_WORKER_MISSING, "legacy.prepare")
+    assert [each.name for each in problem.affected] == ["transfer"]
+
+
+def test_a_silenced_role_raises_nothing(settings):
+    tell("sweep", kind="sweep", ago_s=60)
+    assert set(problems()) == {Cause.SWEEPER_MISSING}
+    settings.SILENCED_SYSTEM_CHECKS = ["concord.W148"]
+
+    assert problems() == {}
+
+
+def test_the_observers_records_show_queues_caches_deadlocks_and_violations():
+    fresh = ago(-600)
+    queues.record("emails", ready=5, oldest_s=600, seen_at=fresh)
+    queues.record("images", dead=7, seen_at=fresh)
+    queues.record("images.dlq", ready=7, oldest_s=600, seen_at=fresh)
+    queues.record("old", dead=7, seen_at=fresh)
+    queues.record("unsampled", ready=5, oldest_s=600, seen_at=ago(60))
+    QueueBucket.objects.create(key="redis images", start=Now(), died=7)
+    journal = {"journal": 3, "oldest_s": 90.0}
+    CacheRecord.objects.create(key="rates", max_staleness_ms=1, seen_at=fresh, journal=journal)
+    Violation.objects.create(verdict="mutual_exclusion", gid="redis lock a b", kind="overlap")
+    Violation.objects.create(verdict="atomicity", gid="x", kind="mixed", acknowledged_at=Now())
+    for name, holder, waiter in (("x", "ann", "bob"), ("y", "bob", "ann")):
+        waiting = locks.queued(waiter, context=waiter, since="2020-01-01T00:00:00+00:00")
+        record = locks.record(
+            name, holders=[locks.held(holder, 1, context=holder)], waiters=[waiting]
+        )
+        record.waiting_since, record.until = ago(60), fresh
+        record.save()
+
+    health = read_health(fresh=True)
+
+    assert {each.cause: [one.name for one in each.affected] for each in health.problems} == {
+        Cause.CONSUMER_MISSING: ["emails"],
+        Cause.DEAD_LETTERS: ["images"],
+        Cause.CACHE_UNFLUSHED: ["rates"],
+        Cause.VERDICT_VIOLATED: ["a b"],
+        Cause.DEADLOCK: ["x", "y"],
+    }
+    assert [each.key for each in health.notices] == [(Cause.DEAD_LETTERS, "redis old")]
+
+
+def test_a_queue_of_moved_messages_needs_no_consumer():
+    for name, published in (("kept", 0), ("emails", 1)):
+        totals = {"acked": 0, "published": published, "moved_in": 5 - published}
+        queues.record(name, ready=5, oldest_s=600, seen_at=ago(-600), **totals)
+        QueueBucket.objects.create(key=f"redis {name}", start=ago(-600), published=5, ready=5)
+
+    health = read_health(fresh=True)
+
+    assert [each.key for each in health.problems] == [(Cause.CONSUMER_MISSING, "redis emails")]
+    assert [each.key for each in health.notices] == [(Cause.CONSUMER_MISSING, "redis kept")]
+
+
+@pytest.mark.parametrize(("alias", "unknown"), [("default", {"cache_unflushed"}), ("gone", set())])
+def test_unflushed_changes_are_unknown_while_their_cache_is_not_sampled(alias, unknown):
+    journal = {"journal": 3, "oldest_s": 90.0}
+    CacheRecord.objects.create(key=alias, max_staleness_ms=1, seen_at=ago(60), journal=journal)
+
+    health = read_health(fresh=True)
+
+    assert (health.problems, health.unknown) == ((), unknown)
+
+
+def test_the_observer_lags_only_with_more_than_one_batch_of_old_events():
+    def add_events(versions):
+        Event.objects.bulk_create(
+            Event(kind="k", object="lock", name="n", version=each, at=ago(100)) for each in versions
+        )
+
+    add_events(range(BATCH_EVENTS_MAX))
+    before = read_observer_progress()
+    add_events([BATCH_EVENTS_MAX])
+    progress = read_observer_progress()
+
+    assert not before.is_stale
+    assert (progress.is_stopped, progress.is_lagging) == (False, True)
+    assert progress.age_ms >= 100_000
+    assert set(problems()) == {Cause.OBSERVER_LAGGING}
+
+
+def test_a_frozen_store_is_reported_until_it_responds(settings, own_redis):
+    store = {"BACKEND": "redis", "LOCATION": own_redis.url}
+    configure(
+        settings,
+        STORES=settings.COORDINATION["STORES"] | {"other": store},
+        TRANSACTIONS=settings.COORDINATION["TRANSACTIONS"] | {"MAILBOX": "redis"},
+    )
+    own_redis.freeze()
+
+    (problem,) = problems().values()
+    own_redis.thaw()
+
+    assert (problem.key, problem.status) == ((Cause.STORE_UNREACHABLE, "other"), HealthStatus.DOWN)
+    wait_until("ok again", lambda: read_health().status is HealthStatus.OK)
+
+
+@pytest.mark.parametrize(
+    ("alias", "change", "title"),
+    [
+        ("bank_a", {"PORT": "1"}, "The database bank_a is unreachable"),
+        ("default", {"PASSWORD": "not-the-one"}, "The database default rejects the login"),
+    ],
+)
+def test_a_database_that_cannot_be_used(monkeypatch, alias, change, title):
+    with monkeypatch.context() as patched:
+        patched.setitem(connections.settings, alias, connections.settings[alias] | change)
+        (problem,) = problems().values()
+        reset_health()
+
+    assert (str(problem.title), problem.status) == (title, HealthStatus.DOWN)
+    assert "not-the-one" not in repr(problem)
+
+
+def test_a_missing_table_asks_for_the_migrations():
+    def rename(old, new):
+        with connections["default"].cursor() as cursor:
+            cursor.execute(f"ALTER TABLE {old} RENAME TO {new}")
+
+    statuses = {}
+    for table in ("concord_incident", "concord_rollup"):
+        rename(table, "renamed")
+        try:
+            statuses[table] = problems()[Cause.NOT_MIGRATED].status
+        finally:
+            rename("renamed", table)
+
+    assert statuses == {"concord_incident": "degraded", "concord_rollup": "down"}
+
+
+def test_the_broker_is_pinged_on_one_connection_until_it_dies(own_redis: OwnRedis):
+    broker = server_checks.BrokerConnection(Celery(broker=own_redis.url, set_as_current=False))
+    try:
+        broker.ping()
+        with own_redis.client() as client:
+            before = client.info("stats")["total_connections_received"]
+            broker.ping()
+            assert client.info("stats")["total_connections_received"] == before
+        own_redis.kill()
+        with pytest.raises(Exception, match="onnection"):
+            broker.ping()
+        own_redis.start()
+        broker.ping()
+    finally:
+        broker.close()
+
+
+def test_rabbitmq_and_zookeeper_respond_to_the_pings(settings, rabbitmq_url, zookeeper_store):
+    store = {"BACKEND": "rabbitmq", "LOCATION": rabbitmq_url}
+    configure(settings, STORES=settings.COORDINATION["STORES"] | {"rabbit": store})
+    broker = server_checks.BrokerConnection(Celery(broker=rabbitmq_url, set_as_current=False))
+    try:
+        broker.ping(), broker.ping()
+    finally:
+        broker.close()
+    checks = {check.server.alias: check for check in server_checks.configured_checks()}
+
+    assert checks["rabbit"].run() is checks[zookeeper_store].run() is None

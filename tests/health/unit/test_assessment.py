@@ -1,0 +1,356 @@
+"""The assessment of facts: which problems they show, and how those are grouped."""
+
+import json
+from dataclasses import replace
+
+import pytest
+
+from coordination.health.assessment import assess, remember
+from coordination.health.facts import (
+    CoordinatorFacts,
+    HealthFacts,
+    ObjectSample,
+    ProjectNeeds,
+    QueueFacts,
+    RecentOutcomes,
+    ServerOutage,
+    ServerUse,
+)
+from coordination.health.reachability import ProbeHistory
+from coordination.health.types import AffectedObject, Cause, HealthStatus, ObserverProgress, Problem
+from coordination.supervisor.roles import Role
+from coordination.workers.types import LastHeartbeat, ProcessKind, ProcessStatus
+
+NOW = 1_800_000_000_000
+NEEDS = ProjectNeeds(
+    node="shop", roles=frozenset(Role), participant_nodes=frozenset({"shop", "legacy"}), acceptors=3
+)
+KINDS = {"sweep": "sweep", "observe": "observe", "flush": "flush", "tasks": "perform"}
+TRANSFER = AffectedObject("transaction", "shop-1", "transfer")
+
+
+def heartbeat(name, ago_ms):
+    queue = name if "." in name else f"shop.{name}"
+    kind = ProcessKind(KINDS.get(name, "worker"))
+    report = ProcessStatus(kind=kind, host="a", pid=1, up_ms=1, queues=(queue,))
+    return LastHeartbeat(name=name, ago_ms=ago_ms, report=report)
+
+
+def observer(age_ms, *, lagging=False):
+    stopped = age_ms > 10_000 and not lagging
+    return ObserverProgress(
+        is_stopped=stopped, is_lagging=lagging, as_of_ms=NOW - age_ms, age_ms=age_ms
+    )
+
+
+def facts(*, silent=(), gone=(), outages=(), needs=NEEDS, **coordinator):
+    """Return the facts of a healthy system, but for the arguments."""
+    names = [name for name in dict.fromkeys([*Role, *silent]) if name not in gone]
+    coordinator.setdefault("observer", observer(500))
+    return HealthFacts(
+        now_ms=NOW,
+        needs=needs,
+        outages=outages,
+        heartbeats=[heartbeat(name, 11_000 if name in silent else 9_000) for name in names],
+        coordinator=CoordinatorFacts(now_ms=NOW, **coordinator),
+    )
+
+
+def blind(**arguments):
+    return replace(facts(**arguments), heartbeats=None)
+
+
+def outage(cause, alias="", **use):
+    server = ServerUse(cause=Cause(f"{cause}_unreachable"), alias=alias, **use)
+    return ServerOutage(server=server, error="refused", since_ms=NOW - 5_000)
+
+
+def some(count=1):
+    return ObjectSample(count=count, since_ms=NOW - 20_000, objects=(TRANSFER,))
+
+
+def outcomes(committed, aborted, **rest):
+    last_commit_ms = NOW - 100 if committed else None
+    streak = ObjectSample() if committed else some(aborted)
+    return RecentOutcomes(
+        committed=committed,
+        aborted=some(aborted),
+        streak=streak,
+        last_commit_ms=last_commit_ms,
+        **rest,
+    )
+
+
+def queue(name="emails", **fields):
+    return [QueueFacts(store="redis", name=name, **fields)]
+
+
+def acceptor(alias):
+    return outage("store", alias, is_essential=False, is_acceptor=True)
+
+
+def summary(health):
+    """Return the problems and notices as `status cause[ subject][ < symptom ...]`."""
+    return [
+        " < ".join(
+            [f"{each.status} {each.cause} {each.subject}".strip()]
+            + [symptom.cause for symptom in each.symptoms]
+        )
+        for each in (*health.problems, *health.notices)
+    ]
+
+
+TIMEOUTS = outcomes(0, 3, timed_out=3, streak_timed_out=3)
+OLD = {"ready": 40, "oldest_ms": 31_000}
+BROKER = outage("broker", address="a:6379")
+REDIS = outage("store", "redis", address="a:6379", holds_heartbeats=True)
+CASES = {
+    "healthy": (facts(), []),
+    "prepare": (
+        facts(silent=["prepare"], outcomes=TIMEOUTS, in_doubt=some()),
+        ["down prepare_worker_missing < commits_stopped < in_doubt"],
+    ),
+    "prepare without participants in workers": (
+        facts(gone=["prepare"], needs=replace(NEEDS, participant_nodes=frozenset()), stuck=some()),
+        ["degraded prepare_worker_missing", "degraded stuck"],
+    ),
+    "finish": (facts(silent=["finish"], stuck=some()), ["degraded finish_worker_missing < stuck"]),
+    "call and sweeper": (
+        facts(gone=["call", "sweep"]),
+        ["degraded call_worker_missing", "degraded sweeper_missing"],
+    ),
+    "worst first": (
+        facts(gone=["sweep", "flush"], unflushed={"rates": some()}),
+        ["down flusher_missing < cache_unflushed", "degraded sweeper_missing"],
+    ),
+    "task worker": (
+        facts(gone=["tasks"], queues=queue("tasks.default", **OLD, delivered=0)),
+        ["down task_worker_missing < consumer_missing"],
+    ),
+    "roles that are not needed": (facts(gone=Role, needs=replace(NEEDS, roles=frozenset())), []),
+    "nothing runs": (
+        facts(
+            gone=Role,
+            observer=observer(60_000),
+            needs=replace(NEEDS, roles=frozenset({Role.PREPARE, Role.OBSERVE})),
+        ),
+        ["down all_processes_missing < prepare_worker_missing < observer_missing"],
+    ),
+    "another node's worker is silent": (
+        facts(silent=["legacy.prepare"]),
+        ["down participant_worker_missing legacy.prepare"],
+    ),
+    "another node takes no requests": (
+        facts(unclaimed={"legacy": some()}, in_doubt=some()),
+        ["down participant_worker_missing legacy.prepare < in_doubt"],
+    ),
+    "a live worker is slow": (facts(unclaimed={"shop": some()}), []),
+    "no heartbeats": (blind(), []),
+    "no heartbeats, and undone work": (
+        blind(unclaimed={"shop": some()}, sweep_overdue_ms=11_000),
+        ["down prepare_worker_missing", "degraded sweeper_missing"],
+    ),
+    "stale records raise nothing": (
+        facts(
+            observer=observer(11_000),
+            queues=queue(**OLD, dead=9, new_dead=9),
+            unflushed={"rates": some()},
+            deadlocked=some(),
+        ),
+        ["degraded observer_missing"],
+    ),
+    "observer a little behind": (
+        facts(observer=observer(11_000, lagging=True), deadlocked=some()),
+        ["ok observer_lagging"],
+    ),
+    "observer far behind": (
+        facts(observer=observer(31_000, lagging=True)),
+        ["degraded observer_lagging"],
+    ),
+    "broker": (
+        facts(outages=[BROKER], silent=["call", "sweep"], outcomes=TIMEOUTS),
+        [
+            "down broker_unreachable < call_worker_missing < commits_stopped",
+            "degraded sweeper_missing",
+        ],
+    ),
+    "one Redis is broker and store": (
+        blind(outages=[REDIS, BROKER], observer=observer(11_000)),
+        ["down broker_unreachable < store_unreachable < observer_missing"],
+    ),
+    "one server has two databases": (
+        replace(
+            facts(
+                outages=[
+                    outage("database", "a", address="db:5432"),
+                    outage("database", "b", address="other:5432"),
+                    outage("database", "default", address="db:5432", is_coordinator=True),
+                ]
+            ),
+            coordinator=None,
+        ),
+        ["down database_unreachable default < database_unreachable", "down database_unreachable b"],
+    ),
+    "a minority of acceptors": (facts(outages=[acceptor("a")]), ["degraded store_unreachable a"]),
+    "a majority of acceptors": (
+        facts(outages=[acceptor("a"), acceptor("b")]),
+        ["down store_unreachable a", "down store_unreachable b"],
+    ),
+    "pending migration": (facts(has_incident_table=False), ["degraded not_migrated default"]),
+    "violation": (
+        facts(violations={"atomicity": some()}, heuristic=some()),
+        ["degraded verdict_violated atomicity < heuristic"],
+    ),
+    "timeouts only": (facts(outcomes=TIMEOUTS), ["down commits_stopped"]),
+    "a few no votes": (facts(outcomes=outcomes(0, 9)), []),
+    "no votes only": (facts(outcomes=outcomes(0, 20)), ["down commits_stopped"]),
+    "no votes as usual": (facts(outcomes=outcomes(0, 20, usual_abort_share=0.9)), []),
+    "some aborts": (facts(outcomes=outcomes(60, 40)), []),
+    "many aborts": (facts(outcomes=outcomes(40, 60)), ["degraded aborts_spiking"]),
+    "timeouts are never usual": (
+        facts(outcomes=outcomes(40, 60, timed_out=60, usual_abort_share=0.9)),
+        ["degraded aborts_spiking"],
+    ),
+    "deadlock": (facts(deadlocked=some(2)), ["degraded deadlock"]),
+    "no consumer": (
+        facts(queues=queue(**OLD, delivered=0, published=5)),
+        ["down consumer_missing redis emails"],
+    ),
+    "abandoned queue": (
+        facts(queues=queue(**OLD, delivered=0)),
+        ["degraded consumer_missing redis emails"],
+    ),
+    "slow consumer": (
+        facts(queues=queue(**OLD, delivered=0, in_flight=1, depths=[30, 40])),
+        ["degraded backlog redis emails"],
+    ),
+    "shrinking backlog": (
+        facts(queues=queue(**OLD, delivered=9, depths=[90, 40])),
+        ["ok backlog redis emails"],
+    ),
+    "paused": (facts(queues=queue(**OLD, is_paused=True)), ["ok backlog redis emails"]),
+    "old messages just became ready": (facts(queues=queue(**OLD, depths=[0, 0, 40])), []),
+    "growth without ages": (
+        facts(queues=queue(ready=50, depths=[10, 20, 30, 40, 50])),
+        ["degraded backlog redis emails"],
+    ),
+    "traffic without ages": (facts(queues=queue(ready=50, depths=[10, 20, 5, 40, 50])), []),
+    "old dead letters": (
+        facts(queues=queue(dead=99, new_dead=4)),
+        ["ok dead_letters redis emails"],
+    ),
+    "new dead letters": (
+        facts(queues=queue(dead=5, new_dead=5)),
+        ["degraded dead_letters redis emails"],
+    ),
+    "redriven dead letters": (facts(queues=queue(dead=0, new_dead=50)), []),
+}
+
+
+@pytest.mark.parametrize("name", CASES)
+def test_assessment(name):
+    given, expected = CASES[name]
+
+    health = assess(given, {})
+
+    assert summary(health) == expected
+    assert health.status == (expected[0].split()[0] if expected else "ok")
+    for problem in health.problems:
+        stored = replace(problem, params=json.loads(json.dumps(problem.params)))
+        assert (str(stored.effect), stored.affected) == (str(problem.effect), problem.affected)
+
+
+@pytest.mark.parametrize("cause", Cause)
+def test_every_cause_is_described_even_without_parameters(cause):
+    problem = Problem(cause=cause, subject="redis emails", status=HealthStatus.DOWN)
+
+    texts = [str(text) for text in (problem.title, problem.effect, problem.fix)]
+
+    assert all(text and "{" not in text for text in texts)
+    assert not isinstance(problem.title, str), "the title must be translated for each viewer"
+
+
+def test_a_problem_names_its_cause_effect_fix_and_transactions():
+    (problem,) = assess(CASES["prepare"][0], {}).problems
+
+    assert str(problem.title) == "The prepare worker is not running"
+    assert str(problem.effect).endswith("Commits have stopped. 1 transaction is in doubt.")
+    assert problem.command == "python manage.py concord run --only prepare"
+    assert (problem.affected, problem.since_ms) == ((TRANSFER,), NOW - 11_000)
+
+
+def test_the_observers_problem_says_how_old_the_data_is():
+    (problem,) = assess(facts(observer=observer(200_000)), {}).problems
+
+    assert "The data is 3 minutes old." in str(problem.effect)
+
+
+def after(earlier, later, *, ms):
+    recent = remember({}, assess(earlier, {}), NOW - ms)
+    return summary(assess(later, recent))
+
+
+def test_symptoms_get_time_to_end_after_their_cause():
+    outage, aftermath = CASES["broker"][0], facts(silent=["call"], outcomes=TIMEOUTS)
+
+    assert after(outage, aftermath, ms=11_000) == []
+    assert after(outage, aftermath, ms=13_000) == ["degraded call_worker_missing"]
+    assert after(outage, aftermath, ms=80_000)[0] == "down commits_stopped"
+
+
+def test_processes_that_stay_missing_are_reported_when_another_returns():
+    nothing_runs = facts(gone=Role, observer=observer(60_000))
+
+    assert after(nothing_runs, facts(gone=["call"]), ms=1_000) == ["degraded call_worker_missing"]
+
+
+@pytest.mark.parametrize(
+    ("start", "lower"),
+    [
+        ("many aborts", "some aborts"),
+        ("new dead letters", "old dead letters"),
+        ("slow consumer", "shrinking backlog"),
+    ],
+)
+def test_a_problem_does_not_end_just_below_its_limit(start, lower):
+    assert after(CASES[start][0], CASES[lower][0], ms=1_000) == CASES[start][1]
+
+
+def test_causes_without_evidence_are_unknown():
+    assert assess(facts(), {}).unknown == set()
+    assert Cause.SWEEPER_MISSING in assess(blind(), {}).unknown
+    assert Cause.BACKLOG in assess(facts(observer=observer(11_000)), {}).unknown
+    assert Cause.STUCK in assess(replace(facts(), coordinator=None), {}).unknown
+    assert Cause.PARTICIPANT_WORKER_MISSING in assess(blind(), {}).unknown
+
+
+@pytest.mark.parametrize("server", [REDIS, outage("database", "queues")])
+def test_queues_are_unknown_until_their_store_has_been_sampled_again(server):
+    causes = {Cause.BACKLOG, Cause.CONSUMER_MISSING, Cause.DEAD_LETTERS}
+    during = assess(facts(outages=[server]), {})
+
+    assert causes <= during.unknown
+    assert causes <= assess(facts(), remember({}, during, NOW - 20_000)).unknown
+    assert not assess(facts(), remember({}, during, NOW - 80_000)).unknown
+    assert not assess(facts(outages=[acceptor("a"), BROKER]), {}).unknown
+
+
+@pytest.mark.parametrize(
+    ("succeeded_at", "attempts", "is_down"),
+    [
+        pytest.param(99, [(100, 104)], False, id="one timeout"),
+        pytest.param(99, [(100, 104), (104, 108)], True, id="two timeouts"),
+        pytest.param(99, [(100, 100), (101, 101), (102, 102)], False, id="a quick restart"),
+        pytest.param(99, [(100, 100), (103, 103)], True, id="refused for a while"),
+        pytest.param(0, [(100, 100)], False, id="a stale connection"),
+        pytest.param(0, [(100, 100), (100, 100)], True, id="refused from the start"),
+        pytest.param(0, [(100, 104)], True, id="silent from the start"),
+    ],
+)
+def test_a_server_is_down_only_after_a_confirmed_failure(succeeded_at, attempts, is_down):
+    history = ProbeHistory().after_success("facts", succeeded_at)
+    for started_at, ended_at in attempts:
+        history = history.after_failure("refused", started_at, ended_at)
+
+    assert history.is_down is is_down
+    assert not history.after_success("facts", 110).is_down

@@ -1,0 +1,94 @@
+"""Async functions, generators and invalid participants are rejected where sync code is needed."""
+
+import sys
+from collections.abc import AsyncIterator, Callable, Iterator
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import pytest
+
+from coordination import TCC, election, locked, optimistic, participant, queue
+from coordination.exceptions import InvalidArgument
+from coordination.transactions.participants import registry
+
+if TYPE_CHECKING:
+    from coordination.transactions.participants.context import Context  # noqa: TC004 - never at runtime
+
+
+async def send(message: Any) -> None:
+    raise AssertionError(message)
+
+
+def generator(message: Any) -> Iterator[None]:
+    raise AssertionError(message)
+    yield
+
+
+async def async_generator(message: Any) -> AsyncIterator[None]:
+    raise AssertionError(message)
+    yield
+
+
+def make_tcc(step: Callable[..., Any]) -> None:
+    steps = {"reserve": print, "confirm": staticmethod(step), "cancel": print}
+    type("Late", (TCC,), {"name": "test.callables.tcc", **steps})
+
+
+@pytest.mark.parametrize("function", [send, partial(send), generator, async_generator])
+def test_async_function_or_generator_is_rejected(
+    function: Callable[..., Any],
+) -> None:
+    for entry_point in (
+        queue("test:callables", using="redis").run,
+        election("test:callables", using="redis").run,
+        lambda fn: optimistic.run(fn, "test:callables", using="redis"),
+        participant("test.callables"),
+        make_tcc,
+    ):
+        with pytest.raises(InvalidArgument, match=r"async function|generator"):
+            entry_point(function)
+
+
+class Steps:
+    """The steps that several test participants share."""
+
+    def reserve(self, ctx: object, sku: str, qty: int) -> None: ...
+    def confirm(self, ctx: object, sku: str, qty: int) -> None: ...
+    def cancel(self, ctx: object, sku: str) -> None: ...
+
+
+def test_arguments_are_checked_against_every_step(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(registry, "_registry", {})
+    type("Stock", (Steps, TCC), {"name": "stock"})
+
+    with pytest.raises(InvalidArgument, match=r"'stock': .*Steps\.cancel: .*'qty'"):
+        registry.lookup("stock").check_arguments({"sku": "A", "qty": 1})
+
+
+def test_duplicate_name_is_rejected_if_a_step_or_database_differs(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(registry, "_registry", {})
+    for _ in range(2):  # as when a module is imported twice
+        type("Stock", (Steps, TCC), {"name": "stock"})
+
+    for other in ({"using": "shop"}, {"cancel": lambda self, ctx: None}):
+        with pytest.raises(InvalidArgument, match="'stock' is registered twice"):
+            type("Other", (Steps, TCC), {"name": "stock", **other})
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="Python evaluates them at the definition")
+def test_annotations_may_name_what_only_type_checkers_import(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(registry, "_registry", {})
+
+    @participant("stock")
+    @locked("stock:{sku}")
+    def reserve(ctx: Context, sku: str) -> None: ...
+
+    registry.lookup("stock").check_arguments({"sku": "A"})
+    with pytest.raises(InvalidArgument, match="missing a required argument: 'sku'"):
+        registry.lookup("stock").check_arguments({})

@@ -1,0 +1,36 @@
+"""The SQLite store deletes unused rows."""
+
+import sqlite3
+from dataclasses import replace
+
+import pytest
+
+from coordination.locks.stores.sqlite.store import SqliteLocks
+from tests.support.locks.lock_stores import sqlite_locks
+from tests.support.locks.sqlite_locks import look, sidecar, store
+from tests.support.locks.store_requests import expect_granted, make_request, pass_time, until
+
+__all__ = ["sqlite_locks", "store"]
+
+pytestmark = pytest.mark.usefixtures("store")
+
+
+def test_unused_locks_leave_only_events(store: SqliteLocks) -> None:
+    for number in range(10):
+        request = replace(make_request(f"n{number}", ttl_ms=20), result_ttl_ms=1)
+        expect_granted(store.acquire(request, waiter_ttl_ms=0))
+        if number % 2:  # the other holders never release
+            store.release(request)
+    pass_time(0.05)
+    with sqlite3.connect(sidecar()) as connection:
+        connection.execute("UPDATE claim SET until_us = 1")
+    connection.close()
+
+    def worked() -> bool:
+        request = replace(make_request("a"), result_ttl_ms=1)
+        store.acquire(request, waiter_ttl_ms=0)
+        store.release(request)
+        return look("SELECT count(*) FROM claim") == [(0,)]
+
+    until(worked, within_s=30)
+    assert store.contended() == []

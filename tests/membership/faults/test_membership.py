@@ -1,0 +1,323 @@
+"""Membership when a process or its store is killed or frozen."""
+
+import ctypes
+import os
+import secrets
+import signal
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator
+
+import pytest
+from django.conf import settings as django_settings
+from pytest_django import Settings
+
+from coordination import registry
+from coordination.exceptions import OutcomeUnknown, StoreUnavailable
+from coordination.membership.api import Membership
+from coordination.membership.ring import Ring
+from coordination.membership.stores.redis.store import RedisMemberStore
+from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_zookeeper import OwnZooKeeper, own_zookeeper
+from tests.support.runtime.forked_child import fork, succeeded
+from tests.support.stack import wait_until
+
+__all__ = ["own_redis", "own_zookeeper"]
+
+LEASE_S = 3
+
+
+@pytest.fixture(params=["redis", "zookeeper"])
+def server(
+    request: pytest.FixtureRequest, settings: Settings, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[OwnRedis | OwnZooKeeper]:
+    """A private store that the test may break, with short leases."""
+    monkeypatch.setattr(RedisMemberStore, "lease_ms", LEASE_S * 1000)
+    own: OwnRedis | OwnZooKeeper = request.getfixturevalue(f"own_{request.param}")
+    store: dict[str, object] = {"BACKEND": request.param}
+    if isinstance(own, OwnRedis):
+        store |= {"LOCATION": own.url}
+    else:
+        location = f"{own.hosts}/test-{secrets.token_hex(4)}"
+        store |= {"LOCATION": location, "OPTIONS": {"SESSION": LEASE_S}}
+    settings.COORDINATION = {"NODE": "test", "STORES": {"own": store}, "DEFAULT": "own"}
+    yield own
+    if request.param == "zookeeper":
+        registry.zookeeper_store("own").close()
+
+
+@pytest.fixture
+def onlooker(server: object) -> Membership:
+    made = Membership("caches")
+    made.ring()
+    return made
+
+
+class Process:
+    """A forked member that reports `still_member()` on request."""
+
+    def __init__(self, member: str) -> None:
+        (asked, ask), (told, tell) = os.pipe(), os.pipe()
+        self.pid = fork(lambda: self._take_part(member, asked, tell))
+        os.close(asked)
+        os.close(tell)
+        self._ask, self._told = ask, told
+        assert self.still_member()
+
+    def still_member(self) -> bool:
+        """Return the child's own view of its membership."""
+        os.write(self._ask, b"?")
+        return os.read(self._told, 1) == b"y"
+
+    def send(self, number: signal.Signals) -> None:
+        os.kill(self.pid, number)
+
+    def end(self) -> None:
+        self.send(signal.SIGKILL)
+        os.waitpid(self.pid, 0)
+        os.close(self._ask)
+        os.close(self._told)
+
+    @staticmethod
+    def _take_part(member: str, asked: int, tell: int) -> bool:
+        membership = Membership("caches")
+        membership.join(member)
+        while os.read(asked, 1):
+            os.write(tell, b"y" if membership.still_member() else b"n")
+        return True
+
+
+@pytest.fixture
+def begin(onlooker: Membership) -> Iterator[Callable[[str], Process]]:
+    """Start member processes, and kill them at the end."""
+    all_: list[Process] = []
+
+    def start(member: str) -> Process:
+        all_.append(Process(member))
+        return all_[-1]
+
+    yield start
+    for process in all_:
+        process.end()
+
+
+def test_killed_member_expires_and_live_members_stay(
+    onlooker: Membership, begin: Callable[[str], Process]
+) -> None:
+    rings: list[Ring] = []
+    steady = Membership("caches")
+    steady.join("steady")
+    process = begin("killed")
+    onlooker.watch(rings.append)
+    wait_until("both are seen", lambda: set(onlooker.ring().members) == {"killed", "steady"})
+
+    process.send(signal.SIGKILL)
+
+    wait_until("it is gone", lambda: set(onlooker.ring().members) == {"steady"})
+    assert onlooker.ring().owner("order:42") == "steady"
+    # Both joined at about the same time, so this one's lease must have been renewed.
+    assert all("steady" in ring.members for ring in rings)
+    assert steady.still_member()
+    steady.leave()
+
+
+def test_frozen_process_knows_it_is_out_and_rejoins(
+    onlooker: Membership, begin: Callable[[str], Process]
+) -> None:
+    process = begin("one")
+    process.send(signal.SIGSTOP)
+    wait_until("it is gone", lambda: not onlooker.ring().members)
+    successor = Membership("caches")
+    successor.join("one")
+
+    process.send(signal.SIGCONT)
+
+    assert not process.still_member()
+    assert successor.still_member()
+
+    successor.leave()
+    wait_until("it takes part again", process.still_member)
+
+
+def test_member_that_cannot_reach_the_store_knows_it_is_out(
+    server: OwnRedis | OwnZooKeeper, onlooker: Membership
+) -> None:
+    member = Membership("caches")
+    member.join("one")
+    wait_until("it is seen", lambda: "one" in onlooker.ring().members)
+
+    server.freeze()
+    try:
+        wait_until("it trusts its lease no more", lambda: not member.still_member())
+        assert member.ring().owner("order:42") == "one"  # the last known ring
+    finally:
+        server.thaw()
+
+    wait_until("it takes part again", member.still_member)
+    member.leave()
+
+
+def test_frozen_store_does_not_affect_memberships_in_another(
+    own_redis: OwnRedis, settings: Settings, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(RedisMemberStore, "lease_ms", LEASE_S * 1000)
+    stores = {"own": own_redis.url, "sound": os.environ["REDIS_URL"]}
+    settings.COORDINATION = {
+        "STORES": {name: {"BACKEND": "redis", "LOCATION": url} for name, url in stores.items()},
+        "DEFAULT": "own",
+    }
+    rings = [Membership(f"ring-{number}") for number in range(2 * LEASE_S)]
+    assert not any(ring.members() for ring in rings)
+    sound = Membership(f"ring-{secrets.token_hex(4)}", using="sound")
+    sound.join("me")
+
+    own_redis.freeze()
+    ends_at = time.monotonic() + 2 * LEASE_S
+    wait_until("it is out", lambda: not sound.still_member() or time.monotonic() > ends_at)
+    assert sound.still_member()
+    own_redis.thaw()
+    sound.leave()
+
+
+def test_lost_zookeeper_connection_ends_membership_at_once(
+    own_zookeeper: OwnZooKeeper, settings: Settings
+) -> None:
+    store = {"BACKEND": "zookeeper", "LOCATION": own_zookeeper.hosts, "OPTIONS": {"SESSION": 10}}
+    settings.COORDINATION = {"NODE": "test", "STORES": {"own": store}, "DEFAULT": "own"}
+    member = Membership("caches")
+    member.join("one")
+
+    own_zookeeper.kill()
+    try:
+        wait_until("it hears of it", lambda: not member.still_member(), pause_s=0.01)
+        by_the_clock = member._lease[1]
+        assert time.monotonic() < by_the_clock
+    finally:
+        own_zookeeper.start()
+
+    wait_until("it takes part again", member.still_member)
+    member.leave()
+    registry.zookeeper_store("own").close()
+
+
+def test_leave_during_an_outage_is_retried(
+    server: OwnRedis | OwnZooKeeper, onlooker: Membership
+) -> None:
+    member = Membership("caches")
+    member.join("one")
+    wait_until("it is seen", lambda: "one" in onlooker.ring().members)
+
+    server.freeze()
+    try:
+        with pytest.raises((OutcomeUnknown, StoreUnavailable)):
+            member.leave()
+    finally:
+        server.thaw()
+
+    assert not member.still_member()
+    # The lease alone would not remove it: in ZooKeeper, the process's session is still alive.
+    wait_until("it is gone", lambda: not onlooker.ring().members)
+
+
+def test_dead_member_expires_after_the_clock_is_set_back(
+    own_redis: OwnRedis, settings: Settings
+) -> None:
+    store = {"BACKEND": "redis", "LOCATION": own_redis.url}
+    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}}
+    in_a_day_us = int((time.time() + 86_400) * 1_000_000)
+    own_redis.client().hset("concord:{ring-caches}:members", "dead", f"{in_a_day_us} id 1 {{}}")
+    own_redis.client().set("concord:{ring-caches}:epoch", in_a_day_us)
+    onlooker = Membership("caches")
+    assert set(onlooker.ring().members) == {"dead"}
+
+    wait_until("it is gone", lambda: not onlooker.ring().members)
+
+    assert onlooker.ring().epoch == in_a_day_us + 1
+
+
+def test_restarted_process_takes_over_the_name(
+    begin: Callable[[str], Process],
+) -> None:
+    begin("one").send(signal.SIGKILL)
+
+    again = Membership("caches")
+    again.join("one")
+
+    assert again.still_member()
+    again.leave()
+
+
+def test_exiting_process_leaves_at_once(server: object, onlooker: Membership) -> None:
+    program = (
+        "import django; from django.conf import settings;"
+        f"settings.configure(COORDINATION={django_settings.COORDINATION!r}); django.setup();"
+        "from coordination.membership.api import Membership;"
+        "one = Membership('caches'); one.join('one'); assert one.still_member()"
+    )
+    before = onlooker.ring().epoch
+
+    subprocess.run([sys.executable, "-c", program], check=True)
+    onlooker.heartbeat()
+
+    assert onlooker.ring().members == {}
+    assert onlooker.ring().epoch > before
+
+
+def fork_without_hooks(work: Callable[[], bool]) -> int:
+    """Fork without Python's fork hooks, as uWSGI does by default."""
+    pid = int(ctypes.PyDLL(None).fork())
+    if pid == 0:
+        code = 1
+        try:
+            code = 0 if work() else 1
+        finally:
+            os._exit(code)
+    return pid
+
+
+def take_part_in_a_child(parent: Membership) -> bool:
+    """Return whether the child is not a member, sees its parent, and can join."""
+    if parent.still_member() or set(parent.ring().members) != {"parent"}:
+        return False
+    parent.join("child")
+    both = set(parent.ring().members) == {"parent", "child"}
+    parent.leave()
+    return both
+
+
+def test_forked_child_is_not_a_member_but_can_join(onlooker: Membership) -> None:
+    parent = Membership("caches")
+    parent.join("parent")
+
+    assert succeeded(fork(lambda: take_part_in_a_child(parent)))
+    assert parent.still_member()
+    parent.leave()
+
+
+def test_child_forked_without_hooks_is_not_a_member(
+    own_redis: OwnRedis, settings: Settings
+) -> None:
+    store = {"BACKEND": "redis", "LOCATION": own_redis.url}
+    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}}
+    parent = Membership("caches")
+    parent.join("parent")
+
+    # Without hooks, CPython does not reset the GIL in the child, which deadlocks if another thread
+    # was waiting for the GIL. So park the heartbeat thread in a callback during the fork.
+    resume = threading.Event()
+
+    def park(_: Ring) -> None:
+        resume.wait()
+
+    parent.watch(park)
+    try:
+        wait_until("the heartbeat thread is parked", lambda: bool(vars(resume)["_cond"]._waiters))
+        child = fork_without_hooks(lambda: take_part_in_a_child(parent))
+    finally:
+        resume.set()
+
+    assert succeeded(child)
+    assert parent.still_member()
+    parent.leave()

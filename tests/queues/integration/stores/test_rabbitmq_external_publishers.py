@@ -1,0 +1,69 @@
+"""Messages that other programs publish to Concord's RabbitMQ queues."""
+
+from datetime import UTC, datetime, timedelta
+from typing import Any
+
+import amqp
+import pytest
+
+from coordination import queue
+from coordination.queues.api import Queue
+from tests.support.connections.rabbitmq_node import Node
+from tests.support.queues.consumption import one, until
+from tests.support.queues.rabbitmq_store import configured, node, q
+
+__all__ = ["configured", "node", "q"]
+
+
+def put(node: Node, q: Queue, body: str | bytes, **properties: Any) -> None:
+    """Publish directly to the broker, as another program would."""
+    with node.client() as channel:
+        channel.basic_publish(
+            amqp.Message(body, **properties), routing_key=f"concord.queue.{q.name}"
+        )
+
+
+@pytest.mark.parametrize("body", ["no JSON", "", b"\xff\x00"])
+def test_non_json_body_is_delivered_unchanged(q: Queue, node: Node, body: str | bytes) -> None:
+    assert q.stats().held == 0
+    put(node, q, body)
+    put(node, q, '{"a": 1}', message_id="an id of\ntwo lines")
+    first, second = one(q), one(q)
+    assert (first.body, second.body) == (body, {"a": 1})
+    assert abs(datetime.now(UTC) - first.published_at) < timedelta(hours=1)
+    first.nack(delay=0.064)
+    second.ack()
+    again = one(q)
+    assert (again.id, again.body, again.attempts) == (first.id, body, 2)
+    again.ack()
+    assert q.stats().held == 0
+
+
+def test_missing_message_id_is_logged_once_per_queue(
+    q: Queue, node: Node, caplog: pytest.LogCaptureFixture
+) -> None:
+    q.publish("with one")
+    one(q).ack()
+    assert "message_id" not in caplog.text
+    for number in range(2):
+        put(node, q, str(number))
+        one(q).ack()
+    (told,) = (each for each in caplog.messages if "message_id" in each)
+    assert q.name in told
+
+
+def test_unreadable_properties_do_not_affect_other_messages(q: Queue, node: Node) -> None:
+    q.publish("before")
+    in_hand = one(q)
+    put(node, q, "1", message_id=b"\xff")
+    odd = one(q)
+    assert odd.body == 1
+    q.ack([odd, in_hand])
+    assert q.reserve(wait=0.2) == []
+
+
+def test_poison_message_without_id_is_eventually_dead_lettered(q: Queue, node: Node) -> None:
+    brief = queue(f"{q.name}:brief", using="rabbitmq", visibility=0.1, max_attempts=2)
+    assert brief.stats().held == 0
+    put(node, brief, "poison")
+    until(lambda: not brief.reserve(wait=0.3) and brief.stats().dead == 1)

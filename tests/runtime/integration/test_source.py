@@ -1,0 +1,47 @@
+"""Rules for the source that keep it working after a fork and after gevent's patching."""
+
+import ast
+from pathlib import Path
+
+import coordination
+
+SOURCE = Path(coordination.__file__).parent
+PATCHED_NAMES = {
+    "queue": {"LifoQueue", "PriorityQueue", "Queue", "SimpleQueue"},
+    "select": {"poll", "select"},
+    "socket": {"create_connection", "getaddrinfo", "socket", "socketpair"},
+    "threading": {"Lock", "Thread", "get_ident", "local"},
+    "time": {"sleep"},
+}
+
+
+def nodes(*words):
+    """Yield the AST nodes of the source files that contain one of the given words."""
+    for path in sorted(SOURCE.rglob("*.py")):
+        text = path.read_text()
+        if any(word in text for word in words):
+            for node in ast.walk(ast.parse(text)):
+                yield path.relative_to(SOURCE).as_posix(), node
+
+
+def test_no_name_that_gevent_patches_is_bound_on_import():
+    found = [
+        f"{path}: from {node.module} import {alias.name}"
+        for path, node in nodes(*(f"from {module} import" for module in PATCHED_NAMES))
+        if isinstance(node, ast.ImportFrom)
+        for alias in node.names
+        if alias.name in PATCHED_NAMES.get(node.module, ())
+    ]
+
+    assert found == []
+
+
+def test_only_the_runtime_package_registers_fork_hooks():
+    """`os.register_at_fork` hooks do not run under uWSGI; those of `runtime.register` do."""
+    found = {
+        path
+        for path, node in nodes("register_at_fork")
+        if isinstance(node, ast.Attribute) and node.attr == "register_at_fork"
+    }
+
+    assert found == {"runtime/hooks.py", "runtime/uwsgi.py"}

@@ -1,1 +1,0 @@
-"""An app whose rows are behind a write-back cache, installed by the tests that need it."""

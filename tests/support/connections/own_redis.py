@@ -1,0 +1,151 @@
+"""A private Redis that a test may freeze, kill and restart, and a proxy that drops a reply."""
+
+import os
+import signal
+import socket
+import subprocess
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from types import TracebackType
+
+import pytest
+import redis
+from pytest_django import Settings
+
+from config.servers.ports import free_port
+
+
+class OwnRedis:
+    """One private server on a loopback port, without persistence."""
+
+    def __init__(self, folder: Path, *options: str) -> None:
+        self.folder = folder
+        self.port = free_port()
+        self._options = options
+        self.url = f"redis://127.0.0.1:{self.port}/0"
+        self.start()
+
+    def start(self) -> None:
+        """Start the server and wait until it is ready."""
+        command = ["redis-server", "--port", str(self.port), "--bind", "127.0.0.1", "--save", ""]
+        self.process = subprocess.Popen(
+            [*command, "--dir", str(self.folder), *self._options],
+            stdout=subprocess.PIPE,
+            text=True,
+        )
+        assert self.process.stdout is not None
+        log: list[str] = []
+        for line in self.process.stdout:
+            log.append(line)
+            if "eady to accept connections" in line:
+                return
+        raise RuntimeError("redis-server did not start: " + "".join(log))
+
+    def freeze(self) -> None:
+        """Suspend the server. Its sockets stay open."""
+        os.kill(self.process.pid, signal.SIGSTOP)
+        # The server keeps running until one of its threads has handled the signal.
+        while (
+            Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()[0] != "T"
+        ):
+            threading.Event().wait(0.001)
+
+    def thaw(self) -> None:
+        """Resume the server."""
+        os.kill(self.process.pid, signal.SIGCONT)
+
+    def kill(self) -> None:
+        """Kill the server. Does nothing if it has already exited."""
+        self.process.kill()
+        self.process.wait()
+        if self.process.stdout is not None:
+            self.process.stdout.close()
+
+    def client(self) -> redis.Redis:
+        """Return a redis-py client, for inspecting the server."""
+        return redis.Redis.from_url(self.url, decode_responses=True)
+
+
+@pytest.fixture
+def own_redis(tmp_path: Path) -> Iterator[OwnRedis]:
+    """Start a Redis that this test may freeze or kill."""
+    server = OwnRedis(tmp_path)
+    try:
+        yield server
+    finally:
+        server.kill()
+
+
+def as_only_store(
+    own: OwnRedis, settings: Settings, *, deadline_s: float = 2, **more: object
+) -> OwnRedis:
+    """Make this server the project's only store, and add `more` settings."""
+    store = {"BACKEND": "redis", "LOCATION": own.url, "OPTIONS": {"DEADLINE": deadline_s}}
+    settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}, **more}
+    return own
+
+
+@pytest.fixture
+def own(own_redis: OwnRedis, settings: Settings) -> OwnRedis:
+    """Return a private Redis that is the project's only store."""
+    return as_only_store(own_redis, settings)
+
+
+@pytest.fixture
+def tls_url(tmp_path: Path) -> Iterator[str]:
+    """Start a Redis with TLS, and yield its URL."""
+    key, certificate = tmp_path / "key.pem", tmp_path / "cert.pem"
+    subprocess.run(
+        ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-days", "1",
+         "-subj", "/CN=127.0.0.1", "-addext", "subjectAltName=IP:127.0.0.1",
+         "-keyout", str(key), "-out", str(certificate)],
+        check=True, capture_output=True,
+    )  # fmt: skip
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        port = probe.getsockname()[1]
+    server = OwnRedis(
+        tmp_path, "--tls-port", str(port), "--tls-auth-clients", "no",
+        "--tls-cert-file", str(certificate), "--tls-key-file", str(key),
+    )  # fmt: skip
+    try:
+        yield f"rediss://127.0.0.1:{port}/1?ssl_ca_certs={certificate}"
+    finally:
+        server.kill()
+
+
+class CuttingProxy:
+    """Forwards one connection. After `cut_after` requests it drops a reply and disconnects."""
+
+    def __init__(self, port: int, *, cut_after: int) -> None:
+        self._target = ("127.0.0.1", port)
+        self._cut_after = cut_after
+        self._listener = socket.create_server(("127.0.0.1", 0))
+        self.url = f"redis://127.0.0.1:{self._listener.getsockname()[1]}/0"
+        self._thread = threading.Thread(target=self._serve, daemon=True)
+
+    def __enter__(self) -> "CuttingProxy":
+        self._thread.start()
+        return self
+
+    def __exit__(
+        self,
+        kind: type[BaseException] | None,
+        error: BaseException | None,
+        trace: TracebackType | None,
+    ) -> None:
+        self._listener.close()
+        self._thread.join(timeout=20)
+
+    def _serve(self) -> None:
+        try:
+            client, _ = self._listener.accept()
+        except OSError:
+            return
+        with client, socket.create_connection(self._target) as server:
+            for _ in range(self._cut_after):
+                server.sendall(client.recv(65_536))
+                client.sendall(server.recv(65_536))
+            server.sendall(client.recv(65_536))
+            # The reply proves that the server ran the command. The client never sees it.
+            assert server.recv(65_536)

@@ -1,0 +1,57 @@
+"""A PgBouncer in transaction mode, in front of the tests' PostgreSQL."""
+
+import os
+import shutil
+import subprocess
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from django.db import connections
+
+from config.servers.ports import free_port, listens
+from coordination.connections.postgresql import listener
+from coordination.connections.postgresql import pool as connection_pool
+from tests.support.databases import ALIASES
+from tests.support.environment import missing
+
+CONFIGURATION = """
+[databases]
+* = host={HOST} port={PORT} user={USER} password={PASSWORD}
+[pgbouncer]
+listen_addr = 127.0.0.1
+listen_port = {port}
+unix_socket_dir =
+auth_type = any
+pool_mode = transaction
+log_connections = 0
+log_disconnections = 0
+"""
+
+
+@pytest.fixture
+def pool(transactional_db: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+    """Route every database through PgBouncer, with prepared statements turned off."""
+    program = shutil.which("pgbouncer") or missing("pgbouncer")
+    port, configuration = free_port(), tmp_path / "pgbouncer.ini"
+    server = connections["default"].settings_dict
+    configuration.write_text(CONFIGURATION.format_map({**server, "port": port}))
+    as_nobody = ("-u", "nobody") if os.geteuid() == 0 else ()
+    with (tmp_path / "pgbouncer.log").open("wb") as log:
+        process = subprocess.Popen([program, *as_nobody, configuration], stdout=log, stderr=log)
+    while not listens(port):
+        assert process.poll() is None, (tmp_path / "pgbouncer.log").read_text()
+        threading.Event().wait(0.01)
+    for alias in ALIASES:
+        connections[alias].close()
+        monkeypatch.setitem(connections[alias].settings_dict, "PORT", port)
+        options = connections[alias].settings_dict["OPTIONS"]
+        monkeypatch.setitem(options, "prepare_threshold", None)
+    yield
+    listener.stop_all()
+    connection_pool.drop_all()
+    connections.close_all()
+    monkeypatch.undo()
+    process.kill()
+    process.wait()

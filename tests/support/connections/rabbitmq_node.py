@@ -1,0 +1,88 @@
+"""Controls the test run's RabbitMQ: rabbitmqctl, freezing, and a plain client."""
+
+import os
+import signal
+import subprocess
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import amqp
+
+from config.servers import Servers, binaries
+
+
+class Node:
+    """One RabbitMQ node."""
+
+    def __init__(self, servers: Servers, url: str) -> None:
+        self.servers = servers
+        self.url = url
+
+    @property
+    def port(self) -> int:
+        port = urlsplit(self.url).port
+        assert port is not None
+        return port
+
+    def through(self, port: int) -> str:
+        """Return the node's URL through a proxy on this port."""
+        return self.url.replace(f":{self.port}/", f":{port}/")
+
+    def control(self, *arguments: str) -> str:
+        """Run ``rabbitmqctl``."""
+        environ = Path(f"/proc/{self.servers.pid('rabbitmq')}/environ").read_bytes()
+        pairs = [pair.partition("=") for pair in environ.decode().split("\0") if pair]
+        variables = {name: value for name, _, value in pairs}
+        inherited = (
+            "ERL_EPMD_PORT",
+            "ERL_EPMD_ADDRESS",
+            "HOME",
+            "PATH",
+            "LANG",
+            "RABBITMQ_NODENAME",
+        )
+        environment = {name: variables[name] for name in inherited if name in variables}
+        environment["RABBITMQ_CONF_ENV_FILE"] = "/dev/null"
+        done = subprocess.run(
+            [binaries.rabbitmq() / "rabbitmqctl", "--quiet", *arguments],
+            env=environment,
+            capture_output=True,
+            text=True,
+            check=False,
+            timeout=60,
+        )
+        assert done.returncode == 0, done.stdout + done.stderr
+        return done.stdout
+
+    @contextmanager
+    def frozen(self) -> Iterator[None]:
+        """Suspend the node during the block."""
+        pid = self.servers.pid("rabbitmq")
+        os.kill(pid, signal.SIGSTOP)
+        # Each thread keeps running, and can still reply, until it has handled the signal.
+        threads = list(Path(f"/proc/{pid}/task").glob("*/stat"))
+        while any(each.read_text().rpartition(")")[2].split()[0] != "T" for each in threads):
+            threading.Event().wait(0.001)
+        try:
+            yield
+        finally:
+            os.kill(pid, signal.SIGCONT)
+
+    @contextmanager
+    def client(self) -> Iterator[amqp.Channel]:
+        """Yield a py-amqp channel, for inspecting the server."""
+        parts = urlsplit(self.url)
+        connection = amqp.Connection(
+            host=f"{parts.hostname}:{parts.port}",
+            userid=parts.username,
+            password=parts.password,
+            virtual_host="/",
+        )
+        connection.connect()
+        try:
+            yield connection.channel()
+        finally:
+            connection.close()

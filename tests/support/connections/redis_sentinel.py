@@ -1,0 +1,63 @@
+"""Fixtures for a Redis primary with a replica, monitored by Sentinel."""
+
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+import redis
+
+from config.servers.ports import free_port
+from coordination.exceptions import CoordinationError
+from tests.support.connections.own_redis import OwnRedis
+
+SENTINEL_CONFIG = """
+port {port}
+bind 127.0.0.1
+sentinel monitor orders 127.0.0.1 {primary} 1
+sentinel down-after-milliseconds orders 300
+sentinel failover-timeout orders 2000
+"""
+FAILOVER_S = 20
+
+
+@pytest.fixture
+def replica(own_redis: OwnRedis, tmp_path: Path) -> Iterator[OwnRedis]:
+    folder = tmp_path / "replica"
+    folder.mkdir()
+    with own_redis.client() as client:
+        client.config_set("repl-diskless-sync-delay", 0)
+        server = OwnRedis(folder, "--replicaof", "127.0.0.1", str(own_redis.port))
+        try:
+            client.set("there", 1)
+            assert client.wait(1, 10_000) == 1
+            yield server
+        finally:
+            server.kill()
+
+
+@pytest.fixture
+def location(own_redis: OwnRedis, replica: OwnRedis, tmp_path: Path) -> Iterator[str]:
+    """Yield a URL with two Sentinels, the first of which is down."""
+    port, dead = free_port(), free_port()
+    settings = tmp_path / "sentinel.conf"
+    settings.write_text(SENTINEL_CONFIG.format(port=port, primary=own_redis.port))
+    command = ["redis-server", str(settings), "--sentinel"]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
+        with redis.Redis(port=port, decode_responses=True) as client:
+            wait_through_failover(lambda: client.sentinel_master("orders")["num-slaves"] == 1)
+        yield f"redis+sentinel://127.0.0.1:{dead},127.0.0.1:{port}/orders/0"
+        process.kill()
+
+
+def wait_through_failover(met: Callable[[], bool]) -> None:
+    end = time.monotonic() + FAILOVER_S
+    while True:
+        try:
+            if met():
+                return
+        except (redis.RedisError, CoordinationError):
+            assert time.monotonic() < end
+        threading.Event().wait(0.05)

@@ -1,0 +1,117 @@
+"""Counter importers, observers and auditors for a test's own Redis."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from django.conf import settings as django_settings
+from pytest_django import Settings
+
+from coordination import counter
+from coordination.counters.observe.auditor import CounterAuditor
+from coordination.counters.observe.importer import CounterImporter
+from coordination.counters.observe.records import CounterRecord
+from coordination.counters.observe.store_comparison import StoreComparer
+from coordination.counters.observe.writer import CounterProjection
+from coordination.counters.stores.backends import event_sources, state_readers
+from coordination.observing.event_log import EventLog
+from coordination.observing.observer import Observer
+from coordination.observing.polling_loop import drain
+from coordination.observing.records import Verdict
+from coordination.observing.tables import Event
+from tests.support.connections.own_redis import OwnRedis
+from tests.support.observing.observer_steps import fold
+
+
+@pytest.fixture
+def own(own_redis: OwnRedis, settings: Settings) -> OwnRedis:
+    """Use database 1 of a dedicated Redis server as the counter store, as the project does."""
+    own_redis.url = own_redis.url.removesuffix("/0") + "/1"
+    settings.COORDINATION = {
+        "NODE": "test",
+        "FAILPOINTS": True,
+        "STORES": {
+            "redis": {
+                "BACKEND": "redis",
+                "LOCATION": own_redis.url,
+                "OPTIONS": {"DEADLINE": 0.5},
+            },
+            "database": {"BACKEND": "database", "USING": "default"},
+        },
+        "DEFAULT": "redis",
+    }
+    return own_redis
+
+
+def only(alias: str, settings: Settings) -> None:
+    """Configure this store as the only one."""
+    stores = django_settings.COORDINATION["STORES"]
+    settings.COORDINATION = {"NODE": "test", "STORES": {alias: stores[alias]}, "DEFAULT": alias}
+
+
+def an_importer() -> CounterImporter:
+    return CounterImporter("default", event_sources())
+
+
+def an_observer() -> Observer:
+    return Observer(EventLog("default"), [CounterProjection()], None)
+
+
+def comparing() -> StoreComparer:
+    """Return a comparer that reads the stores on every pass."""
+    return StoreComparer("default", state_readers(), every_s=0)
+
+
+def an_auditor(asking: StoreComparer | None = None) -> CounterAuditor:
+    aliases = [source.alias for source in event_sources()]
+    return CounterAuditor("default", stores=aliases, comparer=asking)
+
+
+def observe() -> int:
+    return fold(an_importer(), an_observer())
+
+
+def audit(asking: StoreComparer | None = None) -> Verdict:
+    drain(an_auditor(asking).step)
+    return Verdict.objects.get(name="counter_history")
+
+
+def judged(asking: StoreComparer | None = None) -> Verdict:
+    observe()
+    return audit(asking)
+
+
+def record(name: str, *, store: str = "redis", shard: int = 0) -> CounterRecord:
+    return CounterRecord.objects.get(store=store, name=name, shard=shard)
+
+
+def events(name: str, *, store: str = "redis") -> list[tuple[str, dict[str, Any]]]:
+    """Return the kind and data of a counter's events, in version order."""
+    found = Event.objects.filter(object="counter", name=f"{store} {name}").order_by("version")
+    rows = list(found.values_list("version", "kind", "data"))
+    first = rows[0][0] if rows else 1
+    assert [version for version, _, _ in rows] == list(range(first, first + len(rows)))
+    return [(kind.removeprefix("counter."), data) for _, kind, data in rows]
+
+
+def covered(name: str, *, store: str = "redis") -> list[int]:
+    """Return the store's versions that a counter's events cover."""
+    return [
+        version
+        for kind, data in events(name, store=store)
+        if kind != "resynced"
+        for version in range(data.get("first", data["v"]), data["v"] + 1)
+    ]
+
+
+def records() -> list[dict[str, Any]]:
+    return list(CounterRecord.objects.order_by("key").values())
+
+
+def count(name: str, *amounts: int, **options: Any) -> int:
+    """Add each of the amounts to the counter, and return its final value."""
+    value = 0
+    for amount in amounts:
+        value = counter(name, **options).add(amount)
+    return value

@@ -1,0 +1,29 @@
+"""Results of Django's tasks in every status, for the dashboard's tests."""
+
+from datetime import timedelta
+
+from django.utils import timezone
+
+from coordination.django_tasks import results
+from coordination.django_tasks.backend import QueueBackend
+from coordination.django_tasks.tables import TaskRow
+from tests.support.django_tasks import task_bodies
+from tests.support.django_tasks.task_queues import run_all_tasks
+
+
+def every_status(backend: QueueBackend, queue: str) -> dict[str, str]:
+    """Enqueue and run some tasks. Return their ids by what became of them, oldest first."""
+    ids = {
+        "added": task_bodies.add.using(queue_name=queue).enqueue(1, 2, more=39).id,
+        "retried": task_bodies.third_time.using(queue_name=queue).enqueue("<b>x</b>").id,
+        "failed": task_bodies.unspeakable.using(queue_name=queue).enqueue().id,
+    }
+    run_all_tasks(backend, backend.queue(queue))
+    rows = TaskRow.objects.using(backend.database)
+    for key in ("running", "lost", "ready"):
+        ids[key] = task_bodies.echo.using(queue_name=queue).enqueue(2**70).id
+    for key, hours in ("running", 1), ("lost", -1):
+        call = rows.get(pk=ids[key]).call
+        results.start_attempt(ids[key], call, receipt="1", is_last=True, using=backend.database)
+        rows.filter(pk=ids[key]).update(heard_until=timezone.now() + timedelta(hours=hours))
+    return ids

@@ -1,0 +1,8 @@
+"""The demo's settings, with the `TASKS` that the environment gives as JSON."""
+
+import json
+import os
+
+from config.settings import *  # noqa: F403
+
+TASKS = json.loads(os.environ["TASKS"])

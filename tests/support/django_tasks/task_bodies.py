@@ -1,0 +1,56 @@
+"""Django tasks for tests. Some log their progress to a file."""
+
+from __future__ import annotations
+
+import threading
+from typing import Any
+
+from asgiref.sync import sync_to_async
+from django.contrib.auth.models import Group
+
+from coordination.django_tasks.framework import TaskContext, task
+from coordination.testing.child_processes import die
+from tests.support.queues.handlers import write
+
+
+@task
+def add(*numbers: int, **more: int) -> int:
+    return sum(numbers) + sum(more.values())
+
+
+@task(takes_context=True)
+def third_time(context: TaskContext[Any, Any], name: str) -> int:
+    if context.attempt < 3:
+        raise ValueError(f"{name}: not yet")
+    return context.attempt
+
+
+@task
+async def group(name: str) -> int:
+    made = await sync_to_async(Group.objects.create)(name=name)
+    return made.pk
+
+
+@task
+def echo(value: Any) -> Any:
+    return value
+
+
+@task
+def unspeakable() -> object:
+    return object()
+
+
+@task
+def slow(name: str) -> str:
+    write(f"begun {name}")
+    threading.Event().wait(1)
+    write(f"done {name}")
+    return name
+
+
+@task(takes_context=True)
+def deadly(context: TaskContext[Any, Any]) -> int:
+    if context.attempt == 1:
+        die()
+    return context.attempt

@@ -1,0 +1,74 @@
+"""Stand-ins and checks for the caches guide."""
+
+import os
+from itertools import count
+
+import redis
+from django.core.cache import cache
+from django.db import models, transaction
+from django.http import HttpResponse
+from django.test import RequestFactory
+
+from coordination.caches import read_your_writes
+from tests.support.stack import wait_until
+
+# The guide requires this for write-back.
+redis.Redis.from_url(os.environ["REDIS_URL"]).config_set("appendonly", "yes")
+
+
+class Product(models.Model):
+    name = models.TextField()
+    price = models.IntegerField()
+
+    def __str__(self):
+        return self.name
+
+
+Product.objects.create(pk=7, name="tea", price=10)
+report_numbers = count(1)
+
+
+def build_report():
+    return f"report {next(report_numbers)}"
+
+
+def check_invalidation(price_of, set_price):
+    assert price_of(7) == 10
+    with transaction.atomic():
+        set_price(7, 99)
+        assert price_of(7) == 99
+        transaction.set_rollback(True)
+    assert price_of(7) == 10
+
+    set_price(7, 11)
+
+    assert price_of(7) == 11
+
+
+def check_only_writes_set_a_cookie():
+    def cookies_after(action):
+        return read_your_writes(lambda _: HttpResponse(action()))(RequestFactory().get("/")).cookies
+
+    assert cookies_after(lambda: cache.set("seen", 1))
+    assert not cookies_after(lambda: cache.get("seen"))
+
+
+def check_write_back(products):
+    assert Product.objects.values_list("name", "price").get(pk=7) == ("tea", 12)
+
+    Product.objects.filter(pk=7).update(price=13)
+    assert products.get("product:7")["price"] == 12
+    products.forget("product:7")
+    assert products.get("product:7")["price"] == 13
+
+    products.delete("product:7")
+    assert products.flush()
+    assert not Product.objects.exists()
+
+
+def check_writer_becomes_owner(carts):
+    def write_takes_the_key():
+        carts.set("cart:7", ["tea"])
+        return carts.owner("cart:7") == carts.node
+
+    wait_until("the writer owns the key", write_takes_the_key)

@@ -1,0 +1,32 @@
+"""Stand-ins and checks for the locks guide."""
+
+from pathlib import Path
+from uuid import uuid4
+
+import pytest
+
+from coordination import Deadlock, InvalidName, election, lock
+
+leaders = []
+
+
+def fetch_new_entries():
+    """Record the current leader, and end the page's loop."""
+    from shop.tasks import stop
+
+    leaders.append(election("feed-poller").leader().holders[0].owner)
+    stop.set()
+
+
+def check_names():
+    for name in (7, uuid4(), Path("/srv/a b[1].csv")):
+        with lock(name):
+            assert lock(str(name)).acquire(wait=0) is None
+    for name in ("{", "}", "*", "\\", " a", "a ", "a" * 201):
+        with pytest.raises(InvalidName):
+            lock(name)
+
+
+def check_lock_is_not_reentrant():
+    with lock("nested"), pytest.raises(Deadlock), lock("nested", wait=60):
+        pass

@@ -1,0 +1,38 @@
+"""Stand-ins for docs/guides/other-services.md, and a Celery worker in a thread."""
+
+from celery.contrib.testing.worker import start_worker
+from django.test import override_settings
+from shop.celery import app as concord_app
+
+import coordination.tasks  # noqa: F401  registers the tasks
+from coordination import participant
+
+imported, welcomed, marked = [], [], []
+override_settings(CELERY_TASK_ALWAYS_EAGER=False).enable()
+worker = start_worker(concord_app, queues=["orders.call"], perform_ping_check=False)
+
+
+@participant("stock.reserve")
+def reserve(ctx, sku, quantity):
+    pass
+
+
+def import_catalog(token):
+    imported.append(token)
+
+
+def send_welcome(body):
+    welcomed.append(body)
+
+
+def mark_order(order, paid, reason):
+    marked.append((order, paid))
+
+
+def run_callback(app):
+    """Run the next task in the storefront's queue."""
+    with app.connection() as connection, connection.SimpleQueue("storefront") as queue:
+        message = queue.get(timeout=30)
+        message.ack()
+    args, kwargs, _ = message.payload
+    app.tasks[message.headers["task"]](*args, **kwargs)

@@ -1,0 +1,51 @@
+"""Stand-ins and checks for the queues guide."""
+
+from decimal import Decimal
+from uuid import uuid4
+
+import pytest
+from django.core import mail
+from django.db import models, transaction
+from django.utils import timezone
+
+from coordination import InvalidArgument, queue
+from tests.support.docs.commands import run_until
+
+
+class Order(models.Model):
+    def __str__(self):
+        return f"order {self.pk}"
+
+
+def check_consumer_sends_mail(emails):
+    emails.publish({"to": "bob@example.com"})
+
+    run_until(lambda: mail.outbox, "consume emails --handler shop.mail.send --concurrency 4")
+
+    assert [each.to for each in mail.outbox] == [["bob@example.com"]]
+    assert emails.stats().held == 0
+
+
+def check_only_commits_publish(emails, order):
+    with transaction.atomic():
+        emails.publish("rolled back")
+        transaction.set_rollback(True)
+
+    (message,) = emails.reserve(10)
+    assert message.body["order"] == order.pk
+    message.ack()
+
+
+def check_values_keep_their_types():
+    values = (uuid4(), Decimal("1.50"), timezone.now())
+
+    queue("values").publish(values)
+
+    assert [each.body for each in queue("values").reserve()] == [list(values)]
+
+
+def check_options_are_shared():
+    declared = queue("reports").declared
+    assert (declared.visibility_ms, declared.max_attempts) == (300_000, 10)
+    with pytest.raises(InvalidArgument):
+        queue("reports", max_attempts=7).stats()

@@ -1,0 +1,43 @@
+"""Functions that reserve, drain and check queues in tests."""
+
+import threading
+import time
+from collections.abc import Callable
+
+from coordination.queues.api import Delivery, Queue
+
+DEADLINE_S = 20.0
+"""Long enough for a busy machine, and shorter than the default lease."""
+
+
+def one(q: Queue) -> Delivery:
+    """Wait for the next message and return it."""
+    (message,) = q.reserve(wait=DEADLINE_S)
+    return message
+
+
+def drained(q: Queue) -> list[Delivery]:
+    """Reserve and ack every ready message, and return them."""
+    found: list[Delivery] = []
+    while taken := q.reserve(batch=100):
+        q.ack(taken)
+        found += taken
+    return found
+
+
+def until(true: Callable[[], bool]) -> None:
+    """Poll until the condition is true."""
+    ends = time.monotonic() + DEADLINE_S
+    while not true():
+        assert time.monotonic() < ends, "the condition did not become true in time"
+        threading.Event().wait(0.01)
+
+
+def balanced(q: Queue) -> None:
+    """Assert that every message that entered the queue is accounted for."""
+    stats = q.stats()
+    if (totals := stats.totals) is None:
+        return
+    came = totals.published + totals.moved_in + totals.redriven
+    went = totals.acked + totals.dead + totals.expired + totals.purged + totals.moved_out
+    assert came == went + stats.held, stats

@@ -1,0 +1,26 @@
+"""Fixtures for a project that runs in other processes, with the settings that a test chooses."""
+
+import os
+
+import pytest
+
+from tests.support.connections.own_redis import OwnRedis
+from tests.support.setups.launching import Project, new_database
+
+
+@pytest.fixture
+def project(tmp_path):
+    redis = OwnRedis(tmp_path)
+    try:
+        with new_database(os.environ["DATABASE_URL"]) as database:
+            yield Project(tmp_path, redis.url.removesuffix("/0"), database)
+    finally:
+        redis.kill()
+
+
+@pytest.fixture
+def all_stores(project, zookeeper_hosts, rabbitmq_url):
+    stores = project.settings["COORDINATION"]["STORES"]
+    options = stores["redis"]["OPTIONS"]
+    stores["zookeeper"] = {"BACKEND": "zookeeper", "LOCATION": zookeeper_hosts, "OPTIONS": options}
+    stores["rabbitmq"] = {"BACKEND": "rabbitmq", "LOCATION": rabbitmq_url, "OPTIONS": options}

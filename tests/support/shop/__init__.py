@@ -1,0 +1,1 @@
+"""An app with models for write-back caches, installed only by the tests that need it."""

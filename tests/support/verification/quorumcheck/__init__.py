@@ -1,0 +1,1 @@
+"""An exhaustive model check of the Paxos proposer and acceptor."""

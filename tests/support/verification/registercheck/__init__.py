@@ -1,0 +1,1 @@
+"""Exhaustive model checks of the commit protocols that decide through registers."""

@@ -1,0 +1,81 @@
+"""kill -9 at every failpoint under load: all transactions end and the accounts balance."""
+
+import random
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from django.db import connections
+
+from config.servers import Servers
+from coordination.observing.records import Verdict, Violation
+from coordination.transactions.stores.tables import Transaction
+from tests.support.stack import wait_until
+from tests.support.transactions import receipt_participants
+from tests.support.transactions.crashes.crash_run import EVERY_KILL, CrashRun, Kill, sample
+
+pytestmark = [
+    pytest.mark.alone,
+    pytest.mark.slow,
+    pytest.mark.timeout(600),
+    pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"]),
+]
+SEED = 20261123
+
+
+@pytest.fixture
+def run(
+    request: pytest.FixtureRequest,
+    servers: Servers,
+    process_environment: dict[str, str],
+    tmp_path: Path,
+) -> Iterator[CrashRun]:
+    broker = request.param
+    environment = {**process_environment, "BROKER": broker}
+    if broker == "rabbitmq":
+        environment["RABBITMQ_URL"] = request.getfixturevalue("rabbitmq_url")
+    running = CrashRun(servers, environment, tmp_path)
+    try:
+        running.start()
+        yield running
+    finally:
+        running.stop()
+        connections.close_all()
+
+
+def check(run: CrashRun, kills: tuple[Kill, ...]) -> None:
+    run.perform(kills)
+    took_s = run.settle()
+    ended = Transaction.objects.filter(ended_at__isnull=False).count()
+    print(f"{len(kills)} kills, {ended} transactions, all ended {took_s:.1f} s after the last")
+    # Not a comparison with `ended`: a message that was still queued can begin another transaction.
+    unaudited = Transaction.objects.filter(audited_at__isnull=True)
+    wait_until("every transaction audited", lambda: not unaudited.exists())
+
+    assert run.left_prepared() == []
+    assert run.conserved()
+    for kind, databases in receipt_participants.KINDS.items():
+        assert receipt_participants.owed(kind)
+        assert all(
+            receipt_participants.found(using, kind) == receipt_participants.owed(kind)
+            for using in databases
+        )
+    assert list(Violation.objects.values_list("gid", "kind", "sentence")) == []
+    assert Verdict.objects.get(name="atomicity").state == "HOLDS"
+    assert not Transaction.objects.exclude(heuristic="").exists()
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("run", ["redis"], indirect=True)
+def test_killing_any_process_at_any_step_keeps_accounts_balanced(run: CrashRun) -> None:
+    kills = list(EVERY_KILL)
+    random.Random(SEED).shuffle(kills)
+
+    check(run, tuple(kills))
+
+    assert run.never_hit() == set()
+
+
+@pytest.mark.parametrize("run", ["redis", "rabbitmq"], indirect=True)
+def test_sampled_kills_on_the_other_broker_keep_accounts_balanced(run: CrashRun) -> None:
+    check(run, sample(SEED, 10))

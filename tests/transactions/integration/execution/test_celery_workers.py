@@ -1,0 +1,81 @@
+"""Transactions whose participants run in real Celery workers, on each broker."""
+
+import json
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from config.servers import Servers
+from coordination.transactions.recovery import orphans
+from coordination.transactions.stores.tables import Transaction
+from examples.bank.totals import settled_total
+from tests.support.stack import COMMANDS, Stack, wait_until
+
+pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"])
+
+
+@pytest.fixture(params=["redis", "rabbitmq"])
+def stack(
+    request: pytest.FixtureRequest, process_environment: dict[str, str], servers: Servers
+) -> Iterator[Stack]:
+    """Provide workers and a sweeper on one broker."""
+    environment = {**process_environment, "BROKER": request.param}
+    if request.param == "rabbitmq":
+        environment["RABBITMQ_URL"] = request.getfixturevalue("rabbitmq_url")
+    running = Stack(servers, environment)
+    running.start("prepare", "finish", "sweep")
+    try:
+        yield running
+    finally:
+        running.stop()
+
+
+def test_workers_vote_commit_abort_and_finish(stack: Stack) -> None:
+    command = ["manage.py", "demo", "--rate", "20", "--seconds", "4", "--json", "--accounts", "20"]
+    done = subprocess.run(
+        [sys.executable, *command],
+        env=dict(stack.environment),
+        capture_output=True,
+        text=True,
+        timeout=90,
+        check=True,
+    )
+    summary = json.loads(done.stdout.splitlines()[-1])
+    wait_until(
+        "every transaction ended",
+        lambda: not Transaction.objects.filter(ended_at__isnull=True).exists(),
+    )
+
+    outcomes = set(Transaction.objects.values_list("outcome", flat=True))
+    assert outcomes == {"committed", "aborted"}, summary
+    assert settled_total().conserved
+    assert not any(orphans.prepared(using) for using in orphans.aliases())
+
+
+def test_idle_rabbitmq_worker_shuts_down_promptly(
+    process_environment: dict[str, str], rabbitmq_url: str, tmp_path: Path
+) -> None:
+    log = tmp_path / "log"
+    with log.open("w") as file:
+        worker = subprocess.Popen(
+            [sys.executable, *COMMANDS["finish"]],
+            env=process_environment
+            | {"BROKER": "rabbitmq", "RABBITMQ_URL": rabbitmq_url, "LOG_LEVEL": "DEBUG"},
+            stdout=file,
+            stderr=file,
+        )
+    try:
+        wait_until("it is ready", lambda: " ready." in log.read_text(), within_s=90)
+        threading.Event().wait(1)  # so that it is idle
+        worker.terminate()
+        # Otherwise it notices the signal five seconds after it was ready. The time to exit after
+        # that depends on the machine.
+        wait_until("it looks up", lambda: "Closing Hub" in log.read_text(), within_s=3)
+        assert worker.wait(60) == 0
+    finally:
+        worker.kill()
+        worker.wait()

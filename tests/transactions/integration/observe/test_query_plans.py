@@ -1,0 +1,89 @@
+"""Frequent queries must use indexes, so that their cost does not grow with the table."""
+
+from collections.abc import Sequence
+from typing import Any
+
+import pytest
+from django.db import connection, transaction
+
+from coordination.counters.observe import auditor as counters
+from coordination.doctor import transactions as probe
+from coordination.metrics import queries
+from coordination.observing.audit.auditor import events_query
+from coordination.observing.audit.queries import flag_violated_records
+from coordination.queues.core.types import MessageState
+from coordination.queues.observe import audit_repository
+from coordination.queues.stores.postgresql.store import PEEK
+from coordination.queues.stores.sql_codec import STATE_CONDITIONS
+from coordination.transactions.recovery import pruner
+from coordination.transactions.stores.postgresql import store as coordinator
+
+pytestmark = pytest.mark.django_db
+
+WEEK_MS = 7 * 86_400_000
+CHANGES = """
+INSERT INTO concord_event (kind, object, name, version, data)
+SELECT 'counter.changed', 'counter', 'redis stock', n, jsonb_build_object('id', n::text)
+FROM generate_series(1, 3000) n"""
+
+
+@pytest.mark.parametrize(
+    ("statement", "values", "column"),
+    [
+        pytest.param(
+            pruner.CANDIDATES,
+            (WEEK_MS, WEEK_MS, WEEK_MS, "bank", "-infinity", "", 200),
+            "created_at",
+            id="what may be forgotten",
+        ),
+        pytest.param(probe.LATE, (15,), "created_at", id="deadline aborts"),
+        pytest.param(coordinator.LEASE_DUE, (50, 1_000, 1_000), "next_at", id="due transactions"),
+        pytest.param(queries.LOCKS, (), "until", id="held locks"),
+        pytest.param(events_query("lock"), (1, 2), "seq", id="lock events"),
+        pytest.param(counters.EVENTS, (1, 1, 2), "seq", id="counter events"),
+        pytest.param(audit_repository.READ_EVENTS, (1, 2), "seq", id="queue events"),
+    ],
+)
+def test_frequent_query_uses_its_index(statement: str, values: Sequence[Any], column: str) -> None:
+    plan = _plan(statement, values)
+    searched = [line for line in plan if "Index Cond" in line]
+    assert any(f"({column} " in line for line in searched), "\n".join(plan)
+
+
+def test_duplicate_check_reads_only_its_own_op_id() -> None:
+    with connection.cursor() as cursor:
+        # Two indexes apply; which one is cheaper depends on the table's size.
+        cursor.execute(CHANGES)
+        cursor.execute("ANALYZE concord_event")
+    plan = _plan(counters.EVENTS, (1, 1, 2))
+    assert any("concord_event_counter_op" in line for line in plan), "\n".join(plan)
+
+
+@pytest.mark.parametrize(
+    ("records", "index"),
+    [
+        ("concord_lock_record", "concord_lockrec_dispute"),
+        ("concord_counter_record", "concord_counterrec_dispute"),
+        ("concord_queue_record", "concord_queuerec_dispute"),
+    ],
+)
+def test_violation_query_reads_only_records_with_open_violations(records: str, index: str) -> None:
+    found = flag_violated_records(records, "mutual_exclusion")
+    plan = _plan(found.sql, found.params or ())
+    assert any(index in line for line in plan), "\n".join(plan)
+
+
+@pytest.mark.parametrize("state", [MessageState.READY, MessageState.IN_FLIGHT])
+def test_the_first_messages_are_found_without_sorting_all(state: MessageState) -> None:
+    statement = PEEK.format(STATE_CONDITIONS[state]).replace("$1", "%s").replace("$2", "%s")
+    plan = _plan(statement, ("emails", 10))
+    assert not any("Sort" in line for line in plan), "\n".join(plan)
+
+
+def _plan(statement: str, values: Sequence[Any]) -> list[str]:
+    with transaction.atomic(), connection.cursor() as cursor:
+        # The tables are almost empty, so without this the planner could choose any plan.
+        cursor.execute("SET LOCAL enable_seqscan = off")
+        cursor.execute("SET LOCAL enable_sort = off")
+        cursor.execute(f"EXPLAIN {statement}", values)
+        return [line for (line,) in cursor.fetchall()]

@@ -1,0 +1,109 @@
+"""Witnesses and barriers whose transaction rows are elsewhere or gone."""
+
+import pytest
+from django.conf import settings as django_settings
+from django.test import override_settings
+
+from coordination.transactions.recovery.pruner import RetainReason, TransactionPruner
+from coordination.transactions.stores.tables import Barrier, Transaction, Witness
+from tests.support.databases import ALIASES
+from tests.support.observing.observing import hold, move
+from tests.support.transactions import ledger
+from tests.support.transactions.retention import (
+    FORMS,
+    _nothing_seen,
+    age,
+    done,
+    everywhere,
+    fates,
+    forget,
+    judge,
+    left,
+    remembered,
+)
+
+__all__ = ["_nothing_seen"]
+
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+
+
+def test_reserved_branch_is_never_pruned() -> None:
+    """Its rows are lost, but the reservation still has to be undone."""
+    gid = hold()
+    Barrier.objects.using("bank_b").exclude(op="try").delete()
+    Transaction.objects.filter(gid=gid).delete()
+    age()
+    forget()
+
+    assert left("bank_b") == 1
+
+
+def test_scan_prunes_a_witness_without_rows() -> None:
+    move()
+    Transaction.objects.all().delete()
+    ledger.execute("default", "DELETE FROM concord_branch")
+    forget()
+    assert everywhere() == 2
+
+    age()
+    forget()
+    assert everywhere() == 0
+
+
+@pytest.mark.parametrize("key", [None, "order 9"])
+def test_witness_of_another_node_is_pruned_after_its_rows(key: str | None) -> None:
+    """Two nodes share the coordinator's tables, and each has its own databases."""
+    done(FORMS["xa"], key=key)
+    judge()
+    age()
+    ledger.execute("default", "UPDATE concord_branch SET node = 'shop' WHERE seq = 2")
+    move()  # this shows that the node stores its rows here
+    TransactionPruner().step()
+    assert left("bank_b") == 2
+
+    with override_settings(COORDINATION=django_settings.COORDINATION | {"NODE": "shop"}):
+        forget()
+    assert left("bank_b") == 1
+
+
+def test_unknown_nodes_witness_stays_one_retention_after_first_seen() -> None:
+    """This node cannot know whether the remote coordinator has recorded the result."""
+    Witness.objects.using("bank_a").create(
+        branch_gid="cc:far-00000000-0000000000000000:1", kind="W", at="2020-01-01T00:00Z"
+    )
+    for op in ("try", "confirm"):
+        Barrier.objects.using("bank_b").create(
+            branch_gid="cc:far-00000000-0000000000000000:2",
+            op=op,
+            reason=op,
+            at="2020-01-01T00:00Z",
+        )
+    Barrier.objects.using("bank_b").create(
+        branch_gid="cc:far-00000000-0000000000000000:3",
+        op="try",
+        reason="try",
+        at="2020-01-01T00:00Z",
+    )
+    forget()
+    assert (left("bank_a"), left("bank_b")) == (1, 1)
+
+    age(days=6)
+    forget()
+    assert left("bank_a") == 1
+
+    age(days=2)
+    forget()
+    assert (left("bank_a"), left("bank_b")) == (0, 1)
+
+
+def test_keyed_transaction_outlives_its_remote_branches() -> None:
+    gid = done(FORMS["xa"], key="order 9")
+    ledger.execute("default", "UPDATE concord_branch SET node = 'far' WHERE seq = 2")
+    judge()
+    age()
+    forget()
+    assert (fates(), Transaction.objects.get().gid) == ([RetainReason.ELSEWHERE], gid)
+
+    age(days=14)
+    forget()
+    assert remembered() == 0

@@ -1,1 +1,0 @@
-"""The quorum's proposers and acceptors in every order of events within bounds."""

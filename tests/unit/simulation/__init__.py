@@ -1,1 +1,0 @@
-"""The simulator: its promises, and what it finds."""

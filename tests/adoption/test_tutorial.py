@@ -18,6 +18,7 @@ from playwright.sync_api import expect, sync_playwright
 from config.servers import binaries
 from config.servers.ports import free_port
 from tests.support.adoption.tutorial_reader import CodeBlock, TutorialReader, blocks_of
+from tests.support.scratch_databases import drop_database
 from tests.support.stack import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
@@ -77,12 +78,10 @@ def reader(installed, tmp_path):
         print(reader.terminals())
         for command in list(reader.processes):
             reader.stop(command)
-        for name in DATABASES:
-            for gid in prepared_in(name):
-                with closing(connect(name)) as connection:
-                    connection.execute(f"ROLLBACK PREPARED '{gid}'")
-            # Not --force, which this role may not apply to autovacuum.
-            reader.run(f"dropdb --if-exists {name}")
+        url = os.environ["DATABASE_URL"]
+        with psycopg.connect(url, autocommit=True) as admin:
+            for name in DATABASES:
+                drop_database(admin, url, name)
 
 
 def connect(database):

@@ -12,9 +12,7 @@ import subprocess
 import sys
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from urllib.parse import unquote, urlsplit
 
-import psycopg
 import pytest
 import redis
 from kazoo.client import KazooClient
@@ -22,6 +20,7 @@ from kazoo.client import KazooClient
 from tests.released import COMMIT
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.consensus.fixtures import DURABLE
+from tests.support.scratch_databases import scratch_database
 from tests.support.stack import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
@@ -64,32 +63,8 @@ def extract_release(folder):
     return folder
 
 
-@contextmanager
 def database(name):
-    url = os.environ["DATABASE_URL"]
-    with psycopg.connect(url, autocommit=True) as admin:
-        admin.execute(f"CREATE DATABASE {name}")
-    at = urlsplit(url)
-    try:
-        yield {
-            "ENGINE": "django.db.backends.postgresql",
-            "NAME": name,
-            "HOST": at.hostname,
-            "PORT": at.port,
-            "USER": unquote(at.username or ""),
-            "PASSWORD": unquote(at.password or ""),
-        }
-    finally:
-        with psycopg.connect(url, dbname=name, autocommit=True) as inside:
-            prepared = inside.execute(
-                "SELECT gid FROM pg_prepared_xacts WHERE database = %s", [name]
-            )
-            for (gid,) in prepared.fetchall():
-                inside.execute(f"ROLLBACK PREPARED '{gid}'")
-        # This role may not terminate an autovacuum worker.
-        denied = suppress(psycopg.errors.InsufficientPrivilege)
-        with psycopg.connect(url, autocommit=True) as admin, denied:
-            admin.execute(f"DROP DATABASE {name} WITH (FORCE)")
+    return scratch_database(os.environ["DATABASE_URL"], name)
 
 
 @contextmanager

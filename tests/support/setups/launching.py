@@ -7,31 +7,18 @@ import subprocess
 import sys
 from contextlib import contextmanager
 from pathlib import Path
-from urllib.parse import unquote, urlsplit
 from uuid import uuid4
 
-import psycopg
+from tests.support.scratch_databases import scratch_database
 
 ROOT = Path(__file__).resolve().parents[3]
 PACKAGE = "tests.support.setups.project"
 TIMEOUT_S = 200
 
 
-@contextmanager
 def new_database(url, template="template1"):
-    """Create a PostgreSQL database and yield its entry for DATABASES."""
-    name, server = f"setup_{uuid4().hex[:12]}", urlsplit(url)
-    with psycopg.connect(url, autocommit=True) as admin:
-        admin.execute(f"CREATE DATABASE {name} TEMPLATE {template}")
-        yield {
-            "ENGINE": "django.db.backends.postgresql",
-            "NAME": name,
-            "HOST": server.hostname,
-            "PORT": server.port,
-            "USER": unquote(server.username),
-            "PASSWORD": unquote(server.password),
-        }
-        admin.execute(f"DROP DATABASE {name} WITH (FORCE)")
+    """Return a context manager that creates a database with a unique name."""
+    return scratch_database(url, f"setup_{uuid4().hex[:12]}", template)
 
 
 class Project:

@@ -38,10 +38,10 @@ class SlotMove:
 @require_safe
 @viewer_required
 def hash_ring(request: HttpRequest) -> HttpResponse:
-    """Render the ring selected by the `cache` parameter, or by `name` and perhaps `store`.
+    """Render the page of a hash ring, selected by `?cache=`, or by `?name=` and optionally `store`.
 
-    `join` or `leave` names a member and previews which slots would move. `bare` omits the page
-    frame, for the script that polls this view.
+    The parameter `join` or `leave` names a member, and previews which slots would move if that
+    member joined or left. `bare` omits the page frame, for the script that polls this view.
     """
     params = {
         name: request.GET.get(name, "").strip()

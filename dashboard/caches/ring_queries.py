@@ -47,7 +47,11 @@ class RingMemberRow:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RingRow:
-    """The ring of a write-migrate cache's nodes, or of a `Membership` in a store."""
+    """One hash ring in the list of rings.
+
+    The ring belongs either to a `Membership` in a store, or to a write-migrate cache (a cache in
+    which each key is owned by one node).
+    """
 
     name: str
     store: str = ""
@@ -77,7 +81,10 @@ class RingListing:
 
 
 class RingListingCache:
-    """Shares one listing between the viewers of a process, because a search scans Redis."""
+    """Caches the list of hash rings for all viewers in this process.
+
+    Finding the rings is expensive, because it scans Redis.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -163,7 +170,7 @@ def _cache_row(alias: str) -> RingRow:
 
 
 def _membership_rows(store: MemberStore) -> tuple[list[RingRow], bool]:
-    """Return the store's rings that have members, and whether these are all of them."""
+    """Return the store's non-empty hash rings, and whether the search finished in time."""
     names, is_complete = store.ring_names(within_s=SEARCH_S)
     deadline = monotonic() + SEARCH_S
     rows: list[RingRow] = []

@@ -158,7 +158,7 @@ class CacheRow:
 
     @property
     def stale_us(self) -> int:
-        """The longest time by which any read in the loaded statistics was out of date."""
+        """The highest staleness of any read in this row's statistics, in microseconds."""
         return max((each.stale_us for each in self.buckets), default=0)
 
     def state_at(self, now_ms: int) -> CacheState:

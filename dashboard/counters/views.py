@@ -206,7 +206,7 @@ def _parse_int(text: str) -> int | None:
 
 
 def _op_id(request: HttpRequest) -> str:
-    """Return the form's op id, which makes a repeated submission idempotent."""
+    """Return the form's op id (idempotency key), so that a resubmitted form applies only once."""
     text: str = request.POST.get("op_id", "")[:_OP_ID_CHARS]
     return text or f"by-hand-{secrets.token_hex(8)}"
 

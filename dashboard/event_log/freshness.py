@@ -1,4 +1,8 @@
-"""How current the observer's records are. Pages must not derive states from a later time."""
+"""How current the observer's records are.
+
+While the records are stale, pages compute states as of the observer's last progress and not as of
+now. Otherwise a lease that was renewed in the meantime would look expired, for example.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,7 @@ class Freshness:
 
 
 def read_freshness() -> Freshness:
-    """Return whether the observer keeps up, and the time that its records describe."""
+    """Return whether the observer's records are stale, and the time up to which they are valid."""
     progress = read_observer_progress()
     frozen_at_ms = progress.as_of_ms if progress.is_stale else None
     return Freshness(

@@ -130,7 +130,10 @@ class LiveList(Generic[Row]):
         return [self._rows[key[-1]] for key in self._order[:PAGE_ROWS]]
 
     def _remove_expired(self, now_ms: int) -> bool:
-        """Remove the rows that a range such as `since:15m` has moved past."""
+        """Remove the rows that have aged out of a time filter such as `since:15m`.
+
+        Return True if any row was removed.
+        """
         expired = [row for row in self._rows.values() if not self.row_filter.matches(row, now_ms)]
         for row in expired:
             self._remove(row)

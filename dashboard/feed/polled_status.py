@@ -1,6 +1,7 @@
 """The health and the observer's progress, polled once for all WebSockets of this process.
 
-They are read apart from the statistics, so that a slow query or a frozen server cannot delay them.
+These two are polled separately from the statistics, so that a slow statistics query or a frozen
+server cannot delay them.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from .thread_pool import run_query
 
 
 class PolledStatus:
-    """The latest health and freshness."""
+    """The latest system health, and how current the observer's records are."""
 
     def __init__(self) -> None:
         self._health: dict[str, Any] | None = None
@@ -29,17 +30,21 @@ class PolledStatus:
 
     @property
     def health(self) -> dict[str, Any] | None:
-        """The health as the heartbeats carry it, or None if it has not been read recently."""
+        """The health as JSON for WebSocket heartbeats, or None if it was not read recently."""
         return self._health if monotonic() - self._health_read_at <= HEALTH_STALE_S else None
 
     @property
     def is_overdue(self) -> bool:
-        """Whether a read hangs or keeps failing."""
+        """Whether the health or the observer's progress has not been read for `HEALTH_STALE_S`."""
         return monotonic() - min(self._health_read_at, self._freshness_read_at) > HEALTH_STALE_S
 
     @property
     def as_of_ms(self) -> int:
-        """The time from which states are derived. It stands still while the data is stale."""
+        """The time at which displayed states are evaluated, in epoch milliseconds.
+
+        This is the current time, or the time of the observer's last progress if its records are
+        stale.
+        """
         freshness = self.freshness
         return freshness.as_of_ms if freshness is not None and freshness.is_stale else now_ms()
 

@@ -34,9 +34,9 @@ _LIST_QUERIES: Final[dict[str, FirstRowsQuery[Any]]] = {
 
 
 class SharedStatistic:
-    """The result of a query, reused by all polls of this process for a short time.
+    """A query result that is cached briefly, for all HTTP polling requests of this process.
 
-    It has no lock: polls that race each run the query.
+    There is no lock, so concurrent requests may each run the query when the result has expired.
     """
 
     def __init__(self, query: Callable[[int], Any], *, backoff_factor: int = 0) -> None:

@@ -176,7 +176,10 @@ class FeedSubscriber:
             await self._send(frame)
 
     def _status(self) -> object:
-        """Return the values whose change is sent without waiting for the next heartbeat."""
+        """Return the status values that are sent to the client as soon as they change.
+
+        Such a change does not wait for the next periodic heartbeat.
+        """
         hub = self.hub
         return hub.stale, hub.status.is_overdue, hub.status.revision, hub.stats.navigation_counts
 

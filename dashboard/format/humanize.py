@@ -1,6 +1,7 @@
 """Format numbers, durations and times for display. Mirrored in `format.js`.
 
-Units are translated at once, so these texts must not be shared between viewers.
+Units are translated into the active language immediately, not lazily. A result must therefore not
+be shared between viewers, who may use different languages.
 """
 
 from __future__ import annotations

@@ -24,7 +24,8 @@ WORKER_CAUSES: Final = PROCESS_CAUSES | {Cause.PARTICIPANT_WORKER_MISSING}
 class ProblemLink:
     """A link to the page on which the operator deals with a problem.
 
-    The feed does not know the URL prefix, so the script builds the URL as `url` does.
+    The WebSocket feed does not know the dashboard's URL prefix. It sends the link's fields, from
+    which the browser builds the same URL as the `url` property.
     """
 
     label: Text
@@ -72,7 +73,7 @@ def problem_link(problem: Problem) -> ProblemLink | None:
 
 
 def with_symptoms(health: Health) -> Iterator[Problem]:
-    """Yield every problem and notice that the overview lists or names as a symptom."""
+    """Yield every health problem and notice, each followed by the problems that it causes."""
     for problem in (*health.problems, *health.notices):
         yield problem
         yield from problem.symptoms
@@ -87,7 +88,10 @@ def headline(health: Health) -> Text:
 
 
 def health_json(health: Health) -> dict[str, Any]:
-    """Return the health as the heartbeats carry it. The texts are still lazy."""
+    """Return the health as it is sent in the feed's heartbeat messages.
+
+    The texts are lazy translations, so that each viewer can get them in their own language.
+    """
     return {
         "status": health.status.value,
         "headline": headline(health),

@@ -1,8 +1,9 @@
-"""The data of the history charts, which pages receive as the topic `history:<key>`.
+"""The data of the history charts, which pages receive as the feed topic `history:<key>`.
 
 The key is `<range> <group>`, optionally followed by a space and the key of a queue or cache. The
-range is a name in `RANGES_S`, or `<from>-<to>` in milliseconds. The group is a primitive, `all`
-for every primitive in use, or `markers` for no points.
+range is a name in `RANGES_S`, or `<from>-<to>` in milliseconds. The group is a kind of object such
+as `locks`, `all` for every kind in use, or `markers` for only the incidents and operator actions
+that are marked on the charts.
 """
 
 from __future__ import annotations
@@ -40,18 +41,21 @@ _KEY: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class ChartDocument:
-    """The points and markers of one topic, in the shape that the feed expects of a detail page."""
+    """A chart's data points, and its markers for incidents and operator actions.
+
+    The properties `row` and `related` let the live feed treat a chart like a detail page.
+    """
 
     content: dict[str, Any]
 
     @property
     def row(self) -> ChartDocument:
-        """The points and markers."""
+        """This object itself, which the live feed sends as the page's main record."""
         return self
 
     @property
     def related(self) -> ChartDocument:
-        """Nothing, because the row has all of the data."""
+        """An empty document, because `row` already has all of the chart's data."""
         return ChartDocument({})
 
     def to_json(self) -> dict[str, Any]:
@@ -62,7 +66,7 @@ class ChartDocument:
 
 
 class ChartCache:
-    """Reads each topic once for all viewers of this process, whether they poll or have a socket."""
+    """Caches chart data for all viewers in this process, whether they poll or use a WebSocket."""
 
     def __init__(self) -> None:
         self._documents: dict[str, tuple[float, ChartDocument]] = {}

@@ -31,7 +31,7 @@ TRANSACTION_ROWS: Final = 20
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IncidentTransactions:
-    """Some of the transactions that began during an incident, those that did not commit first."""
+    """A sample of the transactions that began during an incident. Uncommitted ones come first."""
 
     rows: list[TransactionDisplayRow]
     list_url: str
@@ -40,7 +40,10 @@ class IncidentTransactions:
 
 
 def chart_period(incident: IncidentRow) -> tuple[int, int]:
-    """Return the period of an incident's charts, in whole minutes so that viewers share them."""
+    """Return the start and end of an incident's charts, in epoch milliseconds.
+
+    Both are rounded to whole minutes, so that all viewers can share the cached chart data.
+    """
     margin_ms = max(CHART_MARGIN_MS, incident.duration_ms // 4)
     to_ms = -(-(incident.started_ms + incident.duration_ms + margin_ms) // MINUTE_MS) * MINUTE_MS
     from_ms = (incident.started_ms - margin_ms) // MINUTE_MS * MINUTE_MS

@@ -67,7 +67,7 @@ class IncidentRow:
 
     @property
     def is_down(self) -> bool:
-        """Whether some work did not get done, as opposed to the system being degraded."""
+        """Whether the incident reached the status `down` (work stopped), not just `degraded`."""
         return self.status == HealthStatus.DOWN
 
     @property
@@ -76,7 +76,10 @@ class IncidentRow:
         return pgettext_lazy("health", "Down") if self.is_down else gettext_lazy("Degraded")
 
     def to_json(self) -> dict[str, Any]:
-        """Return JSON-serializable data, without a URL: a socket cannot build one."""
+        """Return the row as JSON-serializable data.
+
+        The URL is left out, because the WebSocket feed does not know the dashboard's URL prefix.
+        """
         names = ("id", "title", "status", "started_ms", "ended_ms")
         return {name: getattr(self, name) for name in names}
 

@@ -1,4 +1,4 @@
-"""The incidents and interventions that a chart marks."""
+"""The incidents and operator actions (interventions) that are marked on a history chart."""
 
 from __future__ import annotations
 
@@ -19,9 +19,10 @@ MARKERS_MAX: Final = 50
 
 
 def read_markers(using: str, from_ms: int, to_ms: int, group: str, key: str) -> dict[str, Any]:
-    """Return the incidents and interventions of a period as JSON-serializable data.
+    """Return the incidents and operator actions of a period as JSON-serializable data.
 
-    A chart of one primitive, or of its object `key`, gets only the interventions on those.
+    If `group` is a kind of object such as `queues`, only actions on that kind are included. If
+    `key` is given, only actions on that object are included. Incidents are not filtered.
     """
     incidents = list(
         Incident.objects.using(using)

@@ -33,7 +33,11 @@ PAGE: Final[ListPage[Any, Any]] = ListPage(
 @require_http_methods(["GET", "HEAD", "POST"])
 @viewer_required
 def intervention_list(request: HttpRequest) -> HttpResponse:
-    """Render the list. The parameter `before`, an id, is the cursor of earlier releases."""
+    """Render the list of operators' manual actions.
+
+    Links from earlier releases paginate with `?before=<id>`, and are redirected to the same page
+    with a current cursor.
+    """
     before = request.GET.get("before", "")
     if re.fullmatch("[0-9]{1,18}", before):
         record = Intervention.objects.using(records_alias()).filter(pk=before).first()

@@ -1,7 +1,8 @@
-"""Turn a trace into the arrows of a timeline.
+"""Turn the trace of a simulated transaction into the arrows of the lab page's timeline.
 
-The view of the internals has an arrow for each message and statement. The textbook view keeps the
-steps that the protocol's description has, and draws a vote as coming from its participant.
+The timeline has two views. The internals view has an arrow for each message and SQL statement. The
+textbook view shows only the steps of the protocol's standard description, and draws each vote as an
+arrow from its participant.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from .trace_summary import NO_CONNECTION, DisplayedEvent
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LabArrow:
-    """A message or statement between two lanes."""
+    """An arrow for a message or SQL statement between two lanes (rows) of the timeline."""
 
     source: str
     target: str
@@ -35,7 +36,7 @@ class LabArrow:
 
 
 def message_names(protocol: str) -> dict[str, str]:
-    """Return the textbook names of a protocol's messages, by the simulator's names or ours."""
+    """Return the translated textbook name of each protocol message, keyed by its internal name."""
     names = {
         "can-commit?": pgettext("protocol message", "can commit?"),
         "prepare": pgettext("protocol message", "prepare"),
@@ -107,7 +108,10 @@ def literal_arrows(events: Sequence[DisplayedEvent], scheme: LaneScheme) -> list
 
 
 def textbook_arrows(events: Sequence[DisplayedEvent], protocol: str) -> list[LabArrow]:
-    """Return the arrows of a run of Concord's engine, without retries that change nothing."""
+    """Return the textbook view's arrows for a simulated run of one of Concord's protocols.
+
+    Retries that change nothing are left out.
+    """
     reader = _TextbookReader(protocol)
     arrows: list[LabArrow] = []
     was_lost: dict[tuple[str, str, str], bool] = {}
@@ -128,7 +132,10 @@ def textbook_arrows(events: Sequence[DisplayedEvent], protocol: str) -> list[Lab
 
 
 class _TextbookReader:
-    """Follows a trace, and remembers what is needed to attribute each step to its role."""
+    """Converts simulator events to the arrows of the timeline's textbook view.
+
+    It keeps state between events, to attribute each step to the coordinator or a participant.
+    """
 
     def __init__(self, protocol: str) -> None:
         self.has_acceptors = protocol == "paxos"
@@ -142,7 +149,7 @@ class _TextbookReader:
         """The processes that are in the middle of reading the acceptors."""
 
     def read(self, event: TraceEvent) -> Iterator[LabArrow]:
-        """Yield the arrows that end at an event."""
+        """Process the next trace event, and yield the arrows that it completes."""
         if event.kind is EventKind.SENT and event.what.startswith("prepare "):
             for number in event.what.partition(" ")[2].split("+"):
                 self.requested_us[participant_lane(number)] = event.at_us

@@ -59,7 +59,10 @@ def state_looks() -> dict[str, tuple[str, str, str]]:
 
 
 def bar_labels(bar: LabBar, label: str) -> list[str]:
-    """Return the texts for a bar whose state has this label, longest first."""
+    """Return alternative captions for a timeline bar, longest first.
+
+    `label` is the display name of the bar's state.
+    """
     if not bar.blocked_us:
         return [label]
     span = micros(bar.blocked_us)
@@ -78,7 +81,10 @@ def lane_bars(
     participants: int,
     blocked: Sequence[DoubtPeriod],
 ) -> list[LabBar]:
-    """Return the bars of all lanes. An outage hides the lane's state while it lasts."""
+    """Return the state bars of all timeline lanes.
+
+    During a crash or pause, a bar for that outage replaces the lane's state bar.
+    """
     trace = [each.event for each in events]
     changes = list(_state_changes(trace, scheme, protocol, participants))
     if not scheme.internals or protocol == CLASSIC:
@@ -131,7 +137,10 @@ def _state_changes(
 
 
 def _state_after_step(event: TraceEvent, before: str) -> str | None:
-    """Return a participant's new state if it is one that the simulator does not report."""
+    """Infer a participant's state after a step, for states that the simulator does not report.
+
+    Return "" if the participant no longer has a state to show, or None if nothing changes.
+    """
     if event.what == "branch.enter" and not before:
         return "working"
     if event.what == "branch.precommit" and before == "prepared":
@@ -175,7 +184,10 @@ def fault_end_us(event: TraceEvent) -> int:
 
 
 def _outages(trace: Sequence[TraceEvent], scheme: LaneScheme) -> Iterator[LabBar]:
-    """Yield a bar for each crash and pause. It ends early if another process of the lane acts."""
+    """Yield a timeline bar for each crash and pause.
+
+    The bar ends early if another process that is shown in the same lane performs a step.
+    """
     for index, event in enumerate(trace):
         lane = scheme.lane(event.who)
         if event.fault not in (FaultKind.CRASH, FaultKind.DATABASE_CRASH, FaultKind.PAUSE):

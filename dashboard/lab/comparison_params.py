@@ -25,7 +25,10 @@ SEED_MAX: Final = 2**63 - 1
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ComparisonSide:
-    """One protocol and the faults that only it faces. With `faults=None`, the seed chooses them."""
+    """One of the two compared protocols, with the faults that are injected only into its run.
+
+    With `faults=None`, the faults are generated from the random seed.
+    """
 
     protocol: str
     faults: tuple[Fault, ...] | None = ()
@@ -33,7 +36,7 @@ class ComparisonSide:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SimulatedSide:
-    """One protocol's run, the same run without faults, and the faults that are possible in it."""
+    """One protocol's simulated run, a baseline run without faults, and the injectable faults."""
 
     run: SimulationRun
     baseline: SimulationRun

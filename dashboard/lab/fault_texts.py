@@ -78,7 +78,10 @@ def planned_fault_text(fault: Fault) -> str:
 
 
 def fault_event_text(event: TraceEvent, scheme: LaneScheme) -> str:
-    """Describe a fault that occurred. The event's `who` is shown beside the text."""
+    """Describe a fault that occurred in a simulation.
+
+    The text omits the affected process (`event.who`), because the page shows that name beside it.
+    """
     details = event.details
     texts = {
         None: _("The partition drops “{subject}” from {peers}")

@@ -22,7 +22,10 @@ _ORDER: Final = (COORDINATOR, *_PROCESSES, "participant", ACCEPTORS, "acceptor",
 
 
 def participant_number(name: str) -> int:
-    """Return the number of the participant that a site, branch or database is, or else 0."""
+    """Return the participant number in the name of a simulated site, branch or database.
+
+    Return 0 if the name does not belong to a participant.
+    """
     match = _PARTICIPANT.fullmatch(name)
     return int(match[1]) if match else 0
 
@@ -38,7 +41,10 @@ def _role(name: str) -> str:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LaneScheme:
-    """The lanes of one view. Without `internals`, all of Concord's processes share one lane."""
+    """Assigns simulated processes and servers to the lanes (rows) of the timeline.
+
+    If `internals` is false, all of Concord's processes share the coordinator's lane.
+    """
 
     internals: bool
 

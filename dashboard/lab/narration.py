@@ -45,7 +45,7 @@ def arrow_text(arrow: LabArrow) -> str:
 def textbook_lines(
     events: Sequence[DisplayedEvent], arrows: Sequence[LabArrow], bars: Sequence[LabBar]
 ) -> list[LabLine]:
-    """Return a line for each fault, arrow and change of state of the textbook view."""
+    """Return the event list of the textbook view: a line per fault, arrow and state change."""
     scheme = LaneScheme(internals=False)
     # At any one time, messages arrive, then states change, and then the participants reply.
     replies = [

@@ -1,7 +1,8 @@
-"""Faults that both protocols of a comparison face.
+"""Faults that are injected into both protocols of a lab comparison.
 
-The protocols have different processes and steps, so a shared fault names a role and a stage of the
-transaction. It is aimed at each protocol by looking for that stage in a run without faults.
+The protocols have different processes and steps, so a shared fault is defined by a role and a stage
+of the transaction, such as "the coordinator crashes after the last vote". The injection point for
+each protocol is found by locating that stage in a run without faults.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ Aim = tuple[Fault, int]
 
 
 class SharedFault(StrEnum):
-    """The values of the URL parameter `fault`."""
+    """A fault to inject into both compared protocols, as named by the URL parameter `fault`."""
 
     PARTITION = "partition"
     COORDINATOR_CRASH = "coordinator-crash"
@@ -39,9 +40,10 @@ class SharedFault(StrEnum):
 
 
 def aim_shared_fault(shared: SharedFault, baselines: Sequence[SimulationRun]) -> list[Fault]:
-    """Return the fault to inject into each protocol, given their runs without faults.
+    """Return the concrete fault to inject into each protocol, given their fault-free runs.
 
-    A timed fault hits both at the same instant if they are ever in its stage together.
+    A fault that is triggered by time occurs at the same instant in both runs, if there is a moment
+    at which both are in the targeted stage of the transaction.
     """
     aims = [
         (_aim_at_classic if run.protocol == CLASSIC else _aim_at_engine)(shared, run)
@@ -83,7 +85,10 @@ def _aim_at_engine(shared: SharedFault, run: SimulationRun) -> Aim:
 
 
 def _aim_at_classic(shared: SharedFault, run: SimulationRun) -> Aim:
-    """Aim a fault at textbook three-phase commit, whose log fails only with its coordinator."""
+    """Return the fault for textbook three-phase commit, and the end time of the targeted stage.
+
+    That protocol has no separate log database, so a log outage becomes a coordinator crash.
+    """
 
     def first(kind: EventKind, who: str, what: str) -> TraceEvent:
         return next(e for e in run.trace if (e.kind, e.who, e.what) == (kind, who, what))

@@ -123,7 +123,10 @@ def _is_repeat(before: TraceEvent, event: TraceEvent) -> bool:
 
 
 def _doubt_periods(run: SimulationRun) -> list[DoubtPeriod]:
-    """Return the participants' periods of doubt. One that never ends lasts until the run ends."""
+    """Return the periods in which a participant had voted yes but did not know the outcome.
+
+    If a participant never learns the outcome, its period ends with the run.
+    """
     since: dict[str, int] = {}
     ended: list[tuple[str, int, int]] = []
     for event in run.trace:

@@ -38,7 +38,7 @@ _EXAMPLES: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListAddress:
-    """The state of a list that its URL holds."""
+    """The URL of a list page: its path, filter and sort order."""
 
     path: str
     row_filter: RowFilter = RowFilter()  # noqa: RUF009 - immutable
@@ -121,7 +121,10 @@ def time_range(address: ListAddress) -> dict[str, Any]:
 
 
 def filter_keys(grammar: FilterGrammar, queried: Collection[str]) -> list[dict[str, Any]]:
-    """Describe the filter keys for the suggestions. The script requests the values of `queried`."""
+    """Return the filter keys and their suggested values, for autocompletion in the filter box.
+
+    For the keys in `queried`, the browser requests the values from the server.
+    """
     return [
         {
             "key": key,

@@ -41,7 +41,7 @@ class FilterError(ValueError):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TimeSource:
-    """The time of a row that `since:` and `until:` test."""
+    """Names the row timestamp that the filter terms `since:` and `until:` are compared with."""
 
     column: str
     """The model's datetime field."""
@@ -99,9 +99,10 @@ class FilterTerm:
         return amount > self.amount if self.above else amount < self.amount
 
     def bound_ms(self) -> int:
-        """Return the time that a time term compares with.
+        """Return the boundary of a `since:` or `until:` term, in epoch milliseconds.
 
-        A duration counts back from the clock, even while the observer's data is stale.
+        A duration such as `15m` counts back from the current time, even while the observer's
+        records are stale.
         """
         return timestamps.now_ms() - self.amount if self.relative else self.amount
 
@@ -194,7 +195,10 @@ def clean_text(text: str) -> str:
 
 
 def alternatives(row_filter: RowFilter, grammar: FilterGrammar) -> list[RowFilter]:
-    """Return filters to offer when no row matches: `store:5` may be a name and not a term."""
+    """Return alternative filters to suggest when no row matches.
+
+    Each one treats a `key:value` term as plain text, because `store:5` may be an object's name.
+    """
     found = []
     for index, term in enumerate(row_filter.terms):
         if term.key not in {"text", "name", *_AMOUNTS, *TIME_KEYS, *grammar.choices}:
@@ -207,7 +211,7 @@ def alternatives(row_filter: RowFilter, grammar: FilterGrammar) -> list[RowFilte
 
 
 def mistyped_key(term: FilterTerm) -> FilterError:
-    """Return the error for a text term with a `similar_key`."""
+    """Return the "Did you mean" error for a text term that looks like a misspelled filter key."""
     message = _(
         "Unknown filter key “{key}:”. Did you mean “{known}”? To search for this text, put it in "
         "quotation marks."
@@ -256,7 +260,11 @@ def _keyed_term(key: str, value: str, grammar: FilterGrammar, context: TimeConte
 def _check_typo(
     term: FilterTerm, prefix: str, grammar: FilterGrammar, context: TimeContext
 ) -> FilterTerm:
-    """Reject `stat:held`, whose value shows that a key was meant. `stats:daily` may be a name."""
+    """Check whether a plain-text term such as `stat:held` starts with a misspelled filter key.
+
+    Raise FilterError if the value makes the typo certain, as `held` is a valid `state`. Otherwise
+    return the term, with any similar key in `similar_key`: `stats:daily` may be a real name.
+    """
     keys = get_close_matches(prefix.lower(), grammar.all_keys, n=1, cutoff=_TYPO_SIMILARITY)
     if not keys:
         return term
@@ -333,7 +341,10 @@ _AMOUNTS: Final[Mapping[str, Callable[[str], FilterTerm]]] = {
 
 
 def _choice(key: str, value: str, choices: tuple[str, ...]) -> str:
-    """Return the choice that `value` spells, in any case and with hyphens or spaces."""
+    """Return the choice that matches `value`, ignoring case and reading `-` or a space as `_`.
+
+    Raises FilterError if no choice matches.
+    """
     for spelling in (value, re.sub("[- ]", "_", value.strip().lower())):
         if spelling in choices:
             return spelling

@@ -34,7 +34,7 @@ class PositionedRow(Generic[Row]):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecordTable(Generic[Row]):
-    """What a list declares in order to be sorted and exported, and to suggest filter values."""
+    """A list page's queryset, with its sort columns, export columns and filter suggestions."""
 
     records: Callable[[str, RowFilter, int], QuerySet[Any]]
     """Returns the records that may match, given the database alias, the filter and the time."""

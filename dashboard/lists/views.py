@@ -52,7 +52,7 @@ Cursor = TypeVar("Cursor")
 
 @dataclass(frozen=True, slots=True)
 class PlainListItem:
-    """The template data of a row that needs nothing but the row."""
+    """The default template data of a list row: only the row and the current time."""
 
     row: Any
     now_ms: int
@@ -140,7 +140,10 @@ class ListPage(Generic[Row, Cursor]):
         return bool(self._queries(None).first(row_filter, now_ms=_data_ms(), limit=1)[0])
 
     def _check_typos(self, row_filter: RowFilter) -> None:
-        """Reject a text such as `nmae:x` if it resembles a key and no row contains it."""
+        """Raise FilterError for a search text that looks like a misspelled key, such as `nmae:x`.
+
+        The text is accepted if any row contains it.
+        """
         for term in row_filter.terms:
             contains_text = RowFilter(terms=(replace(term, negated=False),))
             if term.similar_key and not self.has_match(contains_text):
@@ -276,7 +279,10 @@ class ListPage(Generic[Row, Cursor]):
 
 
 def _data_ms() -> int:
-    """Return the time to derive states at. It stands still while the observer's data is stale."""
+    """Return the time at which row states are evaluated, in epoch milliseconds.
+
+    This is the current time, or the time of the observer's last progress if its records are stale.
+    """
     return read_freshness().as_of_ms
 
 

@@ -184,7 +184,10 @@ class LockDisplayRow:
 
     @property
     def sort_key(self) -> tuple[int, int, str, str]:
-        """The sort key: disputed locks first and free ones last, then most waiters, then name."""
+        """The sort key: locks with an open violation first, free locks last.
+
+        Within each group, locks are sorted by most waiters, then by name.
+        """
         rank = 0 if self.disputed else 1 if self.holding or self.waiting else 2
         return (rank, -self.waiting, self.name, self.key)
 
@@ -360,7 +363,8 @@ class LockGrantRow:
     def end_at(self, now_ms: int) -> int | None:
         """Return when the grant ended, or None if it is still held.
 
-        An expired lease emits no event until another caller requests the lock.
+        A lease past its expiry time counts as ended even if no event says so, because the store
+        emits that event only when another caller requests the lock.
         """
         if self.ended_ms is not None:
             return self.ended_ms

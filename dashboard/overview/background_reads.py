@@ -30,10 +30,10 @@ class BackgroundReads(Generic[_Value]):
         self._running: dict[str, _RunningRead[_Value]] = {}
 
     def read(self, reads: Mapping[str, Callable[[], _Value]]) -> dict[str, _Value]:
-        """Return the results of the reads that finish within the timeout.
+        """Run the named functions in threads, and return the results of those that finish in time.
 
-        A read that is still running from an earlier call is shared, and keeps its deadline. A read
-        that hangs therefore delays only the first callers.
+        If a function is still running from an earlier call, this call waits for that run, and only
+        until its original deadline. A function that hangs therefore delays only the first callers.
         """
         with self._lock:
             for name, read in reads.items():

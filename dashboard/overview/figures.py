@@ -43,7 +43,10 @@ class Figure:
 
 @dataclass(frozen=True, slots=True)
 class FigureGroup:
-    """The figures of one primitive. `page` is the route of its list."""
+    """The overview's numbers for one kind of object, such as locks.
+
+    `page` is the URL name of the page that lists those objects.
+    """
 
     page: str
     icon: str
@@ -52,7 +55,7 @@ class FigureGroup:
 
 
 def read_figures(as_of_ms: int) -> tuple[FigureGroup, ...]:
-    """Return a group for each primitive that has records, and one for the running processes."""
+    """Return the overview's numbers for locks, counters, queues, caches and workers, if in use."""
     groups = []
     for page, icon, title, read in (
         ("locks", "lock", _("Locks"), _lock_figures),

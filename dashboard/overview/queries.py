@@ -45,7 +45,10 @@ class OverviewData:
     panels: tuple[Panel, ...]
 
     def to_json(self) -> dict[str, Any]:
-        """Return this object as JSON-serializable data. The heartbeats carry the health."""
+        """Return this object as JSON-serializable data.
+
+        The health status is left out, because the feed sends it in its heartbeat messages.
+        """
         return {
             "at": self.at_ms,
             "attention": attention_json(self.health),
@@ -87,7 +90,10 @@ def read_overview(as_of_ms: int) -> OverviewData:
 
 
 def _read_panels() -> tuple[Panel, ...]:
-    """Return the apps' panels. One that does not respond in time shows as unknown."""
+    """Return the overview panels that apps have registered.
+
+    A panel that cannot be read in time is shown as unknown.
+    """
     sources = panels.registered()
     found = _PANELS.read({source.key: source.read for source in sources})
     return tuple(found.get(source.key) or source.unknown() for source in sources)

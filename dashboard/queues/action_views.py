@@ -112,7 +112,7 @@ def describe_progress(row: QueueSweep) -> str:
 
 
 def resample(store: str, *names: str) -> None:
-    """Update the records of the queues that an action changed, so that no page contradicts it."""
+    """Refresh the named queues' recorded statistics, so that pages show an action's effect."""
     sampler.resample(records_alias(), store, [name for name in names if name.isprintable()])
 
 

@@ -39,7 +39,7 @@ SOURCES_MAX: Final = 20
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeadLetterSummary:
-    """Where the dead letters on a queue's page are, and how many there are."""
+    """The dead-letter queue that a queue's page refers to, and the number of dead letters."""
 
     holder: str = ""
     """The dead-letter queue, which may be the page's own queue. Empty if there is none."""
@@ -150,7 +150,10 @@ def _in_flight(key: str) -> tuple[MessageRow, ...]:
 
 
 def _dead_letters(row: QueueDisplayRow) -> tuple[DeadLetterSummary, tuple[MessageRow, ...]]:
-    """Return the dead letters that failed in the queue, or that a dead-letter queue holds."""
+    """Return a summary and the newest rows of the dead letters to show on a queue's page.
+
+    These are the messages that failed in the queue or, for a dead-letter queue, the messages in it.
+    """
     is_holder = row.is_dead_letter_queue or not row.dead_letter
     holder = QueueRef(store=row.store, name=row.name if is_holder else row.dead_letter)
     records = QueueRecord.objects.using(records_alias()).filter(
@@ -186,9 +189,10 @@ def _dead_letters(row: QueueDisplayRow) -> tuple[DeadLetterSummary, tuple[Messag
 def _still_stored(
     holder: QueueRef, letters: tuple[MessageRow, ...], *, length: int
 ) -> tuple[MessageRow, ...]:
-    """Leave out the dead letters whose removal the observer has not recorded yet.
+    """Return only those dead letters that are still in the dead-letter queue `holder`.
 
-    They are kept if the store does not respond, or if its `length` messages are too many to read.
+    The observer's records may list messages that were just removed. The list is returned unfiltered
+    if the store does not respond, or if the queue's `length` is too large to read in one batch.
     """
     if length >= BATCH_MAX:
         return letters
@@ -202,7 +206,7 @@ def _still_stored(
 
 
 def _with_original_attempts(letters: Sequence[MessageRow]) -> tuple[MessageRow, ...]:
-    """Give each dead letter the attempts and the error of the queue in which it failed."""
+    """Return the dead letters with the attempt count and error from the queue where each failed."""
     queryset = MessageRecord.objects.using(records_alias()).filter(
         message__in=[each.message for each in letters]
     )

@@ -130,9 +130,10 @@ def apply_view(request: HttpRequest, store: str, name: str = "") -> HttpResponse
 
 
 def pop_outcomes(request: HttpRequest, url: str) -> tuple[list[dict[str, Any]], dict[str, Any]]:
-    """Return, once, what the user's last action on the page at `url` did to each message.
+    """Remove from the session, and return, the results of the user's last action on page `url`.
 
-    Return the rows of the result table, and which messages the action removed from which queue.
+    The first value has a table row for each message. The second says which messages the action
+    removed, and from which queue.
     """
     if request.session.get(_OUTCOMES_KEY, {}).get("url") != url:
         return [], {"ids": []}

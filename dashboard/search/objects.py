@@ -115,7 +115,10 @@ def _rings(text: str, limit: int) -> Iterator[SearchResult]:
 
 
 def _recent_transactions() -> QuerySet[TransactionRecord]:
-    """Return the newest records, because no index serves a search for a part of a text."""
+    """Return the newest transaction records.
+
+    A substring search is limited to these records, because it cannot use an index.
+    """
     records = TransactionRecord.objects.using(records_alias()).order_by("-begun_at")
     times = records.filter(begun_at__isnull=False).values_list("begun_at", flat=True)
     oldest = times[_RECENT_TRANSACTIONS - 1 : _RECENT_TRANSACTIONS].first()

@@ -232,7 +232,7 @@ def health_icon(status: str) -> str:
 
 @register.filter
 def capped(count: int) -> str:
-    """Format a count that stops at `COUNT_MAX`, as `10,000+` if it did."""
+    """Format a count, as `10,000+` if it exceeds `COUNT_MAX`, the limit at which counting stops."""
     return humanize.capped(count, COUNT_MAX)
 
 

@@ -51,7 +51,11 @@ class _JsonLength(Func):
 
 
 def _results(using: str) -> QuerySet[Any]:
-    """Return all results. An attempt whose heartbeat has expired is failed, as in `get_result`."""
+    """Return all task results, annotated with the columns of the list.
+
+    A running attempt whose heartbeat has expired counts as failed, as in `get_result()`. Its task
+    is shown as `failed` if that was the last attempt, and as `ready` otherwise.
+    """
     is_lost = Q(status="RUNNING", heard_until__lt=timezone.now())
     return TaskRow.objects.using(using).annotate(
         state=Case(

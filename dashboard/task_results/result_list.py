@@ -72,9 +72,10 @@ def list_page(database: str) -> ListPage[TaskResultRow, Any]:
 
 
 def listed_database(request: HttpRequest, backends: TaskBackends) -> str:
-    """Return the database whose results a request is about.
+    """Return the alias of the database from which to read task results for this request.
 
-    That is the database of the selected rows, of the filter's `backend:`, or of the first backend.
+    That is the database that holds the selected rows, or else the database of the backend named by
+    a `backend:` filter term, or else the first backend's database.
     """
     first = backends.usable[0].database
     if len(backends.databases) == 1:

@@ -147,7 +147,11 @@ def matching_records(using: str, row_filter: RowFilter, now_ms: int) -> QuerySet
 
 
 def state_expression(now_ms: int) -> Case:
-    """Return SQL for the displayed state. It measures the time in doubt from the start."""
+    """Return the SQL expression for a transaction's displayed state.
+
+    An undecided transaction with a prepared branch counts as in doubt `IN_DOUBT_AFTER_MS` after the
+    transaction began. `TransactionDisplayRow.state_at()` counts from the first prepare instead.
+    """
     since = time_at(ms=now_ms - IN_DOUBT_AFTER_MS)
     in_doubt = PREPARED & Q(outcome__isnull=True, begun_at__lt=since)
     return Case(

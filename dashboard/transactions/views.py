@@ -211,9 +211,10 @@ def acknowledge(request: HttpRequest, gid: str) -> HttpResponse:
 
 
 def _progress(row: TransactionDisplayRow) -> TransactionProgress | None:
-    """Read an unfinished transaction from the coordinator's rows, which are ahead of its record.
+    """Read an unfinished transaction's progress directly from the coordinator's tables.
 
-    Return None if the record is final, the rows are gone or the query fails.
+    Those tables are more current than the observer's record in `row`. Return None if the
+    transaction has finished, is no longer in those tables, or the query fails.
     """
     if row.ended_ms is not None:
         return None

@@ -52,7 +52,10 @@ _LABELS: Final[dict[str, Text]] = {
 
 
 def evidence_facts(evidence: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """Return each scalar of the evidence as its `label`, and either a `text` or a time in `ms`."""
+    """Return the numbers and strings in a verdict's evidence, as dicts for display.
+
+    Each dict has a `label`, and either a `text` or a timestamp in `ms`.
+    """
     names = [name for name in dict.fromkeys([*_LABELS, *evidence]) if name != "also"]
     return [
         _fact(name, value)

@@ -63,7 +63,7 @@ class VerdictRow:
 
     @property
     def summary(self) -> Text:
-        """One sentence about the stored state, which applies until the verdict is outdated."""
+        """One sentence that describes the last check's result, even if that check is outdated."""
         if self.stored is VerdictState.VIOLATED:
             text = ngettext_lazy(
                 "{count} violation is open.", "{count} violations are open.", self.violations
@@ -82,7 +82,10 @@ class VerdictRow:
         return evidence_facts(self.evidence)
 
     def is_outdated_at(self, now_ms: int) -> bool:
-        """Return whether the auditor has reported once, but not recently."""
+        """Return whether the last check is more than two check periods old.
+
+        Return False if the guarantee has never been checked.
+        """
         return self.checked_ms is not None and now_ms - self.checked_ms > 2 * self.period_ms
 
     def state_at(self, now_ms: int, *, is_data_stale: bool = False) -> VerdictState:
@@ -175,7 +178,10 @@ def get_verdict(name: str) -> VerdictRow:
 
 
 def _with_acknowledgements(verdict: VerdictRow) -> VerdictRow:
-    """Apply the acknowledgements that the auditor will count only in its next pass."""
+    """Return the verdict, updated for violations that were acknowledged since the last check.
+
+    Without this, an acknowledgement would not show until the auditor checks the guarantee again.
+    """
     violations = Violation.objects.using(records_alias()).filter(verdict=verdict.name)
     acknowledged = violations.filter(acknowledged_at__isnull=False).count()
     if acknowledged <= verdict.acknowledged:

@@ -47,7 +47,7 @@ def supported_language(requested: str) -> str:
 def other_languages() -> list[tuple[str, str]]:
     """Return the code and native name of each language that the viewer can switch to.
 
-    Without `LocaleMiddleware`, Django would ignore the viewer's choice, so there is none.
+    The list is empty without `LocaleMiddleware`, because Django would ignore the viewer's choice.
     """
     if not settings.USE_I18N or not any(map(_is_locale_middleware, settings.MIDDLEWARE)):
         return []

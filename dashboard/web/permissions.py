@@ -38,8 +38,9 @@ def can_view(user: Any) -> bool:
 def filter_viewers(users: Collection[Any]) -> list[Any]:
     """Return the users who may view the dashboard.
 
-    With Django's own permission checks, one query finds them all. Only the others are checked one
-    by one, because a further backend may grant the permission.
+    If the project uses Django's default permission checks, one query finds the users who have the
+    permission. The remaining users are checked one by one, because another authentication backend
+    may grant it.
     """
     granted: set[Any] = set()
     if not tenants.current() and (backend := _default_permission_backend()) is not None:
@@ -51,7 +52,10 @@ def filter_viewers(users: Collection[Any]) -> list[Any]:
 
 
 def _default_permission_backend() -> Any:
-    """Return the first backend, unless it or the user model customizes permission checks."""
+    """Return the first authentication backend if it uses Django's default permission checks.
+
+    Return None if that backend or the user model overrides them.
+    """
     # These import models, which fails in a project that has not installed `django.contrib.auth`.
     from django.contrib.auth.backends import ModelBackend
     from django.contrib.auth.models import PermissionsMixin

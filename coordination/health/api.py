@@ -33,7 +33,10 @@ class _SharedMonitor:
             return self._monitor
 
     def close(self) -> list[threading.Thread]:
-        """Discard the monitor. Return its threads, and those of earlier ones, that still run."""
+        """Close and discard the monitor, and return the background threads that are still running.
+
+        The result includes the threads of monitors that were closed earlier.
+        """
         runtime.check_fork()
         with self._mutex:
             monitor, self._monitor = self._monitor, None
@@ -46,17 +49,17 @@ _shared = _SharedMonitor()
 
 
 def read_health(*, fresh: bool = False) -> Health:
-    """Return the current status and problems. An outage is reported, not raised.
+    """Return the system's health status and problems. An outage is reported, not raised.
 
-    The result is cached for a second. The servers are probed in background threads, for which a
-    call waits at most 0.1 s, or 5 s if it is the first in a while. With `fresh`, the call skips the
-    cache and waits until every probe has a result.
+    The result is cached for a second. Background threads check the servers. A call waits at most
+    0.1 s for these checks, or 5 s if health has not been read for a while. With `fresh`, the call
+    skips the cache and waits until every check has a result.
     """
     return _shared.get().read(fresh=fresh)
 
 
 def reset_health() -> None:
-    """Discard the cached result and the memory of recent problems, and end the probes' threads."""
+    """Discard the cached health and recent problems, and stop the threads that check servers."""
     for thread in _shared.close():
         thread.join(HUNG_S)
 

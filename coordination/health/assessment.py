@@ -1,4 +1,4 @@
-"""Turns facts into a status and its problems. Pure."""
+"""Derives the health status and its problems from the collected `HealthFacts`. Does no I/O."""
 
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
@@ -25,7 +25,10 @@ Sightings = Mapping[ProblemKey, ProblemSighting]
 
 
 def assess(facts: HealthFacts, recent: Sightings) -> Health:
-    """Return the health that the facts show. `recent` is the last result of `remember`."""
+    """Return the health status and the problems that `facts` show.
+
+    `recent` holds the problems of earlier assessments, as returned by `remember()`.
+    """
     ongoing = {key for key, seen in recent.items() if facts.now_ms - seen.at_ms < _ONGOING_MS}
     found = [*_server_problems(facts), *process_problems.find(facts)]
     if facts.coordinator is not None:
@@ -52,7 +55,10 @@ def assess(facts: HealthFacts, recent: Sightings) -> Health:
 
 
 def remember(recent: Sightings, health: Health, now_ms: int) -> Sightings:
-    """Return the problems that the next assessment must know of."""
+    """Return the recently seen problems, to pass as `recent` to the next `assess()` call.
+
+    The problems in `health` are added to `recent`, and old entries are dropped.
+    """
     kept = {
         key: seen for key, seen in recent.items() if now_ms - seen.at_ms < _OUTCOME_AFTERMATH_MS
     }
@@ -87,7 +93,10 @@ def _server_problems(facts: HealthFacts) -> Iterator[Problem]:
 
 
 def _recovering(active: list[Problem], recent: Sightings, now_ms: int) -> list[Problem]:
-    """Return the symptoms whose cause has just ended, and which should soon end too."""
+    """Return the active problems that are only after-effects of a problem that has just ended.
+
+    These should soon clear by themselves, so they are not reported.
+    """
     keys = {each.key for each in active}
     ended = [
         seen

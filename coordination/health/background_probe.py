@@ -20,7 +20,10 @@ ERROR_CHARS_MAX: Final = 300
 
 
 class BackgroundProbe:
-    """Checks a server on request, and repeats a failed check until the failure is confirmed."""
+    """Runs one server's health check in a background thread, on request.
+
+    A failed check is retried until it succeeds or the server counts as down.
+    """
 
     def __init__(self, check: ServerCheck) -> None:
         self.server = check.server
@@ -43,7 +46,10 @@ class BackgroundProbe:
                 self._changed.notify_all()
 
     def wait(self, until: float) -> ProbeHistory:
-        """Wait until the check has ended, at most until the monotonic time `until`."""
+        """Wait for the running check to end, and return the server's check results so far.
+
+        The wait ends no later than the monotonic time `until`.
+        """
         with self._changed:
             timeout = max(0.0, until - clock.monotonic())
             self._changed.wait_for(lambda: self._attempt_at is None, timeout)
@@ -53,7 +59,10 @@ class BackgroundProbe:
             return self._history
 
     def close(self) -> threading.Thread | None:
-        """Make the thread end after its current attempt, and return it if it is running."""
+        """Tell the thread to exit after its current attempt.
+
+        Return the thread, or None if no thread is running.
+        """
         with self._changed:
             self._is_closed = True
             self._changed.notify_all()
@@ -64,7 +73,11 @@ class BackgroundProbe:
             self._attempt()
 
     def _await_request(self) -> bool:
-        """Return True once there is an attempt to make. Otherwise clean up and return False."""
+        """Wait until a check is requested, and return True.
+
+        If the probe is closed or stays idle for `IDLE_S`, close its connection and return False,
+        which ends the thread.
+        """
         with self._changed:
             self._changed.wait_for(lambda: self._attempt_at is not None or self._is_closed, IDLE_S)
             if self._attempt_at is not None and not self._is_closed:

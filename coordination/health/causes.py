@@ -22,9 +22,11 @@ class HealthStatus(StrEnum):
 
 
 class Cause(StrEnum):
-    """What is wrong. Root causes come first, and problems of one status are listed in this order.
+    """The kinds of health problem.
 
-    A docstring names the problem's subject. The subject of the other causes is empty.
+    Root causes are declared first, and problems with the same status are listed in this order. The
+    docstring of a member says what `Problem.subject` holds for that cause. For a member without a
+    docstring, the subject is empty.
     """
 
     DATABASE_UNREACHABLE = "database_unreachable"

@@ -26,7 +26,7 @@ class ServerUse:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerOutage:
-    """A server that keeps failing its probe."""
+    """A server that keeps failing its health check."""
 
     server: ServerUse
     error: str
@@ -35,7 +35,7 @@ class ServerOutage:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProjectNeeds:
-    """What the project's settings call for."""
+    """The processes and servers that must be running, according to the project's settings."""
 
     node: str
     coordinator: str = "default"
@@ -49,7 +49,7 @@ class ProjectNeeds:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ObjectSample:
-    """A number of objects in some state, with the first few."""
+    """A count of the objects in some state, such as stuck transactions, with a few examples."""
 
     count: int = 0
     since_ms: int | None = None
@@ -99,7 +99,10 @@ class QueueFacts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CoordinatorFacts:
-    """What the coordinator's database shows. The last four fields are the observer's records."""
+    """The health data that is read from the transaction coordinator's database.
+
+    The last four fields come from records that the observer process writes.
+    """
 
     now_ms: int
     observer: ObserverProgress

@@ -1,4 +1,4 @@
-"""Tells a server that rejects the login from one that is unreachable."""
+"""Distinguishes a server that rejects the login from a server that is unreachable."""
 
 import re
 from typing import Final

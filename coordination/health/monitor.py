@@ -1,4 +1,4 @@
-"""Gathers the facts from the probes, and keeps this process's latest assessment."""
+"""Collects the results of the server checks, and caches this process's latest health status."""
 
 import threading
 from collections.abc import Mapping
@@ -23,7 +23,10 @@ COLD_WAIT_S: Final = DEADLINE_MS / 1000 + 1
 
 
 class HealthMonitor:
-    """Assesses health on demand. Without readers, it soon has no threads and no connections."""
+    """Assesses the system's health on demand.
+
+    Its background threads and connections close soon after the last call to `read()`.
+    """
 
     def __init__(self) -> None:
         self._needs = _read_needs()
@@ -46,7 +49,7 @@ class HealthMonitor:
             return self._health
 
     def close(self) -> list[threading.Thread]:
-        """Make the probes' threads end, and return those that are running."""
+        """Tell the threads that check servers to exit, and return those that are still running."""
         return [thread for probe in self._probes if (thread := probe.close()) is not None]
 
     def _gather(self, wait_s: float) -> HealthFacts:

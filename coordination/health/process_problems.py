@@ -1,4 +1,4 @@
-"""Finds the background processes that are missing or behind. Pure."""
+"""Finds the background processes that are missing or lagging. Does no I/O."""
 
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -12,7 +12,7 @@ from coordination.workers.types import SILENT_MS, LastHeartbeat
 
 
 def find(facts: HealthFacts) -> list[Problem]:
-    """Return a problem for each needed process that does not do its work."""
+    """Return a problem for each required background process that is missing or lagging."""
     needed = [role for role in Role if role in facts.needs.roles]
     problems = [problem for role in needed if (problem := _check_role(role, facts))]
     missing = [each for each in problems if each.cause in ROLE_CAUSES.values()]
@@ -75,10 +75,11 @@ def _check_observer(facts: HealthFacts) -> Problem | None:
 
 
 def _participant_workers(facts: HealthFacts) -> Iterator[Problem]:
-    """Check the queues of participants that run on other nodes.
+    """Yield a problem for each other node whose participants have no live Celery worker.
 
-    Such a worker usually sends its heartbeats under its own node's name, so their absence proves
-    nothing.
+    Such a worker usually sends its heartbeats under its own node's name, so this node may never see
+    them. A worker therefore counts as missing only if its heartbeats were seen and have stopped, or
+    if it has none and requests to its node are not being received.
     """
     unclaimed = {} if facts.coordinator is None else facts.coordinator.unclaimed
     for node in sorted(facts.needs.participant_nodes - {facts.needs.node}):

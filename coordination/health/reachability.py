@@ -1,4 +1,4 @@
-"""Decides from the results of a server's probes whether it is down. Pure."""
+"""Decides from the results of a server's health checks whether it is down. Does no I/O."""
 
 from dataclasses import dataclass, replace
 from typing import Any, Final, Self
@@ -11,7 +11,7 @@ CURRENT_S: Final = 15.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProbeHistory:
-    """The results of one server's probes so far. Times are monotonic seconds."""
+    """The results of one server's health checks so far. Times are monotonic seconds."""
 
     result: Any = None
     succeeded_at: float = float("-inf")
@@ -26,10 +26,12 @@ class ProbeHistory:
         return type(self)(result=result, succeeded_at=now)
 
     def after_failure(self, error: str, started_at: float, now: float) -> Self:
-        """Return the history after an attempt that began at `started_at` has failed.
+        """Return the history after a check that began at `started_at` has failed.
 
-        One failure may be this process's own: it was suspended, or its connection was stale.
-        Without a recent success to go by, either a second failure or a timeout is enough.
+        A single failure does not prove an outage: this process may have been suspended, or its
+        connection may have been stale. A server that worked recently counts as down once it has
+        failed twice and for `CONFIRM_S`. For any other server, one of these two conditions is
+        enough.
         """
         since = self.failing_since if self.failures else started_at
         signs = (self.failures > 0, now - since >= CONFIRM_S)
@@ -43,5 +45,5 @@ class ProbeHistory:
         )
 
     def is_current(self, now: float) -> bool:
-        """Return whether `result` can be used."""
+        """Return whether the last successful `result` is recent and the server is not down."""
         return not self.is_down and now - self.succeeded_at < CURRENT_S

@@ -1,4 +1,4 @@
-"""The history of problems."""
+"""The `Incident` model, which stores current and past health problems."""
 
 from __future__ import annotations
 
@@ -42,7 +42,10 @@ class Incident(models.Model):
 
     @property
     def problem(self) -> Problem:
-        """The problem as it was last seen. Raises ValueError for a cause of a newer version."""
+        """The incident's problem, as it was last seen.
+
+        Raises ValueError if a newer Concord version stored a cause that this version does not know.
+        """
         return Problem(
             cause=Cause(self.cause),
             subject=self.subject,

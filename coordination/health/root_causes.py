@@ -1,4 +1,4 @@
-"""Groups problems by their root cause. Pure."""
+"""Groups health problems by their root cause. Does no I/O."""
 
 from collections.abc import Sequence
 from dataclasses import replace
@@ -70,8 +70,10 @@ def _server_explains(server: Problem, symptom: Problem) -> bool:
 
 
 def group(problems: Sequence[Problem]) -> tuple[Problem, ...]:
-    """Return the root causes, worst first. Each has its symptoms, and the worst of their
-    statuses.
+    """Group the problems by root cause, and return the root causes, worst first.
+
+    The problems that a root cause explains become its `symptoms`. The root cause takes the worst
+    status in its group.
     """
     ordered = sorted(problems, key=_precedence)
     groups: dict[ProblemKey, list[Problem]] = {}

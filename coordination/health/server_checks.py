@@ -112,7 +112,11 @@ def _ping_with_django(alias: str) -> None:
 
 
 class _CoordinatorReader:
-    """Reads the coordinator's facts, and never leaves more than one statement waiting there."""
+    """Reads the health data from the coordinator's database.
+
+    After a failed read, no new read starts while the earlier query is still running on the server,
+    so blocked queries do not pile up.
+    """
 
     def __init__(self, pool: PostgreSQLPool, settings: Settings) -> None:
         self._pool, self._settings = pool, settings
@@ -153,7 +157,7 @@ def _store_checks(settings: Settings) -> Iterator[ServerCheck]:
 
 
 def _address(location: str) -> str:
-    """Return the hosts and ports in a location, or an empty string if they are unclear."""
+    """Return the hosts and ports in a connection string, or "" if they cannot be identified."""
     redacted = redact(location)
     hosts = urlsplit(redacted).netloc if "://" in redacted else redacted.partition("/")[0]
     return hosts.strip("…")
@@ -198,7 +202,7 @@ class BrokerConnection:
         self.address = _address(str(app.conf.broker_write_url))
 
     def ping(self) -> None:
-        """Make one round trip. A broker other than Redis or RabbitMQ is only connected to."""
+        """Ping a Redis or RabbitMQ broker. For any other broker, only open the connection."""
         if application.has_malformed_broker_url(self._app):
             raise StoreUnavailable(MALFORMED)
         try:

@@ -1,8 +1,8 @@
-"""Records problems as incidents. Every observer and every sweeper runs a tracker.
+"""Records health problems as incidents. Every observer and sweeper process runs a tracker.
 
-Any tracker opens an incident for a problem that lasts, and a unique index admits only one. An
-incident closes when no tracker has seen its problem for a while, so trackers that disagree keep it
-open instead of making it flap.
+Any tracker may open an incident for a problem that persists. A unique index allows only one open
+incident per problem. An incident closes only when no tracker has seen its problem for a while, so
+the incident does not flap when trackers disagree.
 """
 
 import json
@@ -168,7 +168,11 @@ def _cannot_save(health: Health) -> bool:
 
 
 def _to_row(tracked: TrackedProblem, now_ms: int) -> dict[str, Any]:
-    """Return a row of `seen`. It holds ages, so that this machine's clock does not matter."""
+    """Return a problem as an input row for the `_SAVE` statement.
+
+    Times are sent as ages and not as timestamps, so this machine's clock need not match the
+    database's.
+    """
     problem = tracked.problem
     return {
         "cause": problem.cause,

@@ -74,7 +74,7 @@ class Problem:
 
     @property
     def symptoms(self) -> tuple[Problem, ...]:
-        """The problems that this one explains, and that are therefore not listed by themselves."""
+        """The other problems that this problem causes. They are listed under it, not separately."""
         return tuple(
             Problem(
                 cause=Cause(each["cause"]),
@@ -127,5 +127,5 @@ class ObserverProgress:
 
     @property
     def is_stale(self) -> bool:
-        """Whether the records are too old to derive anything from."""
+        """Whether the observer is stopped or lagging, so that its records may be out of date."""
         return self.is_stopped or self.is_lagging

@@ -1,4 +1,4 @@
-"""Finds the transactions, locks, queues and caches that need attention. Pure."""
+"""Finds the transactions, locks, queues and caches that need attention. Does no I/O."""
 
 from collections.abc import Collection, Iterator
 from itertools import pairwise
@@ -14,7 +14,11 @@ _DEPTHS_MIN = 5
 
 
 def find(facts: CoordinatorFacts, ongoing: Collection[ProblemKey]) -> Iterator[Problem]:
-    """Yield the problems and notices. One that is `ongoing` ends only well below its limit."""
+    """Yield the problems and notices of transactions, locks, queues and caches.
+
+    `ongoing` holds the keys of recently reported problems. To avoid flapping, such a problem clears
+    only when its measurement falls well below the threshold that raised it.
+    """
     for verdict, violations in facts.violations.items():
         yield from _if_any(Cause.VERDICT_VIOLATED, violations, subject=verdict)
     yield from _outcomes(facts.outcomes, facts.now_ms, ongoing)
@@ -49,9 +53,10 @@ def _if_any(
 def _outcomes(
     outcomes: RecentOutcomes, now_ms: int, ongoing: Collection[ProblemKey]
 ) -> Iterator[Problem]:
-    """Compare aborts with their usual share, because a no vote can be an ordinary result.
+    """Yield a problem if transactions have stopped committing, or if aborts are spiking.
 
-    A timeout never is.
+    A participant that votes no can be normal, so aborts are compared with the usual abort rate.
+    Timeouts are never normal, so they count regardless of that rate.
     """
     usual, streak, aborted = outcomes.usual_abort_share, outcomes.streak, outcomes.aborted
     commits = now_ms - (outcomes.last_commit_ms or 0) < thresholds.NO_COMMIT_MS

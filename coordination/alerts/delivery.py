@@ -1,7 +1,8 @@
 """Sends the pending alerts. Any number of processes may do so at the same time.
 
-A sender claims one delivery with a lease, sends it, and records the result. If the sender dies in
-between, another one repeats the delivery with the same id after the lease.
+A delivery is one alert on one channel (webhook or e-mail). A sender leases a delivery, sends it,
+and records the result. If the sender dies in between, another sender repeats the delivery, with the
+same id, once the lease has expired.
 """
 
 import logging
@@ -112,7 +113,10 @@ def _run_channel(name: str, stop: Event) -> None:
 
 
 def _attempt(claim: AlertClaim, channel: str, send: SendAlert) -> bool:
-    """Send a claimed alert and record the result. Return whether it was sent."""
+    """Send an alert that this process has leased, and record the result.
+
+    Return whether the alert was sent.
+    """
     limit = conf.current().alerts.max_attempts
     what = f"The alert that incident {claim.alert.incident_id} {claim.alert.event}"
     if claim.attempt > limit:

@@ -1,4 +1,4 @@
-"""The error that both channels raise."""
+"""The error that the webhook and e-mail senders raise when an alert is not delivered."""
 
 from smtplib import SMTPException
 
@@ -6,7 +6,8 @@ from smtplib import SMTPException
 class AlertNotSent(Exception):
     """The receiver did not confirm an alert.
 
-    The message is logged and stored, so it has no secret, URL or text from the receiver.
+    The message is logged and stored, so it must not contain a secret, a URL or the receiver's
+    response.
     """
 
 

@@ -19,10 +19,11 @@ TIMEOUTS_PER_EMAIL: Final = 3
 
 
 def send(alert: Alert, addresses: EmailSettings, *, timeout_s: float) -> None:
-    """Send the alert in the project's language. Raises AlertNotSent unless the backend accepts it.
+    """E-mail the alert in the project's language.
 
-    A backend limits single socket operations at best, so it runs in a thread that is abandoned at
-    the deadline.
+    Raises AlertNotSent unless the e-mail backend accepts the message. A backend's timeout covers
+    only single socket operations, if anything. The backend therefore runs in a thread, which is
+    abandoned if sending takes too long overall.
     """
     with translation.override(django_settings.LANGUAGE_CODE):
         message = mail.EmailMessage(

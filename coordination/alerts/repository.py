@@ -1,4 +1,7 @@
-"""The SQL that creates, claims and completes deliveries. All times are on the database's clock."""
+"""The SQL that creates, leases and completes alert deliveries (one alert on one channel).
+
+All times are on the database's clock.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +58,7 @@ RETURNING d.id::text, d.event, d.attempts, i.id, i.cause, i.subject, i.status, i
 _SENT = """
 UPDATE concord_alert_delivery SET state = 'sent', ended_at = now(), error = ''
 WHERE id = %s::uuid"""
-# The attempt number fences a sender whose lease has passed to another.
+# The attempt number is a fencing token: a sender that has lost its lease updates nothing.
 _OWN_ATTEMPT = " WHERE id = %s::uuid AND attempts = %s AND state = 'pending'"
 _RETRY = """
 UPDATE concord_alert_delivery SET error = %s, due_at = now() + %s * interval '1 millisecond'"""
@@ -69,7 +72,7 @@ DELETE FROM concord_alert_delivery WHERE id IN (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AlertClaim:
-    """A sender's exclusive right to make one attempt, until its lease ends."""
+    """A lease on one alert: only its holder may attempt to send the alert until it expires."""
 
     alert: Alert
     attempt: int
@@ -77,7 +80,7 @@ class AlertClaim:
 
 
 def create_missing(channel: str) -> None:
-    """Create a pending delivery for each incident that has opened or closed and has none yet."""
+    """Queue any missing alerts on `channel` for incidents that have opened or closed."""
     database.run(
         conf.current().transactions.using,
         Statement(_CREATE_OPENED, (channel, LOOKBACK_S, channel)),
@@ -86,7 +89,10 @@ def create_missing(channel: str) -> None:
 
 
 def claim_next(channel: str, *, lease_ms: int) -> AlertClaim | None:
-    """Claim the delivery that has been due the longest. A closing waits for its opening."""
+    """Lease the alert that has been due the longest, or return None if no alert is due.
+
+    An incident's "closed" alert is held back while its "opened" alert is still pending.
+    """
     rows = _run(_CLAIM, channel, " ".join(Cause), EXPIRY_S, lease_ms)
     if not rows:
         return None
@@ -111,7 +117,7 @@ def claim_next(channel: str, *, lease_ms: int) -> AlertClaim | None:
 
 
 def mark_sent(claim: AlertClaim) -> None:
-    """Record that the receiver has the alert, even if the lease has ended."""
+    """Mark the alert as sent, even if the sender's lease on it has expired."""
     _run(_SENT, claim.alert.id)
 
 
@@ -121,7 +127,7 @@ def schedule_retry(claim: AlertClaim, error: str, *, delay_ms: int) -> None:
 
 
 def mark_failed(claim: AlertClaim, error: str) -> None:
-    """Record that the last attempt has failed."""
+    """Mark the alert as permanently failed, after its last allowed attempt."""
     _run(_FAILED + _OWN_ATTEMPT, error, claim.alert.id, claim.attempt)
 
 

@@ -1,7 +1,7 @@
 """Posts alerts as JSON, signed as the Standard Webhooks specification defines.
 
-The signatures of HTTP participants cover the request's path, which gateways rewrite, and receivers
-have no library for them.
+Concord's own signature scheme for HTTP participants is not used here. That scheme signs the
+request's path, which gateways rewrite, and webhook receivers have no library to verify it.
 """
 
 import hmac

@@ -1,1 +1,4 @@
-"""Roll-ups of the rates and levels of every primitive, for charts of up to 30 days."""
+"""Aggregated metrics of transactions, locks, counters, queues and caches.
+
+They feed the history charts, which cover up to 30 days.
+"""

@@ -78,7 +78,10 @@ def collect(parts: Iterable[tuple[BucketId, Measurements]]) -> Buckets:
 
 
 def keep_most_active(buckets: Buckets) -> Buckets:
-    """Return the totals, and the `OBJECTS_MAX` most active objects of each primitive and time."""
+    """Drop the buckets of all but the `OBJECTS_MAX` most active queues and caches of each period.
+
+    Queues and caches are ranked separately. Buckets that hold totals are always kept.
+    """
     kept: Buckets = {}
     counts: dict[BucketId, int] = {}
     for bucket in sorted(buckets, key=lambda each: (-buckets[each].get("activity", 0), each)):
@@ -90,7 +93,10 @@ def keep_most_active(buckets: Buckets) -> Buckets:
 
 
 def roll_up(buckets: Buckets, now_s: int) -> Buckets:
-    """Return what the shortest `buckets` add to the buckets of every length that are still kept."""
+    """Aggregate ten-second `buckets` into every bucket length, and return the increments to store.
+
+    Buckets that are already older than the retention period of their length are left out.
+    """
     active = keep_most_active(buckets)
     return collect(
         (bucket._replace(start_s=start_s, length_s=length_s), values)

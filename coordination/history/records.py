@@ -1,4 +1,7 @@
-"""The table of roll-ups. Only `HistorySampler` writes it, and a rebuild leaves it unchanged."""
+"""The table of aggregated metrics behind the history charts.
+
+Only `HistorySampler` writes this table. Rebuilding the observer's records leaves it unchanged.
+"""
 
 from __future__ import annotations
 
@@ -6,10 +9,10 @@ from django.db import models
 
 
 class HistoryBucket(models.Model):
-    """The measurements of one primitive, queue or cache during one period.
+    """The measurements of one period, for one queue, one cache, or all objects of one kind.
 
-    A period without a row was not observed. A measurement is null if it is unknown, or belongs to
-    another primitive.
+    `primitive` is the kind of object, such as `locks`. A period without a row was not observed. A
+    measurement is null if it is unknown or does not apply to that kind of object.
     """
 
     id = models.BigAutoField(primary_key=True)

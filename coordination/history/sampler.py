@@ -82,7 +82,7 @@ _DELETE_OLD: Final = "DELETE FROM concord_history WHERE length_s = %s AND start 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HistoryPosition:
-    """The database's time and the end of the event feed, and how far the history has followed."""
+    """The history sampler's two cursors, with the database's time and the end of the event feed."""
 
     now_s: float
     feed_seq: int
@@ -91,7 +91,7 @@ class HistoryPosition:
 
     @property
     def settled_s(self) -> int:
-        """The end of the last bucket that can be read."""
+        """The end time of the newest bucket whose writes have had `SETTLE_S` to commit."""
         return round_down(int(self.now_s) - SETTLE_S)
 
 
@@ -103,9 +103,9 @@ class HistorySampler:
         self._due_at = 0.0
 
     def step(self) -> int:
-        """Add one batch if a bucket has ended or the history is behind. Return 1 if one was added.
+        """Add a batch of measurements if a time bucket has ended or the history is lagging.
 
-        Raises the errors of `database.run`.
+        Return the number of batches added, 0 or 1. Raises the errors of `database.run`.
         """
         if clock.monotonic() < self._due_at:
             return 0
@@ -165,13 +165,19 @@ class HistorySampler:
 
 
 def _recent_buckets(since_s: int, until_s: int) -> list[int]:
-    """Return the starts of the period's buckets that a sample of the current state describes."""
+    """Return the start times of the buckets to which a sample taken now applies.
+
+    That is every bucket of the period, or only the last one if the period exceeds `RECENT_S`.
+    """
     first_s = since_s if until_s - since_s <= RECENT_S else until_s - BUCKET_S
     return list(range(first_s, until_s, BUCKET_S))
 
 
 def save_statements(buckets: Buckets) -> list[Statement]:
-    """Return the statements that add `buckets` to the stored ones, within `OBJECTS_MAX`."""
+    """Return the SQL statements that add `buckets` to the stored buckets.
+
+    They also delete all but the `OBJECTS_MAX` most active queues and caches of each period.
+    """
     rows = [bucket._asdict() | dict(values) for bucket, values in buckets.items()]
     periods = sorted({(each.length_s, each.start_s) for each in buckets if each.key != TOTAL})
     lengths, starts = [each[0] for each in periods], [each[1] for each in periods]

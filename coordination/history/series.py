@@ -70,7 +70,11 @@ class ChartGrid:
 
 
 def choose_grid(start_s: int, end_s: int, now_s: int) -> ChartGrid:
-    """Return the finest grid for a period of up to `SPAN_MAX_S` whose buckets are still kept."""
+    """Return the finest chart resolution for a period, which may span up to `SPAN_MAX_S`.
+
+    The resolution is limited by `POINTS_MAX`, and by which bucket lengths are still retained for
+    the start of the period.
+    """
     kept = [each for each, kept_s in RETENTION_S.items() if start_s - each >= now_s - kept_s]
     shortest_s = max(min(kept, default=max(RETENTION_S)), (end_s - start_s) / POINTS_MAX)
     step_s = next(step for step in STEPS_S if step >= shortest_s)

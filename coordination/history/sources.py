@@ -110,7 +110,10 @@ def read_events(using: str, after: int, until: int) -> Parts:
 
 
 def first_stored(using: str, since_s: int) -> int | None:
-    """Return the first time from `since_s` on for which `read_period` may find anything stored."""
+    """Return the earliest time, from `since_s` on, that has stored data for `read_period()`.
+
+    Return None if there is no such data.
+    """
     first_s: int | None = database.run(using, Statement(_FIRST_STORED, (since_s,) * 3))[0].rows[0][
         0
     ]
@@ -118,10 +121,9 @@ def first_stored(using: str, since_s: int) -> int | None:
 
 
 def read_period(using: str, since_s: int, until_s: int, recent: Sequence[int]) -> Parts:
-    """Read the stale writes, queues and caches of a period that has ended.
+    """Yield the measurements of stale writes, queues and caches for a period that has ended.
 
-    Args:
-        recent: The starts of the buckets that the queues' latest samples also describe.
+    `recent` holds the start times of the buckets to which each queue's latest sample also applies.
     """
     stale_writes, caches, queues = database.run(
         using,
@@ -139,7 +141,10 @@ def read_period(using: str, since_s: int, until_s: int, recent: Sequence[int]) -
 
 
 def _queue_parts(rows: Sequence[Sequence[Any]]) -> Parts:
-    """Yield each queue's buckets and their totals, in which a dead letter is not backlog."""
+    """Yield each queue's buckets, followed by the totals of all queues.
+
+    In the totals, the messages in a dead-letter queue count as `dead` and not as `backlog`.
+    """
     totals: dict[int, dict[str, int]] = {}
     for key, start_s, is_dead_letter_queue, published, acked, backlog, dead in rows:
         known = {"published": published, "acked": acked, "backlog": backlog, "dead": dead}
@@ -161,9 +166,10 @@ def _with_sampled_time(values: dict[str, int]) -> dict[str, int]:
 
 
 def read_current(using: str, recent: Sequence[int]) -> Parts:
-    """Mark the buckets that start at `recent` as observed, and sample the transactions in doubt.
+    """Yield zero counts, and the number of in-doubt transactions, for the `recent` buckets.
 
-    Call this only while the observer's records are current.
+    `recent` holds the buckets' start times. The zeros show that a period was observed even if it
+    had no events. Call this only while the observer's records are current.
     """
     *in_use, in_doubt = database.run(using, Statement(_IN_USE))[0].rows[0]
     for (primitive, columns), is_used in zip(_COUNTED.items(), in_use, strict=True):

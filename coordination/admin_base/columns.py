@@ -37,7 +37,7 @@ class AdminColumns:
         self._columns = {name: self._column(name) for name in titles}
 
     def pick(self, *names: str) -> tuple[Any, ...]:
-        """Return the columns of these fields."""
+        """Return the admin columns (`list_display` entries) for the named fields."""
         return tuple(self._columns[name] for name in names)
 
     def fieldset(self, title: Text | None, *names: str, collapsed: bool = False) -> Any:
@@ -45,7 +45,7 @@ class AdminColumns:
         return title, {"fields": self.pick(*names), "classes": ("collapse",) if collapsed else ()}
 
     def filter(self, name: str) -> Any:
-        """Return Django's usual filter for a field, with this table's title and labels."""
+        """Return a `list_filter` entry for a field, with its translated title and labels."""
         title, labels = self._titles[name], self._labels.get(name)
 
         class TitledFilter(admin.FieldListFilter):

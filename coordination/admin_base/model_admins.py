@@ -49,7 +49,10 @@ class ActionResult:
 
 
 class ActionInputError(Exception):
-    """A field of the confirmation form is invalid. The argument is the lazy message."""
+    """A field of the confirmation form is invalid.
+
+    The exception's argument is the lazily translated message for the operator.
+    """
 
 
 PerformAction = Callable[[HttpRequest, Any, str], ActionResult]
@@ -141,7 +144,7 @@ class ReadOnlyAdmin(ModelAdmin):
     def history_view(
         self, request: HttpRequest, object_id: str, extra_context: dict[str, Any] | None = None
     ) -> HttpResponse:
-        """Show the actions on a row, with times as on the other pages."""
+        """Render Django's history page for a row, with times in the viewer's time zone."""
         page = super().history_view(request, object_id, extra_context)
         if isinstance(page, TemplateResponse) and page.context_data is not None:
             page.context_data["media"] = self.media
@@ -280,7 +283,11 @@ class InterventionAdmin(ReadOnlyAdmin):
 
 
 def _message(action: AdminAction, name: str, result: ActionResult) -> str:
-    """Return a result with the row's name, once. No name comes first: the admin capitalizes it."""
+    """Return the admin message for an action's result on the row called `name`.
+
+    An error that already names the row is prefixed with the action's label. Any other result is
+    prefixed with the row's name, in quotes because the admin capitalizes a message's first letter.
+    """
     if result.level == messages.ERROR and re.search(
         rf"(?<![\w-]){re.escape(name)}(?![\w-])", str(result.text)
     ):

@@ -110,7 +110,11 @@ class LockStatusFilter(StatusFilter):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LockConfirmationRow:
-    """A lock on the confirmation page. The form posts its `tokens` in the field named `field`."""
+    """One lock on the admin page where an operator confirms an action, such as a forced release.
+
+    `tokens` lists the fencing tokens of the holders shown. The form posts them in the field named
+    `field`, so that the action can check that the holders have not changed.
+    """
 
     record: LockRecord
     field: str

@@ -90,9 +90,9 @@ class LockFunction:
     ) -> list[int]:
         """Take the lock away from its holders and return their fencing tokens.
 
-        The actor and the reason are recorded in the lock's history. The former holders do not know
-        yet that they lost the lock, so the protected resource must check tokens. `kind` is "lock",
-        "semaphore", "election" or "barrier".
+        The former holders may keep working until they notice the loss, so the data that the lock
+        protects must check fencing tokens to reject their writes. `actor` and `reason` are recorded
+        in the lock's history. `kind` is "lock", "semaphore", "election" or "barrier".
         """
         details = {
             "actor": validate_note(actor, what="actor"),

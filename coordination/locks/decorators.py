@@ -290,8 +290,10 @@ def _locked_result(result: Any, held: Lock, stack: ExitStack | AsyncExitStack) -
 def _deferred_wrapper(
     function: Callable[..., Any], *, decorators: bool
 ) -> deferred_results.Wrapper | None:
-    """Predict from the function's definition whether it returns a coroutine, an async generator or
-    a context manager. Return the wrapper that holds the lock for that result, or None.
+    """Return the wrapper that keeps the lock held while the function's lazy result runs.
+
+    The function is not called: its definition shows whether it returns a coroutine, an async
+    generator or a context manager. Return None if it shows none of these.
     """
     for layer in layers(function, decorators=decorators):
         if iscoroutinefunction(layer):
@@ -349,10 +351,10 @@ def _handle_busy(choice: OnBusy, busy: LockTimeout) -> None:
 
 
 def _retry_later(task: Any, busy: LockTimeout) -> Exception:
-    """Resend the task with a short delay and return the exception that the caller must raise.
+    """Resend a Celery task whose lock is busy, and return the exception for the caller to raise.
 
-    `task.retry()` is not used because it counts as a failure, and the task would be dropped after
-    `max_retries`.
+    The task runs again after a short delay. `task.retry()` is avoided because it counts towards
+    `max_retries`, after which the task would be dropped.
     """
     request = task.request
     pause_s: Any = random.uniform(*RETRY_DELAY_S)  # noqa: S311

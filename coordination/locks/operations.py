@@ -1,9 +1,9 @@
-"""Operator actions on locks: request a release, force a release, and move names to another store.
+"""Operator actions on locks: request a release, force a release, and move locks to another store.
 
-An operator decides based on a page, which shows a read model and may be out of date. A release
-action therefore checks the store first, and does nothing if the holders differ from those on the
-page. The lock can still change hands between that check and the action, so the result reports the
-affected tokens. Both actions use the public API, and the store records them.
+The page on which an operator decides may be out of date. Both release actions therefore check the
+store first, and do nothing if the holders differ from those on the page. The lock can still change
+hands between that check and the action, so the result reports the affected tokens. Both actions use
+the public API, and the store records them in the lock's history.
 """
 
 import logging
@@ -75,7 +75,7 @@ def force_release(expected: ExpectedLockState, *, actor: str, reason: str) -> li
 
     Raises NotOwner if the holders have changed, StoreUnavailable if they could not be checked
     (nothing was done), OutcomeUnknown if the release got no response, and InvalidArgument if the
-    reason is missing.
+    reason is shorter than ten characters.
     """
     require_actor(actor)
     require_reason(reason)
@@ -140,7 +140,7 @@ store's tokens catch up.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RaisedTokenFloor:
-    """The result of `raise_floor()`."""
+    """The result of `raise_floor()`: the new lower bound for the fencing tokens of a store."""
 
     store: str
     floor: int

@@ -166,8 +166,9 @@ def info(name: str, *, using: str | None = None) -> dict[str, Any]:
 def force_release(
     name: str, *, reason: str, actor: str, using: str | None = None, op_id: str | None = None
 ) -> dict[str, Any]:
-    """Call `lock.force_release` once per `op_id`, so that a retry does not affect the next
-    holder.
+    """Force-release the lock, as `lock.force_release` does, and return the holders' tokens.
+
+    The call is idempotent for `op_id`, so a retry does not remove the next holder.
     """
     details = {
         "actor": validate_note(actor, what="actor"),

@@ -74,11 +74,14 @@ def acquire(
 ) -> AcquiredLease | None:
     """Acquire the lock and return its lease, or None if it is still busy after `wait_s`.
 
-    `wait_s=None` waits forever and 0 does not wait. `is_cancelled` is checked on every poll. With
-    `auto_renew`, a lock that is handed to this waiter may be returned before the store has replied
-    to the waiter's confirmation; the renewal thread reads that reply. Raises StoreUnavailable or
-    OutcomeUnknown: at once for a new request, or for a queued one when `OutageTracker` stops
-    retrying.
+    `wait_s=None` waits forever and 0 does not wait. `is_cancelled` is checked on every poll.
+
+    When the store passes a released lock to a waiter, the waiter must confirm that it takes the
+    lock. With `auto_renew`, this function may return without waiting for the reply to that
+    confirmation, because the lease renewal thread reads the reply later.
+
+    If the store fails, a new request raises StoreUnavailable or OutcomeUnknown at once. A request
+    that is already queued first retries for as long as `OutageTracker` allows.
     """
     if sys.is_finalizing():
         wait_s = 0  # no thread could wake the waiter, and starting one would hang
@@ -187,11 +190,13 @@ class OutageTracker:
     def first_reply_lost(
         self, error: OutcomeUnknown, store: LockStore, *, sent_at: float
     ) -> Blocked:
-        """Handle a lost reply to the first acquire call: keep waiting, or raise `error`.
+        """Decide whether to keep waiting after the reply to the first acquire call was lost.
 
-        If the call failed quickly, the connection broke. The store may have queued the request
-        before it crashed, so the request is treated as a waiter. If the call used half of its
-        deadline or more, the store is unresponsive, which must be reported within that deadline.
+        A quick failure means a broken connection, and the store may already have queued the
+        request. Return a `Blocked` result in that case, so that the caller keeps polling.
+
+        Raise `error` if the wait has timed out, or if the call used at least half of the store's
+        deadline. Such a store is unresponsive, and the caller must learn that within the deadline.
         """
         now = clock.monotonic()
         if now >= self._until or now - sent_at >= store.deadline_ms / 1000 / 2:
@@ -207,7 +212,7 @@ class OutageTracker:
             raise self._error
 
     def end(self) -> None:
-        """Record that the store has responded."""
+        """Mark the outage as over, because the store has responded again."""
         self._error = None
 
 
@@ -230,10 +235,10 @@ def send_acquire(store: LockStore, request: LockRequest, *, waiter_ttl_ms: int) 
 def require_active(
     result: AcquireResult, request: LockRequest, store: LockStore
 ) -> Granted | Blocked:
-    """Return the store's reply to an acquire call, unless it says that the request has finished.
+    """Return the store's reply to an acquire call if the request holds the lock or is blocked.
 
-    In that case raise OutcomeUnknown: the lock was granted, but the grant ended before the reply
-    arrived.
+    Raise OutcomeUnknown for a `RequestFinished` reply: the lock was granted, but the grant ended
+    before the reply arrived.
     """
     if isinstance(result, RequestFinished):
         raise OutcomeUnknown(

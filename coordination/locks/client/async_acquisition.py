@@ -34,7 +34,11 @@ from coordination.runtime import clock
 async def acquire(
     store: LockStore, request: LockRequest, *, wait_s: float | None
 ) -> AcquiredLease | None:
-    """Async version of `acquisition.acquire()`. A cancelled task leaves no grant behind."""
+    """Async version of `acquisition.acquire()`.
+
+    If the task is cancelled, its request leaves the wait queue, or releases the lock if the lock
+    was just granted.
+    """
     until = math.inf if wait_s is None else clock.monotonic() + wait_s
     outage = OutageTracker(request.resource, until=until)
     sent_at = clock.monotonic()

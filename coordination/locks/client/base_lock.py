@@ -72,8 +72,10 @@ class BaseLock:
         is_cancelled: Callable[[], bool] = acquisition.never_cancelled,
         reentrant: bool = False,
     ) -> Grant | None:
-        """Acquire the lock. With `reentrant`, reuse this thread's grant if its release is still
-        waiting for a transaction to commit.
+        """Acquire the lock and return the grant, or None if it is still busy after `wait_s`.
+
+        Inside `atomic()`, a `with` block keeps its lock until the commit. With `reentrant`, reuse
+        such a grant from an earlier block in this thread instead of waiting for it.
         """
         require_no_event_loop("acquire", "aacquire")
         self._start_acquire()
@@ -145,7 +147,10 @@ class BaseLock:
         return self._locks.info(self.resource)
 
     def __call__(self, function: Never, /) -> NoReturn:
-        """Raise InvalidArgument, because a decorated function's calls would share one grant."""
+        """Raise InvalidArgument, because a lock object cannot be used as a decorator.
+
+        The object holds only one grant, which all calls of the decorated function would share.
+        """
         fix = f"Put `with {self.resource.kind}(...):` inside the function."
         if self.resource.kind is ResourceKind.LOCK:
             fix = f"Use @locked({self.name!r}), which takes the same options."

@@ -1,7 +1,8 @@
 """Identifies the thread, asyncio task or Celery task that requests a lock.
 
-Deadlock detection needs this "context". It cannot use the owner, which is only a label that callers
-may share. A context is one flow of execution, so it waits for one thing at a time.
+This id is called the request's "context". Deadlock detection uses it because a thread or task waits
+for only one lock at a time. The request's `owner` would not work, because it is only a label that
+several callers may share.
 """
 
 import asyncio

@@ -1,9 +1,12 @@
 """The background thread that detects deadlocks involving this process's waiters.
 
-Every process reads all wait queues of the stores in use and reaches the same result, so the
-victim's own process aborts it and no message between processes is needed. Reading several stores is
-not atomic, so a cycle counts only if two consecutive scans show it. Waiters do nothing else while
-they wait, so the whole cycle existed between the two scans.
+A deadlock is broken by aborting one waiter, the victim. Every process reads all wait queues of the
+stores in use and picks the same victim. The victim's own process aborts it, so the processes need
+not exchange messages.
+
+Reading several stores is not atomic, so a cycle of waiters counts as a deadlock only if two
+consecutive scans show it. A waiter does nothing else while it waits, so the whole cycle must have
+existed between those scans.
 """
 
 import logging
@@ -43,8 +46,9 @@ class MonitoredWaiter:
 
 
 class DeadlockDetector:
-    """Scans for deadlocks while a waiter of this process has waited longer than
-    `MIN_WAIT_AGE_S`.
+    """Scans the lock stores for deadlocks in a background thread.
+
+    Scans run only while some request of this process has waited for at least `MIN_WAIT_AGE_S`.
     """
 
     def __init__(self) -> None:
@@ -91,8 +95,9 @@ class DeadlockDetector:
                 logger.exception("The scan for deadlocks failed; will retry.")
 
     def _await_old_waiter(self) -> bool:
-        """Block until a request has waited for `MIN_WAIT_AGE_S`. Return False when the thread
-        should exit.
+        """Block until a lock request has waited for `MIN_WAIT_AGE_S`, then return True.
+
+        Return False instead if no request is waiting and the detector's thread should exit.
         """
         idle = 0
         with self._mutex:
@@ -128,9 +133,10 @@ class DeadlockDetector:
         )
 
     def _without_abandoned(self, info: LockInfo) -> LockInfo:
-        """Return `info` without the holders and waiters that this process has abandoned.
+        """Return `info` without this process's entries that no thread or task is still using.
 
-        Those entries expire by themselves, so they cannot cause a deadlock.
+        These are holders and waiters that the store still lists, for example after a failed
+        release. They expire by themselves, so they cannot cause a deadlock.
         """
         active_ids = grant.held_request_ids() | self._waiters.keys()
         local_prefixes = tuple(f"{each}:{identity()}:" for each in ("thread", "async"))

@@ -1,7 +1,7 @@
-"""Keep a lock for work that a function defers: coroutines, generators, context managers, streams.
+"""Keeps a lock held while a function's lazy result runs, after the function has returned.
 
-Each wrapper runs such a result inside a *scope*, a context manager that holds the lock and
-provides the result.
+A lazy result is a coroutine, generator, context manager or streaming response. Each wrapper here
+runs one inside a *scope*: a context manager that holds the lock and provides the result.
 """
 
 import asyncio
@@ -32,9 +32,10 @@ _LAZY_ITERATORS = (Generator, map, filter, chain, islice, starmap)
 
 
 class HeldScope:
-    """A context manager that provides a function's result and releases its lock on exit.
+    """A context manager that takes over an already held lock and releases it on exit.
 
-    The lock is already held. It is also released if this object is garbage-collected unused.
+    Entering it returns `result`, the return value of the locked function. If this object is
+    garbage-collected without being used, the lock is also released.
     """
 
     def __init__(self, lock: BaseLock, result: Any) -> None:

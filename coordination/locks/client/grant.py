@@ -271,11 +271,11 @@ class Grant:
         self.due_at = sent_at + self.lease_s / RENEWALS_PER_LEASE
 
     def read_confirmation(self, *, timeout_s: float) -> bool:
-        """Read the store's reply to this grant's pending confirmation call, if there is one.
+        """Wait up to `timeout_s` for the store's reply that extends this grant's initial lease.
 
-        When the store passes a released lock to a waiter, the lease is short until the waiter
-        confirms it. The reply extends the lease to its full length. Return whether that happened
-        within `timeout_s`.
+        A waiter that is passed a released lock gets only a short lease, and sends a confirmation to
+        extend it to the full TTL. Return True if the reply arrived and the lease was extended.
+        Return False otherwise, including when no confirmation is pending.
         """
         with self._mutex:
             confirmation = self._confirmation

@@ -1,9 +1,11 @@
 """Releases a lock at the end of a `with` block, or after the surrounding transactions finish.
 
-The next holder must see this holder's writes, so inside `atomic()` the release waits for the last
-commit. Django announces a commit through `on_commit`. A rollback is only visible because Django
-drops those callbacks. Until the release, the same thread may enter the lock again; otherwise it
-would wait for itself.
+The next holder must see this holder's writes, so inside `atomic()` the release is delayed until
+every open transaction has finished. A commit is detected with an `on_commit` callback. Django has
+no rollback hook, so a rollback is detected when Django discards that callback.
+
+While the release is delayed, the same thread may enter the lock again. Otherwise the thread would
+deadlock with itself.
 """
 
 import logging
@@ -37,9 +39,11 @@ logger = logging.getLogger(__name__)
 def release_after_commit(grant: Grant, *, did_work: bool = True) -> None:
     """Release the grant now, or after this thread's open transactions finish.
 
-    Pass `did_work=False` if nothing was done under the lock; the release then waits only for
-    transactions that it was already waiting for. Raises LockLost if the lock was lost. A loss that
-    is noticed only after a commit is logged and available as `grant.lost`.
+    Pass `did_work=False` if nothing was done under the lock. Open transactions then delay the
+    release only if an earlier `with` block used the grant in them.
+
+    Raises LockLost if the grant is released now and the lock was lost. A delayed release raises
+    nothing: a loss noticed after the commit is logged and available as `grant.lost`.
     """
     # Check only initialized connections: the driver of an unused alias may not be installed.
     used = connections.all(initialized_only=True) if did_work else ()
@@ -89,11 +93,12 @@ def _has_open_block(connection: BaseDatabaseWrapper) -> bool:
 
 
 def release_grant(grant: Grant) -> None:
-    """Release the grant unless the holder already did. Raises LockLost if the lock was lost.
+    """Release the grant, unless it is already released. Raises LockLost if the lock was lost.
 
-    If the store does not respond, the renewal thread retries the release and no error is raised:
-    the work finished under the lock, so it must not look like a failure. The same happens when an
-    unfinished generator is garbage-collected in the middle of another call to the store.
+    If the store does not respond, the lease renewal thread retries the release and no error is
+    raised, because the work under the lock succeeded. That thread also takes over if the store's
+    connection is in use, which can happen when the garbage collector closes an unfinished generator
+    that holds a lock.
     """
     if grant.released:
         return

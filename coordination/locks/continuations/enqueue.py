@@ -43,11 +43,12 @@ def enqueue(
     signature: "Signature[Any]",
     on_timeout: "Signature[Any] | None",
 ) -> Continuation:
-    """Create the continuation and return its row. The call is idempotent for `id_`.
+    """Queue a Celery task to run once it is granted the lock, and return its `Continuation` row.
 
-    Raises InvalidArgument if `id_` was already used with different arguments, and StoreUnavailable
-    (not queued) or OutcomeUnknown if the coordinator's database does not respond. If the lock store
-    is unreachable, a scheduler retries later.
+    The call is idempotent for `id_`. Raises InvalidArgument if `id_` was already used with
+    different arguments, and StoreUnavailable (not queued) or OutcomeUnknown if the database that
+    stores the row does not respond. If only the lock store is unreachable, `concord sweep` requests
+    the lock later.
     """
     _require_routable(form, signature, on_timeout)
     wait = None if options.wait_s is None else timedelta(seconds=options.wait_s)
@@ -83,9 +84,10 @@ def enqueue(
 def _require_routable(
     form: ContinuationForm, signature: "Signature[Any]", on_timeout: "Signature[Any] | None"
 ) -> None:
-    """Check that the continuation's tasks can be routed to a Celery queue.
+    """Check that the Celery tasks to be sent after the wait for the lock have a queue to go to.
 
-    This runs at enqueue time, because when the lock is granted no caller can receive the error.
+    The check runs at enqueue time because the tasks are sent later, in the background, where an
+    error could not reach the caller.
     """
     routing.require_routable({"task": RUN_TASK_NAME}, what="The continuation")
     if form == ContinuationForm.THEN:

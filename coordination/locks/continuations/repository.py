@@ -79,10 +79,10 @@ def requeue(row: Continuation, reason: str) -> bool:
 
 
 def claim(scheduler: str, *, limit: int = 2_000) -> list[Continuation]:
-    """Assign waiting and granted continuations to a scheduler process, for `CLAIM_TTL_S`.
+    """Assign tasks that wait for a lock (continuations) to `scheduler` for `CLAIM_TTL_S` seconds.
 
-    This covers the scheduler's own rows and those that no live scheduler has. Return them oldest
-    first.
+    Select up to `limit` WAITING or GRANTED rows that are already assigned to this scheduler or
+    whose assignment has expired. Return those rows, oldest first.
     """
     using = conf.current().transactions.using
     with read_committed(using):
@@ -106,14 +106,20 @@ def release_claims(scheduler: str) -> None:
 
 
 def unsent(*, limit: int) -> Sequence[Continuation]:
-    """Return continuations whose message may not have been sent, because the sender died."""
+    """Return the rows whose wait for a lock has ended but whose Celery message is still unsent.
+
+    Only rows unchanged for `RESEND_S` seconds are returned, because their sender has probably died.
+    """
     states = [ContinuationState.GRANTED, ContinuationState.TIMED_OUT]
     late = Now() - timedelta(seconds=RESEND_S)
     return list(all_rows().filter(told=False, state__in=states, changed_at__lt=late)[:limit])
 
 
 def possibly_dead(*, limit: int) -> Sequence[Continuation]:
-    """Return continuations that have run for longer than one lease. Their worker may have died."""
+    """Return a random sample of the tasks (continuations) whose worker may have died.
+
+    These are the rows that have been RUNNING for longer than their lock's TTL.
+    """
     lease = models.ExpressionWrapper(
         F("changed_at") + F("ttl_ms") * timedelta(milliseconds=1),
         output_field=models.DateTimeField(),

@@ -42,14 +42,18 @@ If that is never saved, the task runs again.
 
 @shared_task(name=RUN_TASK_NAME, ignore_result=True, **DURABLE_TASK_OPTIONS)
 def run_granted(continuation: str, attempt: int) -> str:
-    """Run a continuation that was granted its lock. A duplicate of this message does nothing."""
+    """Run a task that was waiting for a lock (a continuation) and has now been granted it.
+
+    A duplicate Celery message for the same attempt does nothing.
+    """
     return run(continuation, attempt)
 
 
 def run(id_: str, attempt: int) -> str:
-    """Run the continuation unless a duplicate message already started it, and return a status text.
+    """Run the task that was granted its lock, and return a short text that says what happened.
 
-    Exceptions from the task propagate.
+    Does nothing if a duplicate Celery message already started the task. Exceptions from the task
+    propagate.
     """
     row = (
         repository.all_rows()

@@ -1,8 +1,8 @@
-"""Waits for locks on behalf of continuations, and starts each continuation when it is granted.
+"""Waits for locks on behalf of Celery tasks (continuations), and starts each task once granted.
 
-Any number of processes may run a scheduler. Each row is claimed by one scheduler at a time. If that
-scheduler stops renewing its claim for a few seconds, another takes over before the store drops the
-row's position in the wait queue.
+Any number of processes may run a scheduler, and each continuation is assigned to one of them at a
+time. If that scheduler stops renewing the assignment for a few seconds, another takes over before
+the continuation loses its place in the lock's wait queue.
 """
 
 import asyncio
@@ -55,7 +55,7 @@ T = TypeVar("T")
 
 
 class ContinuationScheduler:
-    """Waits for the locks of the continuations that this process has claimed."""
+    """Waits for locks on behalf of the Celery tasks (continuations) assigned to this process."""
 
     def __init__(self) -> None:
         self._name = f"{identity()}:{secrets.token_hex(4)}"

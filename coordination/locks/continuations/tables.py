@@ -1,5 +1,7 @@
-"""The Continuation model. It is stored in the coordinator's database, so it survives any
-process.
+"""The `Continuation` model: a Celery task that waits for a lock.
+
+The rows are in the database `COORDINATION["TRANSACTIONS"]["USING"]`, so they survive the crash of
+any process.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ from enum import StrEnum
 
 
 class ContinuationForm(StrEnum):
-    """How a continuation's task is run, and whether the worker or the task releases the lock."""
+    """How a task that waited for a lock is run, and whether the worker or the task releases it."""
 
     RUN = "run"
     """The worker runs the task, renews the lease while it runs, and releases the lock

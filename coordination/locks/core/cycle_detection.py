@@ -1,8 +1,9 @@
 """Graph algorithms for deadlock detection: finding blocked nodes and the cycles among them.
 
-A node may wait for *all* of some nodes and for *enough* of others, so a cycle alone does not prove
-a deadlock. The blocked nodes are those that remain after removing every node that can proceed. This
-is the graph reduction in Holt, "Some Deadlock Properties of Computer Systems", 1972.
+Each node is a thread or task. A lock waiter needs *all* of its blockers to finish, but a semaphore
+waiter needs only *enough* of them, so a cycle alone does not prove a deadlock. The blocked nodes
+are those that remain after removing every node that can proceed. This is the graph reduction in
+Holt, "Some Deadlock Properties of Computer Systems", 1972.
 """
 
 from __future__ import annotations
@@ -64,10 +65,10 @@ def blocked_forever(dependencies: Mapping[str, Sequence[Dependency]]) -> frozens
 
 
 def find_cycles(successors: Mapping[str, Collection[str]]) -> tuple[tuple[str, ...], ...]:
-    """Return short, disjoint cycles: at least one from each strongly connected component with a
-    cycle.
+    """Return short cycles of the graph `successors`, no two of which share a node.
 
-    Each cycle starts at its smallest node, so the result is the same in every process.
+    Every strongly connected component that has a cycle contributes at least one. Each cycle starts
+    at its smallest node, so the result is the same in every process.
     """
     member_sets = (
         members

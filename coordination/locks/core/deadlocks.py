@@ -1,8 +1,9 @@
-"""Finds deadlocks in the holders and waiters that the stores report.
+"""Finds deadlocks among the holders and waiters that the lock stores report.
 
-The nodes of the graph are contexts (threads and tasks), because owners are only labels. A context
-blocks a waiter if it holds the resource, or if it is ahead in the queue, which is served in order.
-A lock waiter needs *all* of its blockers to finish. A semaphore waiter needs only *enough* of them.
+The nodes of the wait-for graph are threads and tasks ("contexts"), not owners, because several
+callers may share an owner label. A waiter is blocked by the holders of its resource and by the
+waiters ahead of it, because the queue is served in order. A lock waiter needs *all* of its blockers
+to finish. A semaphore waiter needs only *enough* of them to free a permit.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -32,8 +33,10 @@ class BlockedRequest:
 
 @dataclass(frozen=True, slots=True)
 class DeadlockCycle:
-    """A cycle of waiting requests. Each is blocked by the thread or task that made the next one,
-    and the last by that of the first.
+    """A deadlock: lock requests whose threads or tasks wait for each other in a circle.
+
+    Each request is blocked by the thread or task of the next request. The last request is blocked
+    by the thread or task of the first.
     """
 
     waits: tuple[BlockedRequest, ...]

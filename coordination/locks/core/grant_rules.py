@@ -1,4 +1,4 @@
-"""Decides which waiters may be granted a resource, for the stores that decide in Python.
+"""Decides which waiters may be granted a resource. The SQLite and ZooKeeper stores use this.
 
 The queue is served strictly from its head. A late request therefore cannot jump the queue, and
 readers cannot starve a writer that is ahead of them. The Redis scripts (`wait_queue.lua`) and the
@@ -20,7 +20,7 @@ class HolderOrWaiter(Protocol):
 
     @property
     def limit(self) -> int:
-        """The number of permits (PERMIT) or parties (PARTY)."""
+        """The number of permits for a semaphore, or the number of parties for a barrier."""
 
 
 def count_grantable(queue: Sequence[HolderOrWaiter], holders: Iterable[HolderOrWaiter]) -> int:

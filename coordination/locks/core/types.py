@@ -56,7 +56,7 @@ class LockMode(StrEnum):
 
 
 class ClaimState(StrEnum):
-    """Whether a request is waiting for a resource, was just handed it, or holds it."""
+    """Whether a request waits for a lock, was offered it and must confirm, or holds it."""
 
     WAITING = "waiting"
     HANDED = "handed"
@@ -119,9 +119,9 @@ class Blocked:
 
 @dataclass(frozen=True, slots=True)
 class RequestFinished:
-    """The store's reply to an acquire call whose request id has already been used up.
+    """The store's reply to an acquire call that reuses the id of a finished request.
 
-    The earlier request with that id was cancelled, or its grant has ended.
+    That request was cancelled or its grant has ended, so the store does not grant it again.
     """
 
 
@@ -205,15 +205,17 @@ class AcquiredLease(NamedTuple):
 
 
 class LastPoll(NamedTuple):
-    """The store's most recent reply to a waiter, and the monotonic time just before that call."""
+    """A waiter's latest poll: the store's reply, and the monotonic time just before the poll."""
 
     result: Blocked
     sent_at: float
 
 
 class PendingConfirmation(Protocol):
-    """The call with which a waiter confirms a lock that was handed to it. The waiter starts its
-    work while this call is in flight.
+    """An in-flight call by which a waiter accepts a released lock that the store passed to it.
+
+    The waiter starts its work on a short lease without waiting for the reply, which extends the
+    lease to its full length.
     """
 
     def read(self, *, timeout_s: float) -> AcquiredLease | None:
@@ -224,9 +226,9 @@ class PendingConfirmation(Protocol):
 
 
 def check_party_count(request: LockRequest, *, expected: int | None, store: str) -> None:
-    """Raise InvalidArgument if a barrier's waiters passed a different number of parties.
+    """Raise InvalidArgument if the request's `parties` differs from that of the barrier's waiters.
 
-    The first waiter sets the number. `expected` is None if the barrier has no waiters.
+    `expected` is the number that the first waiter passed, or None if the barrier has no waiters.
     """
     if expected not in (None, request.limit):
         raise InvalidArgument(

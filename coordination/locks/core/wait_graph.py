@@ -1,9 +1,9 @@
-"""Builds the wait-for graph that the dashboard draws, with an edge from each waiter to its
-blockers.
+"""Builds the dashboard's wait-for graph, with an edge from each waiter to its blockers.
 
-The nodes are contexts (threads and tasks), each of which waits for at most one resource. A lock
-waiter needs all of its blockers to finish, and a semaphore waiter needs any one. This graph comes
-from the records and is only for display. `deadlocks` works on live data from the stores.
+The nodes are threads and tasks ("contexts"), each of which waits for at most one resource. A lock
+waiter needs all of its blockers to finish, and a semaphore waiter needs any one. This graph is
+built from `LockRecord` rows and is only for display. The actual deadlock detection, in `deadlocks`,
+uses live data from the stores.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Audits mutual exclusion: checks each new lock event once and saves the verdict."""
+"""Audits lock events for conflicting holders: checks each new event once and saves the result."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class LockAuditor(HistoryAuditor[LockAuditState]):
     ) -> PassResult[LockAuditState]:
         """Check the lock events in order for violations of mutual exclusion.
 
-        The result's evidence also has the number of writes that were rejected for a stale fencing
+        The result also reports, under `evidence`, how many writes were rejected for a stale fencing
         token.
         """
         counts, findings = LockAuditCounts(), list[Finding]()

@@ -1,10 +1,11 @@
 """Checks the event history of a resource for violations of mutual exclusion. It does no I/O.
 
-The checker reads the store's events in the store's order and keeps its own state, so it can find
-bugs in both the stores and the read models. A request counts as holding the lock (`effective`) from
-`lock.granted` until it is released, expired or forced, or until its lease ends. After a gap in the
-events, no violation is reported until the holders are known again. The exception is token order,
-which is always checked.
+The checker reads the store's events in order and tracks the holders itself, so it can find bugs in
+both the stores and the `LockRecord` rows. A request counts as a holder from its `lock.granted`
+event until it is released, force-released or its lease expires.
+
+If events are missing, the checker reports no violation until it knows the holders again. Only the
+rule that fencing tokens must increase is always checked.
 """
 
 from __future__ import annotations
@@ -96,10 +97,10 @@ class LockAuditState:
     holds: dict[str, AuditedHold] = field(default_factory=dict)
 
     def drop(self, *, effective: bool) -> None:
-        """Remove the confirmed lock holders from `holds`.
+        """Remove the entries of `holds` whose `effective` flag has the given value.
 
-        With `effective=False`, instead remove the waiters that were passed the lock and have not
-        confirmed it.
+        True removes the actual lock holders. False removes the waiters that the store offered the
+        lock to and that have not confirmed it yet.
         """
         values = {id_: each for id_, each in self.holds.items() if each.effective is not effective}
         self.holds = values
@@ -127,9 +128,10 @@ class LockAuditState:
 
 
 def check_event(state: LockAuditState, event: StoreEvent, counts: LockAuditCounts) -> list[Finding]:
-    """Apply the resource's next event to the state and the counts, and return any violations.
+    """Check a lock's next event, update `state` and `counts`, and return any violations.
 
-    An event that was already checked is ignored. The first event of a history may have any version.
+    An event that was already checked is ignored. The first event may have any version number,
+    because older events may have been pruned.
     """
     if event.version <= state.version:
         return []

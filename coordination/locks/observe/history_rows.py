@@ -1,6 +1,6 @@
-"""Derives history rows from one lock event: grants, refusals, deadlocks and operator actions.
+"""Derives the history rows of one lock event. The functions do no I/O and return JSON values.
 
-The functions here do no I/O, and the rows are JSON values.
+The rows record grants, rejected releases, deadlocks and operator actions.
 """
 
 from __future__ import annotations

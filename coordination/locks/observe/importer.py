@@ -1,7 +1,8 @@
-"""Imports lock events from the stores' own streams into `concord_event`.
+"""Copies lock events from the stores' own event streams into the `concord_event` table.
 
-If a stream has lost events, each resource of that shard is resynced from a snapshot of the store
-(`lock.resynced`). The snapshot is placed in the history at the position where it was taken.
+A store's stream may be split into shards. If a shard has lost events, the importer reads the
+current holders and waiters of each lock in that shard and saves them as a `lock.resynced` event.
+That event is inserted at the stream position at which the state was read.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ class LockResync(SnapshotResync[Resource, LockSnapshot]):
         self._using, self._source = using, source
 
     def shard_of(self, name: Resource) -> int:
-        """Return the shard that holds the resource's events."""
+        """Return the number of the event stream (shard) that holds the resource's events."""
         return self._source.shard_of(name)
 
     def recorded_names(self) -> list[Resource]:

@@ -1,7 +1,7 @@
-"""What `manage.py concord observe` runs for locks.
+"""The lock jobs that `manage.py concord observe` runs.
 
-The projection updates the lock records from events. Three loops import, audit and prune those
-events.
+`LockProjection` updates the `LockRecord` rows from lock events. Three loops import those events
+from the stores, audit them for violations of mutual exclusion, and delete old ones.
 """
 
 from __future__ import annotations

@@ -1,10 +1,12 @@
-"""Computes a lock's record from its events. The functions here do no I/O.
+"""Computes a lock's record (its holders and waiters) from its events. It does no I/O.
 
-`apply` takes events in version order and ignores versions that it has already applied. A history
-may start at any version, with no holder, because old events are pruned. An event that contradicts
-the known state sets the record's `gap` flag: for example a release by an unknown holder, a skipped
-version or a new stream generation (`era`). A snapshot (`lock.resynced`) or an uncontended exclusive
-grant clears the flag.
+`apply` takes events in version order and ignores versions that it has already applied. Old events
+are pruned, so the first event may have any version; the lock is assumed to be free before it.
+
+The record's `gap` flag means that events seem to be missing. It is set by a release from an unknown
+holder, a skipped version, or a change of `era` (a counter that increases when a store loses
+events), for example. A snapshot (`lock.resynced`) or an uncontended exclusive grant clears the
+flag, because either one shows the lock's full state.
 """
 
 from __future__ import annotations
@@ -58,9 +60,10 @@ class _EventData:
 
 
 def apply(record: LockRecordState | None, event: StoreEvent, seq: int = 0) -> LockRecordState:
-    """Return the record after `event`. Pass `record=None` for the resource's first event.
+    """Return a lock's record updated with `event`. Pass `record=None` for the lock's first event.
 
-    `seq` is the event's sequence number in the observer's change feed, or 0 if it has none.
+    `seq` is the event's sequence number in the feed of changes that the dashboard follows, or 0 if
+    it has none.
     """
     before = record or LockRecordState(
         key=event.name, changed_at=event.at, version=event.version - 1, era=event.era
@@ -204,8 +207,8 @@ def _remove_holders(
 ) -> LockRecordState:
     """Return the lock's record with the holders in `gone` removed.
 
-    For each confirmed holder, also record who it was, how long it held the lock and how its grant
-    ended.
+    Also record who each holder was, how long it held the lock and how its grant ended. This is
+    skipped for a waiter that was offered the lock but never confirmed it.
     """
     for holder in gone:
         record = replace(

@@ -1,8 +1,8 @@
 """Deletes old lock history in small batches. Any number of pruners may run at once.
 
-A resource that has been unused for the retention period is deleted entirely. For other resources,
-the last old event is replaced by a snapshot (`lock.resynced`) and the earlier ones are deleted. A
-history therefore always starts from a known state, and records can still be rebuilt from it.
+A lock that has been unused for the retention period loses its whole history. For other locks, the
+events older than that period are replaced by one snapshot event (`lock.resynced`). A history
+therefore always starts from a known state, and the `LockRecord` rows can still be rebuilt from it.
 """
 
 from __future__ import annotations

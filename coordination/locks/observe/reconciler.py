@@ -1,4 +1,4 @@
-"""Repairs `LockRecord` rows that expired leases, dead waiters or lost events left stale.
+"""Repairs `LockRecord` rows that are stale because of expired leases, dead waiters or lost events.
 
 A store emits the event for an expired lease only when the lock is next used, so the reconciler
 calls the store to trigger that event. If the store no longer has the lock, the reconciler asks the

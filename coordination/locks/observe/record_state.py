@@ -72,8 +72,8 @@ class RecordedWaiter:
 class FormerHolder:
     """A holder whose grant has ended.
 
-    The lock's record keeps recent former holders, to identify the sender of a release that arrives
-    too late and is rejected.
+    The lock's record keeps recent former holders. When the store rejects a release that arrives too
+    late, the history can then show which holder sent it.
     """
 
     id: str

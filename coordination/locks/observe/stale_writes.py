@@ -1,9 +1,9 @@
-"""Records writes that a fenced resource rejected because their token was stale.
+"""Records writes that a fenced model or value rejected because their fencing token was stale.
 
-Lock stores have no event for these, so the rejected process records them itself. The rejection
-raises an exception, which usually rolls back the caller's transaction, so the row is written on a
-separate connection first. The row is only evidence, and it is skipped if it cannot be written
-within `DEADLINE_MS`.
+Lock stores emit no event for such a write, so the process that attempted it saves a `LockRefusal`
+row itself. The row is written on a separate connection, because the StaleToken exception usually
+rolls back the caller's transaction. The row is only informational, so it is skipped if it cannot be
+written within `DEADLINE_MS`.
 """
 
 import logging

@@ -18,7 +18,7 @@ LockEventPage = streams.StreamPage[LockEvent]
 class LockSnapshot:
     """The holders and waiters of one resource at a known point in the store's event stream.
 
-    The state is that immediately after the event at `position` in the resource's shard.
+    The snapshot includes the effects of all events up to and including the one at `position`.
     """
 
     position: int
@@ -38,11 +38,11 @@ class LockEventSource(Protocol):
         """Return the shard, counted from 0, that holds the events of the resource."""
 
     def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, LockEventPage]:
-        """Return a page of lock events for each shard in `after`, which maps shards to positions.
+        """Return a page of lock events for each stream (shard) that is a key of `after`.
 
-        A page has the event at that position and up to `limit` later events. The caller has already
-        imported the first event, and compares it with the imported copy: if the event is still in
-        the stream, no later event is missing.
+        `after` maps each shard to the position of the last event that the caller has imported. A
+        page repeats that event, followed by up to `limit` newer ones. If the repeated event matches
+        the imported copy, the caller knows that the stream has lost no event since.
         """
 
     def live(self) -> Iterable[Resource]:

@@ -19,12 +19,13 @@ from coordination.runtime.wakeup import Wakeup
 
 
 class LockStore(Protocol):
-    """The locks of one store alias.
+    """The interface that every lock store implements. One instance serves one store alias.
 
     Each operation is atomic, records its event in the same step, and is safe to retry with the same
     request id. On failure it raises StoreUnavailable (not applied) or OutcomeUnknown within the
-    store's deadline. Wait queues follow `core.grant_rules`. A waiter that is handed the lock must
-    confirm it promptly, or the lock passes to the next waiter.
+    store's deadline. Wait queues follow `core.grant_rules`. When the store passes a released lock
+    to a waiter, the waiter must promptly confirm that it takes the lock, or the next waiter gets
+    it.
     """
 
     alias: str
@@ -97,6 +98,7 @@ class LockStore(Protocol):
     def accept_handover(
         self, request: LockRequest, message: bytes, last_poll: LastPoll, /
     ) -> AcquiredLease | None:
-        """Return the lease contained in `message`, a notification that the lock was handed to this
-        waiter. Return None if the waiter must call `acquire()` to get the lease.
+        """Return the lease in `message`, the store's notification that this waiter got the lock.
+
+        Return None if the waiter must call `acquire()` to get the lease.
         """

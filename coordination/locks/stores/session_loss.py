@@ -1,6 +1,7 @@
-"""Lets a store report that all of this process's grants may be lost, without importing the client.
+"""Lets a lock store report that this process may have lost all of its locks in that store.
 
-ZooKeeper needs this, because its grants end with the session.
+ZooKeeper needs this, because its locks end with the session. The report goes through callbacks so
+that the stores need not import `locks.client`.
 """
 
 from collections.abc import Callable

@@ -1,9 +1,9 @@
-"""Lets a waiter start work as soon as Redis notifies it of a handover.
+"""Lets a waiter start work as soon as Redis passes it a released lock (a handover).
 
 The notification carries a short provisional lease (HANDOVER_TTL_MS in `prelude.lua`). The waiter
-starts work on that lease and sends a renewal, which confirms the handover and extends it to a full
-lease. The reply is read later, so the waiter does not block on it. If the confirmation never
-reaches Redis, the provisional lease simply expires.
+starts work on that lease and sends a renewal, which confirms the handover and extends the lease to
+its full TTL. The reply is read later, so the waiter does not block on it. If the renewal never
+reaches Redis, the provisional lease expires.
 """
 
 from typing import Any

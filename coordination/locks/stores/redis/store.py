@@ -1,6 +1,7 @@
 """The Redis lock store. Each operation is one Lua script that also records its event.
 
-The server's clock decides when leases expire. The keys of one shard share a cluster hash slot.
+The server's clock decides when leases expire. Locks are divided by name into shards. Each shard has
+one event stream, and all of its keys share a Redis Cluster hash slot.
 
 A fencing token is the server's time in microseconds, or the previous token plus one if that is
 greater. Tokens therefore increase even if Redis loses its latest writes. The token is also the id

@@ -1,1 +1,1 @@
-"""The SQLite lock store, which keeps locks in a sidecar file, and its event reader."""
+"""The SQLite lock store and its event reader. Locks are kept in a separate file, the sidecar."""

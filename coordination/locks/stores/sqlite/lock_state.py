@@ -183,8 +183,8 @@ class SqliteLockState:
     def serve_queue(self, caller: LockRequest | None = None) -> None:
         """Grant the lock to the waiters at the head of the queue that can have it now.
 
-        The current caller, if it is one of them, holds the lock immediately. The others are woken
-        and must confirm the handover.
+        `caller` is the request that runs this transaction. If it is one of those waiters, it holds
+        the lock immediately. The other waiters are woken and must confirm that they take the lock.
         """
         queue = self.queue
         grantable = queue[: grant_rules.count_grantable(queue, self.holders)]

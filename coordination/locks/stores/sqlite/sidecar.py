@@ -1,9 +1,9 @@
-"""Opens the sidecar, the separate SQLite file that holds a store's locks, and merges an older one
-into it.
+"""Opens the sidecar, the separate SQLite file that holds a store's locks.
 
-The first release kept the sidecar beside the database's symlink instead of beside its target.
-Processes of that release check the file's inode before each call. Replacing their file with a
-symlink therefore moves them to the shared sidecar while they run.
+If the database path is a symlink, the sidecar is beside the symlink's target. Concord's first
+version put it beside the symlink itself. Such an old sidecar is merged into the current one and
+replaced with a symlink to it. Running processes of the first version then switch to the current
+sidecar, because they check the file's inode before each call.
 """
 
 import os

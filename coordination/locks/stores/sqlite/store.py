@@ -1,10 +1,9 @@
-"""The SQLite lock store, for a single host. It keeps locks in a file next to the project's
-database.
+"""The SQLite lock store, for a single host. It keeps locks in a file next to the database.
 
-Each operation is one transaction, decided in Python, and the host's clock decides when leases
-expire. A released lock is handed directly to the first waiter, whose process is woken through a
-named pipe, so waiters need not poll. The wait queue provides fairness; the file itself is locked
-only briefly.
+Each operation is one transaction whose logic runs in Python, and the host's clock decides when
+leases expire. A released lock is handed directly to the first waiter, whose process is woken
+through a named pipe, so waiters need not poll. Waiters are served in queue order and do not wait on
+SQLite's file lock, which is held only briefly.
 """
 
 import sqlite3

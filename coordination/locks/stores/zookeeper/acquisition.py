@@ -1,10 +1,12 @@
 """Acquires ZooKeeper locks: immediately if the resource is free, otherwise through its queue.
 
-A free resource has no node. The fast path creates that node, the request's own ephemeral node (its
-claim) and the event in one step, which fails if another client was first. For a busy resource the
-queue is read first, and the claim is added at its end: as a holder if it is compatible and the
-queue has not changed, otherwise as a waiter. A call that does not wait therefore never leaves a
-claim behind.
+A free resource has no ZooKeeper node. The fast path uses one transaction to create the resource's
+node, an ephemeral child node for the request (its *claim*) and the event. That transaction fails if
+another client created the resource's node first.
+
+For a busy resource, the queue is read first and the claim is added at its end. The claim is added
+as a holder if it can share the resource with the claims ahead and the queue has not changed, and
+otherwise as a waiter. A blocked request that does not wait adds no claim.
 """
 
 from collections.abc import Sequence
@@ -183,9 +185,10 @@ class AcquireOperation:
     def _create_claim(self, guard: Step, *, holding: bool) -> AcquireResult | None:
         """Create the request's ephemeral node, as a holder or a waiter, together with its event.
 
-        `guard` creates or updates the parent node in the same transaction, and may fail if another
-        client changed the queue; its error is raised. Returns None if the caller must continue as a
-        waiter.
+        `guard` is a step in the same transaction that creates or updates the parent node. If it
+        fails because another client changed the queue, ZooKeeperRefused is raised. Return the lease
+        of a holder, `RequestFinished` if the request id was already used, or None if the acquire
+        must continue, as it must for a waiter.
         """
         request, shared = self._request, self._shared
         call = shared.tree.result(request.id)
@@ -307,9 +310,9 @@ class AcquireOperation:
     def _finish_grant(self, claim: ClaimNode) -> AcquireResult | None:
         """Return the lease of a request whose node was just marked as holding the lock.
 
-        The fencing token is derived from that write's zxid. If a newly elected ZooKeeper leader
-        handled the write, no token can be derived yet. The token base is then set for the new
-        leader, and the node is written again.
+        The fencing token is a base number plus a counter from that write's zxid (ZooKeeper
+        transaction id). Each ZooKeeper leader needs its own base. If a new leader has none yet, set
+        the base and write the node again to get a token.
         """
         if claim.token is None:
             self._shared.event_log.begin_epoch(self._op, epoch_of(claim.stat.mzxid))
@@ -323,7 +326,8 @@ class AcquireOperation:
     def _confirm(self, claim: ClaimNode) -> AcquireResult | None:
         """Take the lock for a waiter whose turn has come, by marking its node as held.
 
-        The zxid of this write determines the fencing token.
+        The fencing token is derived from this write's zxid (ZooKeeper transaction id). Return the
+        lease, or None if the node was changed or deleted in the meantime.
         """
         shared, request = self._shared, self._request
         record = claim.record
@@ -348,7 +352,9 @@ class AcquireOperation:
         return self._finish_grant(ClaimNode(claim.path, record, stat))
 
     def _wait(self, claim: ClaimNode, queue: ClaimQueue) -> AcquireResult | None:
-        """Keep the waiter's queue position, remove expired nodes ahead of it, and set the ZooKeeper
+        """Keep a blocked request waiting, and return a `Blocked` result with its queue position.
+
+        This restarts the waiter's TTL, removes expired nodes ahead of it, and sets the ZooKeeper
         watches that wake it. Return None if the queue changed and must be read again.
         """
         position = queue.index(self._request.id)
@@ -403,13 +409,14 @@ class AcquireOperation:
         return wait_queue.blocked_ms(self._shared, self._op, queue, position)
 
     def _set_watches(self, own_claim: OwnClaim, queue: ClaimQueue, position: int) -> bool:
-        """Set a waiter's ZooKeeper watches. Return False if the awaited change has already
-        happened.
+        """Set the ZooKeeper watches that wake a waiter when its turn may have come.
 
-        An EXCLUSIVE waiter watches the node ahead of it, and a SHARED waiter the nearest non-shared
-        node ahead. PERMIT and PARTY waiters watch their own node, which is written by the client
-        that releases a permit or completes the barrier. The first PERMIT waiter also watches for
-        holders that die.
+        Return False if the queue has already changed, so that the caller must read it again.
+
+        An exclusive waiter watches the node ahead of it, and a shared waiter watches the nearest
+        non-shared node ahead. Semaphore and barrier waiters watch their own node, which is written
+        by the client that releases a permit or completes the barrier. The first semaphore waiter
+        also watches for holders that die.
         """
         match self._request.mode:
             case LockMode.EXCLUSIVE:

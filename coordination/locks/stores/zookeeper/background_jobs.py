@@ -28,7 +28,7 @@ class BackgroundJobs:
         runtime.register(pause=self._pause)
 
     def reset(self) -> None:
-        """Drop all jobs and the reference to the thread, which does not exist in a forked child."""
+        """Drop all jobs and forget the worker thread, which does not survive a fork."""
         # Always enter the mutex, never the condition: a signal can leave a condition locked. The
         # mutex is reentrant because the garbage collector can release a grant at any point.
         self._mutex = threading.RLock()

@@ -110,9 +110,9 @@ class ClaimNode:
     def token(self) -> int | None:
         """The fencing token, or None if the request is not granted.
 
-        A token is a base number plus a counter of the current ZooKeeper leader, and each new leader
-        needs a new base (see `event_log`). The token is therefore also None if the grant was
-        written after a leader election, before the new base was set.
+        A token is a base number plus the ZooKeeper leader's transaction counter, and each new
+        leader needs a new base (see `event_log`). The token is therefore also None if the grant was
+        written after a leader election but before the new base was set.
         """
         record = self.record
         if record.token is not None or record.base is None:

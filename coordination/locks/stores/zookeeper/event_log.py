@@ -1,23 +1,27 @@
-"""The event log and the token base. Every change checks the version of the log's header node.
+"""The ZooKeeper store's log of lock events, and the base number for its fencing tokens.
+
+The log's header node holds the base and the number of the current segment. Every change to a lock
+checks the header's version in the same transaction.
 
 **Events** are stored in segments, and the server numbers them from 0 in each. A full segment is
 closed by a write to the header. A client that still has the old header version is then rejected, so
-the events of a closed segment are final and can be counted. Positions therefore have no gaps and
-never overflow.
+the events of a closed segment are final and can be counted. An event's position in the whole log
+can thus be computed without gaps or overflow.
 
-**A token** is a base plus the low half of the zxid of the write that granted the lock. The low half
-counts the transactions of one leader, and the high half is that leader's epoch. A new leader counts
-from 1 again, so its epoch needs a base above all earlier tokens. Neither the old base plus one nor
-the clock is enough, because the clock may have been set back. The new base is the greater of:
+**A token** is the base plus a counter from the zxid (ZooKeeper transaction id) of the write that
+granted the lock. The low 32 bits of a zxid count the transactions of one ZooKeeper leader, and the
+high 32 bits identify that leader's term, its *epoch*. A new leader counts from 1 again, so each
+epoch needs a new base above all earlier tokens. The new base is the greater of:
 
-- the leader's clock in microseconds;
+- the leader's clock in microseconds, which alone is not enough because it may have been set back;
 - the old base, plus the counter of the old epoch's last event, plus 1. Every grant writes an event
-  in the same step, so no token can be greater.
+  in the same transaction, so no earlier token can be greater.
 
 Adding 2^32 to the old base would also be safe, but each election would move tokens 71 minutes ahead
-of the clock, and an ensemble that loses its disks has only the clock to restart from. A grant that
-is written in an epoch without a base gets no token and is written again.
+of the clock. Tokens must stay close to the clock, because a ZooKeeper cluster that loses its disks
+restarts them from the clock.
 
+A grant that is written before its epoch has a base gets no token and is written again.
 `raise_tokens` writes a greater base. Grants check the header's version, so a client that cached the
 old base cannot use it afterwards.
 """
@@ -61,8 +65,10 @@ RawEvent = tuple[int, bytes, Stat]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogHeader:
-    """The data in the event log's header node: the base from which tokens are computed, and the
-    segment that receives new events. The field names are stored as JSON keys.
+    """The data in the event log's header node. The field names are stored as JSON keys.
+
+    Fencing tokens are computed from `base` during the ZooKeeper leader's term `epoch`. `segment`
+    numbers the node under which new events are created.
     """
 
     epoch: int
@@ -96,13 +102,13 @@ class LockEventLog:
         self._log: LogHeader | None = None
 
     def invalidate(self) -> None:
-        """Discard the cached header, because the next connection may reach a different ensemble."""
+        """Drop the cached log header, because a reconnect may reach another ZooKeeper cluster."""
         self._log = None
 
     def event(
         self, log: LogHeader, kind: str, resource: Resource, id_: str, /, **fields: Any
     ) -> Create:
-        """Return the multi() step that appends an event to the log."""
+        """Return the step of a ZooKeeper transaction (multi) that appends an event to the log."""
         data = encode_event(kind, resource, id_, node=self._node, **fields)
         return Create(path=f"{self._tree.segment(log.segment)}/", data=data, sequence=True)
 
@@ -136,7 +142,8 @@ class LockEventLog:
     ) -> list[Sequence[Any] | ZooKeeperRefused | None]:
         """Send several independent ZooKeeper transactions in one round trip.
 
-        A result of None means that the log's header changed and that transaction must be retried.
+        Return one entry for each: its results, its ZooKeeperRefused error, or None if the event
+        log's header changed and the transaction must be retried.
         """
         log = self._log or self.load(op)
         checked = CheckVersion(self._tree.log, log.version)
@@ -160,8 +167,10 @@ class LockEventLog:
             self._on_full()
 
     def load(self, op: ZooKeeperOperation) -> LogHeader:
-        """Read the log's header node. Create missing nodes, and start the next segment of events if
-        the current one is closed.
+        """Read, cache and return the event log's header.
+
+        If the log does not exist yet, create it. If its current segment (a batch of events) is
+        closed, start the next one.
         """
         while True:
             # Sync first, because this server may lag behind the one that rejected the last commit.
@@ -223,9 +232,10 @@ class LockEventLog:
     # Tokens
 
     def begin_epoch(self, op: ZooKeeperOperation, epoch: int) -> None:
-        """After a ZooKeeper leader election, raise the base from which tokens are computed.
+        """Raise the base number of fencing tokens after a ZooKeeper leader election.
 
-        The zxid counter restarts in the new epoch, so the base must exceed all earlier tokens.
+        A token is the base plus the leader's transaction counter. That counter restarts in each
+        leader's term (`epoch`), so the new base must exceed all earlier tokens.
         """
 
         def with_new_base(log: LogHeader) -> LogHeader | None:
@@ -253,12 +263,11 @@ class LockEventLog:
         return log.base + self._last_counter(op, log)
 
     def _last_counter(self, op: ZooKeeperOperation, log: LogHeader) -> int:
-        """Return the greatest zxid counter that a fencing token of the epoch `log.epoch` can
-        contain.
+        """Return the highest transaction counter that a grant can have used in `log.epoch`.
 
-        An epoch is the term of one ZooKeeper leader, and the counter is the low 32 bits of a zxid.
-        The result is the counter of that epoch's last event, 0 if the epoch has no events, or
-        `COUNTER_MAX` if its events may have been deleted.
+        An epoch is the term of one ZooKeeper leader, and the counter is the low 32 bits of a zxid
+        (transaction id). Every grant writes an event, so this is the counter of that epoch's last
+        event. It is 0 if the epoch has no events, or `COUNTER_MAX` if they may have been deleted.
         """
         for segment in range(log.segment, max(-1, log.segment - SEGMENTS_RETAINED), -1):
             for _, stat in self._newest_first(op, segment):

@@ -55,10 +55,10 @@ class ZooKeeperLockEvents:
         return SHARD
 
     def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, LockEventPage]:
-        """Return a page of lock events, starting at the position that `after` gives for the only
-        shard.
+        """Return a page of lock events, starting at the position in `after`.
 
-        If a check is due, also record events for holders and waiters whose session has expired.
+        This store has one event stream (shard), so `after` has one entry. From time to time, this
+        call also records events for holders and waiters whose ZooKeeper session has expired.
         """
         position = after[SHARD]
         entries = self._locks.entries(after=max(-1, position - 2), limit=limit + 1)
@@ -129,7 +129,7 @@ class ZooKeeperLockEvents:
 
 
 def after_last_gap(entries: Sequence[RawEvent]) -> Sequence[RawEvent]:
-    """Return the last run of event log entries whose positions are consecutive.
+    """Return the event log entries after the last missing position, or all if none is missing.
 
     Positions can be missing while old events are being deleted.
     """

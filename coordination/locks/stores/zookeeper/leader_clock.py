@@ -33,8 +33,10 @@ class LeaderClock:
 
     @property
     def known(self) -> bool:
-        """Whether the ZooKeeper leader's time can be estimated, from a valid timestamp newer than
-        `MAX_AGE_S`.
+        """Whether the ZooKeeper leader's time can be estimated.
+
+        That needs a timestamp from a write in the last `MAX_AGE_S` seconds, which `invalidate()`
+        has not discarded.
         """
         return self._valid and clock.monotonic() - self._stamp[2] < MAX_AGE_S
 

@@ -1,7 +1,7 @@
-"""The ZooKeeper paths of locks, and the encoding of claim names.
+"""The ZooKeeper paths of locks, and the node names of their holders and waiters ("claims").
 
-/concord/clock                     written to read the leader's time
-/concord/log                       the log header: current segment and token base
+/concord/clock                     written to get a timestamp from the ZooKeeper leader
+/concord/log                       the event log's current segment, and the fencing token base
 /concord/events/<segment>/<n>      one node per event
 /concord/done/<id>                 the result of a finished request, for retries
 /concord/<kind>/<name>             a container that exists while there are claims

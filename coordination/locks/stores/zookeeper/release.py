@@ -1,4 +1,4 @@
-"""Releases ZooKeeper locks: for a holder, for a waiter that leaves, or by an operator's force."""
+"""Releases ZooKeeper locks, removes waiters from their queues, and runs forced releases."""
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -167,8 +167,9 @@ class ReleaseOperation:
 
 
 def serve_soon(shared: SharedStoreState, resource: Resource, mode: LockMode | None) -> None:
-    """Schedule a job that hands the lock to the next waiter and deletes the node of an idle
-    resource.
+    """Schedule a background job that passes the lock to the next waiter if that waiter is slow.
+
+    If the resource has no holders or waiters left, the job deletes its ZooKeeper node.
     """
 
     def serve(op: ZooKeeperOperation) -> float | None:

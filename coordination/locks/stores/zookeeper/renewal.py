@@ -17,8 +17,9 @@ RenewResult = Granted | CoordinationError | None
 
 
 class RenewOperation:
-    """One call of `renew()`. It takes one round trip, or more if a holder's node was changed
-    concurrently.
+    """One call of `renew()`, which renews a batch of leases in ZooKeeper.
+
+    It takes one round trip, or more if another client changed a holder's node in the meantime.
     """
 
     def __init__(self, shared: SharedStoreState, op: ZooKeeperOperation) -> None:

@@ -20,9 +20,10 @@ from coordination.runtime.clock import monotonic
 
 
 class ZooKeeperOperation:
-    """The requests of one lock operation.
+    """Sends the ZooKeeper requests of one lock operation under a shared deadline.
 
-    After any write has been applied, a failure raises OutcomeUnknown instead of StoreUnavailable.
+    A failure normally raises StoreUnavailable, which means that nothing changed. Once any write of
+    the operation has been applied, a failure raises OutcomeUnknown instead.
     """
 
     def __init__(

@@ -93,12 +93,13 @@ def record_session_end(
     token: int | None,
     owner: str,
 ) -> bool:
-    """Log the event that a holder or waiter was removed because its ZooKeeper session ended.
+    """Record an event for a holder or waiter that was removed when its ZooKeeper session ended.
 
-    For a holder (`token` is not None), the request's result is stored in the same transaction. That
-    prevents a duplicate event: the function returns False if a result already exists, and True
-    otherwise. No result is stored for a waiter, because a waiter may rejoin the queue with the same
-    request id.
+    Return False if the event is skipped as a duplicate, and True otherwise.
+
+    For a holder (`token` is not None), the same transaction creates the node that marks the request
+    as finished. If that node already exists, the request's end was recorded before. A waiter gets
+    no such node, because it may rejoin the queue with the same request id.
     """
     granted = token is not None
     call = create_result(

@@ -60,7 +60,7 @@ class OwnClaim:
     """Whether the next ZooKeeper watch event for this node comes from this process's own write."""
 
     def on_watch_event(self, event: WatchEvent) -> None:
-        """Wake the waiter when one of its watches fires, unless its own write caused that."""
+        """Wake the waiter when a ZooKeeper watch fires, unless the waiter's own write fired it."""
         if event.path == self.claim.path:
             self.watched = False
         if self.expects_own_event and event.path in (self.claim.path, None):
@@ -83,7 +83,7 @@ class SharedStoreState:
         self.reset()
 
     def reset(self) -> None:
-        """Drop all state that belongs to a session, as needed in a forked child."""
+        """Clear all state that belongs to the ZooKeeper session, for example after a fork."""
         # Reentrant, because the garbage collector can release a grant at any point.
         self._mutex = threading.RLock()
         self._own_claims: dict[str, OwnClaim] = {}
@@ -96,8 +96,9 @@ class SharedStoreState:
         self.event_log.invalidate()
 
     def session_ended(self) -> list[OwnClaim]:
-        """Drop all cached state after the session ended, because the next connection may reach a
-        different ensemble. Return the holders and waiters that the session had.
+        """Clear the cached state of an ended ZooKeeper session, and return its holders and waiters.
+
+        The cache cannot be reused, because a reconnect may reach another ZooKeeper cluster.
         """
         self.jobs.clear()
         with self._mutex:
@@ -171,8 +172,9 @@ class SharedStoreState:
             self._in_doubt.add(id_)
 
     def may_have_orphaned_claim(self, id_: str) -> bool:
-        """Return whether the request may have a node in ZooKeeper although its caller never
-        received a grant.
+        """Return whether the request may have left a node in ZooKeeper that needs cleanup.
+
+        That is the case if the node exists, or may exist, but the caller never received a grant.
         """
         own_claim = self._own_claims.get(id_)
         return id_ in self._in_doubt if own_claim is None else not own_claim.reported
@@ -193,11 +195,9 @@ class SharedStoreState:
         return bool(self._own_claims or self._result_expiries)
 
     def overdue(self, path: str, *, after_s: float) -> bool:
-        """Return whether a waiter has left an available lock untaken for at least `after_s`
-        seconds.
+        """Return whether a waiter has failed to take an available lock for `after_s` seconds.
 
-        `path` is the waiter's node. The time counts from the first call of this method for that
-        path.
+        `path` is the waiter's node. The time counts from the first call with that path.
         """
         now = clock.monotonic()
         with self._mutex:

@@ -88,8 +88,9 @@ class ZooKeeperLocks:
             self._schedule_cleanup()
 
     def _try_barrier(self, request: LockRequest, *, deadline_ms: int | None) -> AcquireResult:
-        """Pass a barrier only if all other parties have arrived. That requires joining the queue
-        briefly.
+        """Pass the barrier if all other parties have already arrived, without waiting for them.
+
+        To be counted as a party, the request joins the queue and leaves it again if it is blocked.
         """
         result = self.acquire(request, waiter_ttl_ms=BARRIER_TRY_MS, deadline_ms=deadline_ms)
         if isinstance(result, Blocked):
@@ -252,11 +253,10 @@ class ZooKeeperLocks:
         shared.wakeups.notify_all()
 
     def _record_session_end(self, own_claim: OwnClaim) -> None:
-        """Schedule a job to log that one of this process's holders or waiters ended with its
-        session.
+        """Schedule an event saying that a holder or waiter was removed when its session ended.
 
-        The job runs once a new ZooKeeper session exists, and logs nothing if the request has a
-        node.
+        The background job runs once a new ZooKeeper session exists. It records nothing if the
+        request has a node in ZooKeeper at that time.
         """
 
         def record_end(op: ZooKeeperOperation) -> None:
@@ -277,7 +277,10 @@ class ZooKeeperLocks:
         return min(TICK_S, self._shared.store.session_ms / 1000 / SILENCE_CHECKS)
 
     def _tick(self, op: ZooKeeperOperation) -> float | None:
-        """Detect an unresponsive server, and delete this process's expired nodes."""
+        """Detect an unresponsive server, and delete this process's expired ZooKeeper nodes.
+
+        Return the seconds until the next run, or None if this process has nothing left to clean up.
+        """
         shared = self._shared
         shared.store.check_silence()
         for own_claim in shared.expired_claims():

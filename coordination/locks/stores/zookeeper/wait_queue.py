@@ -1,10 +1,10 @@
 """The wait queue of one resource: reading it, handing the lock over and removing expired nodes.
 
-Each holder or waiter has an ephemeral node, its *claim*. The node names alone determine which
-claims may hold the lock (are *admitted*), because the grant rules depend only on modes and order.
-An admitted claim stays admitted, since claims ahead of it can only leave. Its owner can therefore
-take the lock at any time without coordination. Barriers are the exception: one commit releases all
-parties together.
+Each holder or waiter has an ephemeral node, its *claim*. A claim is *admitted* when it may hold the
+lock. That depends only on the modes and order of the claims, which the node names show. An admitted
+claim stays admitted, because claims ahead of it can only leave. An admitted waiter can therefore
+take the lock at any time without asking other clients. Barriers are the exception: one ZooKeeper
+transaction lets all parties pass together.
 """
 
 from collections.abc import Sequence
@@ -162,10 +162,10 @@ def hand_over(
     resource: Resource,
     claims: Sequence[ClaimNode],
 ) -> None:
-    """Mark these waiters' nodes as handed the lock, in one ZooKeeper transaction.
+    """Offer the lock to these waiters by updating their nodes in one ZooKeeper transaction.
 
-    Each waiter must confirm within `HANDOVER_TTL_MS`, or within its own TTL at a barrier. Nothing
-    is changed if one of the nodes was written or deleted after it was read.
+    Each waiter must confirm that it takes the lock within `HANDOVER_TTL_MS`, or within its own TTL
+    at a barrier. Nothing is changed if one of the nodes was written or deleted after it was read.
     """
 
     def handed(claim: ClaimNode) -> bytes:
@@ -203,10 +203,10 @@ def hand_over(
 
 
 def hand_over_if_late(shared: SharedStoreState, op: ZooKeeperOperation, resource: Resource) -> bool:
-    """Hand the lock to waiters whose turn has come but that have not taken it in time.
+    """Offer the lock to waiters whose turn has come but that have not taken it in time.
 
-    That starts their deadline to confirm, so a stalled waiter cannot block the queue. Return
-    whether to check again later.
+    A waiter that does not accept the offer promptly expires, so a stalled waiter cannot block the
+    queue. Return whether the caller should check again later.
     """
     queue = read_queue(shared, op, resource)
     if queue is None:
@@ -257,7 +257,7 @@ def blockers_to_check(queue: ClaimQueue, position: int) -> Sequence[ClaimName]:
     """Return the nodes that the waiter at queue index `position` must check for expiry.
 
     The first blocked waiter checks every node that may hold the lock. Each later waiter checks only
-    the waiter directly ahead, because that waiter, while alive, does the checking further ahead.
+    the waiter directly ahead. That is enough, because every live waiter makes the same check.
     """
     admitted = queue.admitted
     return queue.names[:admitted] if position <= admitted else [queue.names[position - 1]]
@@ -272,8 +272,8 @@ def watch_blocker_ms(
 ) -> int | None:
     """Watch the node just ahead of a waiter, and return the milliseconds until it may expire.
 
-    This is `blocked_ms()` for a waiter that only one node blocks, plus a ZooKeeper watch on that
-    node. Return None if the node is gone, so that the caller reads the queue again.
+    Use this instead of `blocked_ms()` when only one node blocks the waiter. Return None if that
+    node is gone or has expired; the caller must then read the queue again.
     """
     path = queue.path_of(queue.names[position - 1])
     existing, names = op.send(GetData(path), GetChildren(path, watch))

@@ -69,9 +69,10 @@ class FencedAdmin:
     def get_form(
         self, request: HttpRequest, obj: Model | None = None, change: bool = False, **kwargs: Any
     ) -> Any:
-        """Return the admin's form.
+        """Return the admin's form class.
 
-        For an editable fenced row, add the hidden field that detects conflicts.
+        For an editable `FencedModel` row, add a hidden field that detects whether the row changed
+        after the page was opened.
         """
         own: Any = super()
         if self._edits_fenced_row(request, obj):
@@ -82,7 +83,8 @@ class FencedAdmin:
     def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:
         """Return the admin's fieldsets.
 
-        For an editable fenced row, add the hidden conflict field.
+        For an editable `FencedModel` row, add the hidden field that detects whether the row changed
+        after the page was opened.
         """
         own: Any = super()
         fieldsets = own.get_fieldsets(request, obj)

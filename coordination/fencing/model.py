@@ -31,8 +31,9 @@ from coordination.guards.model_introspection import (
 class FencedModel(GuardedModel):
     """A model whose rows store the newest fencing token that wrote them.
 
-    A lock is a lease, and a process that pauses past its lease still believes that it holds the
-    lock. Comparing its token in the row stops it from overwriting a later holder's write.
+    A process that pauses until its lease has expired still believes that it holds the lock. Each
+    write therefore compares the writer's token with the row's token and fails if it is older, so
+    that process cannot overwrite a later lock holder's write.
     """
 
     fence_token = models.PositiveBigIntegerField(default=0, db_default=0, editable=False)
@@ -131,9 +132,10 @@ class FencedModel(GuardedModel):
         ]
 
     def _needs_lock(self) -> bool:
-        """Return whether the save must lock and check the row first, instead of in a single UPDATE.
+        """Return whether a save must lock the row and check its token in a separate query first.
 
-        That is the case with multi-table inheritance, and for a model that is also versioned.
+        This is needed with multi-table inheritance, and for a model that is also versioned. Other
+        models check the token and write in a single UPDATE.
         """
         concrete: Any = self._meta.concrete_model
         return bool(concrete._meta.parents) or last_read_state.is_versioned(self)

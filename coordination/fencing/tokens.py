@@ -1,4 +1,4 @@
-"""Validation of the token that a write passes. It runs before any I/O."""
+"""Validates the `token` argument (the fencing token) of a write, before any I/O."""
 
 from enum import Enum
 from typing import Final, Literal, Protocol

@@ -1,8 +1,9 @@
 """Detects lost updates: rejects a save that would overwrite a change the instance has not read.
 
-The fencing token alone cannot detect this. A lock holder whose lease has expired can still write
-until a newer token is in the row, and by then the next holder may already have read the row. So a
-save also compares the columns that it writes with a snapshot of the values that the instance read.
+The fencing token alone cannot detect a lost update. Suppose that A's lease expires, and B acquires
+the lock and reads the row. A can still write, because B's newer token is not in the row yet, and
+B's save would then overwrite A's change. A save therefore also checks that the columns it writes
+still have the values that the instance read.
 """
 
 from collections.abc import Collection, Iterable, Sequence

@@ -1,8 +1,8 @@
 """Remembers what the caller last read from a fenced value, so its next write can detect a change.
 
-`get()` takes no token, so a read is matched to a write by the locks that this process held at the
-time of the read. A write under a lock is not compared with a read from before that lock was
-acquired.
+`get()` takes no fencing token, so each read is recorded under the tokens of all locks that this
+process holds at that time. A write then looks up the read for its own token. A read from before the
+lock was acquired is therefore not used.
 """
 
 import threading
@@ -56,9 +56,9 @@ class ReadTracker:
             self._share(digests)
 
     def record_write(self, text: str | None, fence: int | None) -> None:
-        """Record the text just written as the value that the next write expects to replace.
+        """Remember the JSON `text` just written, so that the next write sees no conflict.
 
-        Does nothing if the caller never read the value.
+        `fence` is the fencing token of the write. Does nothing if the caller never read the value.
         """
         own, shared, digest = self._own, self._shared, _digest(text)
         if own:
@@ -68,11 +68,10 @@ class ReadTracker:
             self._share(shared | dict.fromkeys(tokens, digest))
 
     def expected(self, fence: int) -> str | None:
-        """Return the digest that the stored value must still have for a write with the token
-        `fence`.
+        """Return the hash of the value that the caller last read or wrote with the token `fence`.
 
-        This is the digest of the value that the caller last read or wrote with that fencing token.
-        Return None if there is no read to compare with.
+        The next write is rejected if the stored value has a different hash, because another writer
+        has then changed it. Return None if there is no read to compare with.
         """
         own = self._own
         if digest := own.get(fence) or self._shared.get(fence):

@@ -1,4 +1,4 @@
-"""Reports writes that were rejected for a stale token, for the lock's dashboard page."""
+"""Records writes rejected for a stale fencing token, so that the dashboard can show them."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -28,9 +28,9 @@ class IdentifiedGrant(Protocol):
 
 @contextmanager
 def report_stale_writes(token: Token | None, *, what: str = "") -> Iterator[None]:
-    """Report a StaleToken that this block raises, and re-raise it.
+    """Record a StaleToken raised in this block for the dashboard, then re-raise it.
 
-    `what` describes the target of the write, if the error's `name` does not.
+    `what` describes the target of the rejected write. It defaults to the error's `name`.
     """
     try:
         yield
@@ -50,7 +50,7 @@ def report_stale_writes(token: Token | None, *, what: str = "") -> Iterator[None
 
 
 def _lock_of(token: object) -> tuple[str, str]:
-    """Return the grant's lock key and owner. Both are empty for a bare token number."""
+    """Return the lock's `LockRecord` key and its owner if `token` is a grant, else `("", "")`."""
     if not isinstance(token, IdentifiedGrant):
         return "", ""
     return key_of(token.store, token.resource.kind, token.resource.name), token.owner

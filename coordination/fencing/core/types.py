@@ -1,4 +1,4 @@
-"""The value types of fenced values. Pure."""
+"""Data classes for reading and writing fenced values. They do no I/O."""
 
 from dataclasses import dataclass
 from typing import Any
@@ -16,7 +16,11 @@ class FencedReading:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FencedWriteResult:
-    """The result of a write. It is rejected if the token is stale or the value has changed."""
+    """The result of a write to a fenced value.
+
+    The store rejects the write if its fencing token is stale, or if the value changed after the
+    caller read it.
+    """
 
     current_token: int
     """The token that is stored after the call."""

@@ -6,11 +6,11 @@ from coordination.fencing.core.types import FencedWriteId, FencedWriteResult
 
 
 class FencedValueStore(Protocol):
-    """The fenced values of one store alias.
+    """The interface of a store for fenced values: JSON values that reject stale fencing tokens.
 
-    Every method may raise StoreUnavailable (not applied) or OutcomeUnknown, within the store's
-    deadline. A write whose reply is lost is retried with the same `call`, and gets the first
-    result.
+    Every method finishes within the store's deadline, and may raise StoreUnavailable (not applied)
+    or OutcomeUnknown. Writes are idempotent: if a reply is lost, the write is retried with the same
+    `call` id and gets the first attempt's result.
     """
 
     alias: str

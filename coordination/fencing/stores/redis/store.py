@@ -53,7 +53,10 @@ class RedisFencedValueStore:
         )
 
     def claim(self, name: str, *, fence: int, call: FencedWriteId) -> FencedWriteResult:
-        """Store the token unless a newer one is there, and leave the value as it is."""
+        """Store the fencing token `fence` without changing the value, to block earlier holders.
+
+        The call is rejected if a newer token is already stored.
+        """
         return self._run(name, "claim", "", fence=fence, call=call, expected="")
 
     def _run(

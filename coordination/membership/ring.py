@@ -17,9 +17,9 @@ WEIGHT_MAX = 100
 
 
 def slot_of(key: Name | bytes) -> int:
-    """Return a key's slot, from 0 to 16,383. The result never changes between releases.
+    """Return a key's hash slot, from 0 to 16,383. The slot is the same in every Concord version.
 
-    An int, a UUID or a path has the slot of its text.
+    An int, a UUID or a path is hashed as a string, so `7` and `"7"` have the same slot.
     """
     if isinstance(key, str):
         return crc32(key.encode()) % SLOTS

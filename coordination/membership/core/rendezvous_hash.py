@@ -1,13 +1,13 @@
-"""Assigns slots to members. Every process that knows the same members gets the same result.
+"""Assigns hash slots to members. Every process that knows the same members gets the same result.
 
 This is rendezvous hashing (Thaler and Ravishankar, 1998) with bounded load. Each member has its own
 preference order of the slots, derived from its name, and a slot goes to the member that ranks it
 highest. The order does not depend on other members, so a join or leave moves little more than that
 member's share. A member above the load limit hands over the slots that it ranks lowest.
 
-A preference order is a permutation, not an independent draw per slot, which halves the variance of
-the loads. It is derived from one shared permutation, which takes half a millisecond per member and
-avoids one hash per slot.
+Classic rendezvous hashing computes an independent score for each member and slot. Here a preference
+order is a permutation of the slots, which halves the variance of the loads. All orders are derived
+from one shared permutation, which takes half a millisecond per member and avoids one hash per slot.
 """
 
 import struct
@@ -84,9 +84,9 @@ def _enforce_load_limit(owners: dict[int, str], members: Mapping[str, int]) -> N
 
 @lru_cache(maxsize=256)
 def preference_order(name: str, replica: int) -> Sequence[int]:
-    """Return all hash slots in a member's order of preference.
+    """Return all hash slots in a member's order of preference, most preferred first.
 
-    A member has one such order per unit of weight, and `replica` selects one of them.
+    A member of weight N competes for slots with N different orders, and `replica` selects one.
     """
     shuffled, _ = _shared_permutation()
     first, *others = (

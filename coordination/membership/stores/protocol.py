@@ -1,4 +1,4 @@
-"""The interface of a membership store. Every operation is idempotent by the member's id."""
+"""The interface of a membership store. Repeating an operation with the same member id is safe."""
 
 from typing import Protocol
 
@@ -31,7 +31,7 @@ class MemberStore(Protocol):
     def heartbeat(
         self, ring: str, me: Member | None, *, known_epoch: int, deadline_ms: int
     ) -> HeartbeatReply:
-        """Join or renew the lease of `me`, and return the members if they have changed.
+        """Add the member `me` to the ring or renew its lease, and return the members if changed.
 
         If `me` is None, only read the members. `known_epoch` is the version of the member list that
         the caller already has.
@@ -43,6 +43,8 @@ class MemberStore(Protocol):
         """
 
     def ring_names(self, *, within_s: float) -> tuple[list[str], bool]:
-        """Return the sorted names of the rings that have or recently had members, and whether the
-        search was completed within `within_s` seconds.
+        """Search the store for rings for up to `within_s` seconds, and return `(names, complete)`.
+
+        `names` are the sorted names of the rings that have or recently had members. `complete` is
+        False if the search ran out of time.
         """

@@ -1,5 +1,7 @@
-"""Ring members in Redis. Each has a lease on the server's clock, which one script renews and
-expires.
+"""Stores the members of hash rings in Redis.
+
+Each member has a lease that is timed by the Redis server's clock. One Lua script renews leases and
+removes expired members.
 """
 
 import json

@@ -1,10 +1,11 @@
-"""Ring members in ZooKeeper. Each is an ephemeral node, which ends with its process's session.
+"""Stores hash ring members in ZooKeeper, as ephemeral nodes that end with their session.
 
     /concord/rings/<ring>/<member>    the member's id, weight and data
 
-The epoch is the parent's pzxid: the id of the last change of its children, which ZooKeeper returns
-with their names. A member's node is never updated. To change the weight or data it is recreated,
-which also advances the epoch.
+The version of the member list (its epoch) is the ring node's `pzxid`: the id of the last
+transaction that added or removed a child. ZooKeeper returns it together with the children's names.
+To change a member's weight or data, its node is recreated instead of updated, so that the epoch
+advances too.
 """
 
 import json

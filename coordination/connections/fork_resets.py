@@ -69,7 +69,10 @@ def _close_socket(connection: Any) -> None:
 
 
 def _drop_broker_connections() -> None:
-    """Drop Celery's broker connections. Celery itself does so only under `multiprocessing`."""
+    """Drop the Celery broker connections that a forked child inherited from its parent.
+
+    Celery itself drops them only if `multiprocessing` made the fork.
+    """
     pools.connections.clear()
     pools.producers.clear()
     for app in list(_state._get_active_apps()):  # type: ignore[attr-defined]

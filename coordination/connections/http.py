@@ -1,9 +1,9 @@
 """A minimal HTTP/1.1 client with one deadline for the whole request.
 
 It sends only POST, follows no redirects and keeps connections alive. Clients such as urllib3 and
-httpx limit each socket read instead, so a server that trickles bytes can block their caller
-indefinitely. Here every wait gets the time that is left, except for the DNS lookup, which the
-system limits. `http.client` is used only to parse the response.
+httpx apply their timeout to each socket read, so a server that trickles bytes can block their
+caller indefinitely. Here every wait ends at the request's deadline, except for the DNS lookup,
+which has the system's timeout. `http.client` is used only to parse the response.
 """
 
 import io
@@ -64,7 +64,7 @@ class _HttpConnection:
         self.used_at = clock.monotonic()
 
     def usable(self) -> bool:
-        """Return whether the idle connection is recent and has nothing to read."""
+        """Return whether the idle connection can be reused: recently used, with no unread data."""
         if clock.monotonic() - self.used_at > IDLE_S:
             return False
         poll = select.poll()

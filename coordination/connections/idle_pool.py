@@ -1,7 +1,7 @@
 """The base class of the pools that hold this process's idle connections to one server.
 
-A connection that is shared across a fork gives one process the replies of another, so a forked
-child drops the inherited ones before its first call.
+If parent and child shared a connection after a fork, each could read the other's replies. A forked
+child therefore drops the inherited connections before its first call.
 """
 
 import weakref
@@ -85,15 +85,14 @@ class IdlePool(Generic[ConnectionT, CallT]):
             connection.close()
 
     def keep_until_done(self, call: CallT) -> None:
-        """Keep a call whose caller stopped waiting, to reuse its connection once the reply
-        arrives.
-        """
+        """Keep a call whose caller stopped waiting, to reuse its connection after the reply."""
         self._abandoned.append(call)
 
     def _collect_abandoned(self) -> None:
-        """Reclaim the connections of abandoned calls whose replies have arrived.
+        """Reclaim the connections of calls whose callers stopped waiting, once the replies arrive.
 
-        Close those of calls that have waited too long or exceed `abandoned_max`.
+        Close a call's connection instead if its reply is long overdue, or if there are more than
+        `abandoned_max` such calls.
         """
         for _ in range(len(self._abandoned)):
             try:
@@ -111,11 +110,11 @@ class IdlePool(Generic[ConnectionT, CallT]):
                 self._abandoned.append(call)
 
     def drop_if_silent(self, *, since: float) -> None:
-        """Close all connections if a call has waited `SILENCE_S` or more without a reply.
+        """Close the pool's connections if a call has waited `SILENCE_S` or more without a reply.
 
-        `since` is when the call began to wait, in monotonic seconds. A machine that loses power
-        closes no connections, so each idle one would make another call wait for its whole deadline,
-        although the address may lead to another server by now.
+        `since` is when the call began to wait, in monotonic seconds. If the server has lost power,
+        its connections still look open, and each would make another call wait until its deadline. A
+        new connection may reach a replacement server at the same address.
         """
         if clock.monotonic() - since >= SILENCE_S:
             self.drop()

@@ -1,7 +1,8 @@
 """The namespace that separates one test's data from all other data on shared servers.
 
-`coordination.testing` switches it. Names are changed as requests are sent, and not when a lock,
-counter or queue object is created, so objects that a module creates on import are isolated too.
+`coordination.testing` switches the namespace for each test. The namespace is added to names when a
+request is sent, not when a lock, counter or queue object is created. Objects that a module creates
+on import are therefore isolated too.
 """
 
 import re

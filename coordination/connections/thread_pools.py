@@ -1,7 +1,8 @@
-"""Runs calls in Concord's thread pools, with the caller's context and, from asyncio, a deadline.
+"""Runs blocking calls in Concord's thread pools. A call awaited from asyncio has a deadline.
 
-`bind` and `abind` are the only way to move a call to another thread. The call sees the caller's
-context variables and tenant. Afterwards the thread holds neither, nor a pooled connection.
+Always wrap a call with `bind` or `abind` before moving it to another thread. The call then sees the
+caller's context variables and django-tenants tenant. Afterwards both are reset, and the thread
+returns any pooled database connection.
 """
 
 import asyncio
@@ -60,11 +61,11 @@ async def abind(call: Callable[[], T]) -> Callable[[], T]:
 
 
 def bind_worker(serve: Callable[[], T]) -> Callable[[], T]:
-    """Like `bind`, for a long-lived thread that runs alongside the caller and other such threads.
+    """Wrap `serve` like `bind`, for a long-lived thread that runs concurrently with the caller.
 
-    It does not share the caller's `asgiref.local.Local` values: they include the clients of
-    Django's caches, some of which are not thread-safe. The deadlock detector also does not count it
-    as part of the caller's Celery task.
+    The thread does not inherit the caller's `asgiref.local.Local` values, because they include the
+    clients of Django's caches, some of which are not thread-safe. The deadlock detector also does
+    not count the thread as part of the caller's Celery task.
     """
     context = Context()
     for variable, value in copy_context().items():
@@ -100,10 +101,11 @@ class StoreThreadPools:
         """Store the configuration. Threads are created on first use.
 
         Args:
-            primitive: used in the threads' names.
+            primitive: the feature's name, used in the threads' names.
             max_workers: how many calls to one store run at once.
-            needs_tenant: whether the calls run the project's code. Only then does `run` wait for
-                the ORM's thread to find the tenant.
+            needs_tenant: whether the calls run the project's code, and so need the django-tenants
+                tenant that middleware selected. Only then does `run` look that tenant up, which
+                means waiting for the request's ORM thread.
         """
         self._needs_tenant = needs_tenant
         self._primitive = primitive
@@ -161,8 +163,8 @@ class StoreThreadPools:
 def has_sync_caller() -> bool:
     """Return whether sync code is waiting for this coroutine through `async_to_sync`.
 
-    That code may have `atomic()` open, and `sync_to_async` then runs calls in its thread and
-    transaction.
+    If so, that sync code may have `atomic()` open, and a `sync_to_async` call from this coroutine
+    would run in the same thread and transaction.
     """
     return getattr(AsyncToSync.executors, "current", None) is not None
 

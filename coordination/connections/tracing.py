@@ -72,9 +72,9 @@ def start(
     Args:
         name: the span's name.
         attributes: the span's initial attributes.
-        parent: the traceparent of its parent; by default the current span. If the current span is
-            in the same trace, it is the parent anyway; otherwise it is linked. If `parent` is
-            malformed, no span is started.
+        parent: the `traceparent` header of the parent span. By default, or if the current span is
+            in the same trace as `parent`, the current span is the parent. A current span in another
+            trace is added as a link. If `parent` is malformed, no span is started.
         link: the traceparent of a span to link to. It is ignored if it is malformed.
         kind: the name of a `SpanKind`.
         since_ns: the start time in nanoseconds since the epoch, if it is in the past.

@@ -8,7 +8,10 @@ from asgiref.sync import SyncToAsync
 
 
 def is_in_request() -> bool:
-    """Return whether this coroutine serves an ASGI request, which has an ORM thread of its own."""
+    """Return whether this coroutine serves an ASGI request.
+
+    Django gives each such request its own thread for ORM calls.
+    """
     return SyncToAsync.thread_sensitive_context.get(None) is not None
 
 

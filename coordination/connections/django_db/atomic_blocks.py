@@ -14,7 +14,10 @@ from coordination.connections.django_db.lifecycle import without_pool
 
 
 def open_aliases() -> list[str]:
-    """Return the aliases on which this thread has `atomic()` open, apart from a `TestCase`'s."""
+    """Return the database aliases on which this thread is inside `atomic()`.
+
+    The block that Django's `TestCase` wraps around a test does not count.
+    """
     return [
         each.alias
         for each in connections.all(initialized_only=True)
@@ -24,11 +27,11 @@ def open_aliases() -> list[str]:
 
 @contextmanager
 def keep_usable(using: str, *conflicts: type[Exception]) -> Iterator[None]:
-    """Keep the enclosing `atomic()` block usable when one of the `conflicts` is raised.
+    """Keep the enclosing `atomic()` block usable if one of the `conflicts` exceptions is raised.
 
     Django treats any error inside `save()` as a database error and marks the block for rollback. A
-    conflict comes from an UPDATE that succeeded but matched no row, so the caller may catch it and
-    continue.
+    conflict only means that an UPDATE matched no row. The transaction is intact, so the caller may
+    catch the exception and continue.
     """
     connection = connections[using]
     was_usable = connection.in_atomic_block and not connection.needs_rollback

@@ -38,9 +38,10 @@ class StatementTimeout(psycopg.OperationalError):
 def translate_timeouts(using: str) -> Iterator[None]:
     """Limit each query in the block to `STATEMENT_MS`, and raise a Concord error on a timeout.
 
-    The error is OutcomeUnknown. Inside a transaction it is StoreUnavailable, because closing the
-    connection rolls the transaction back. The time to connect is limited by `connect_timeout` in
-    the alias's OPTIONS.
+    A timeout closes the connection and raises OutcomeUnknown, because the query may have committed.
+    Inside a transaction it raises StoreUnavailable instead, because closing the connection rolls
+    the transaction back. The time to connect is limited by `connect_timeout` in the alias's
+    OPTIONS.
     """
     in_outer_transaction = in_transaction(using)
     try:
@@ -57,7 +58,11 @@ def translate_timeouts(using: str) -> Iterator[None]:
 
 @contextmanager
 def translate_connection_errors(using: str) -> Iterator[None]:
-    """Like `translate_timeouts`, but also for a lost connection or a read-only standby."""
+    """Translate timeouts, lost connections and read-only server errors into Concord's errors.
+
+    A timeout or lost connection raises OutcomeUnknown, or StoreUnavailable inside a transaction. A
+    write to a read-only standby raises StoreUnavailable. Each query is limited to `STATEMENT_MS`.
+    """
     in_outer_transaction = in_transaction(using)
     try:
         with translate_timeouts(using):
@@ -145,8 +150,9 @@ def _replace_wait(connection: BaseDatabaseWrapper, wait: Callable[..., Any]) -> 
 def cancel_running_statement(connection: BaseDatabaseWrapper) -> None:
     """Cancel a statement whose caller was interrupted, for example by Celery's soft time limit.
 
-    psycopg does this only for SystemExit and KeyboardInterrupt. Otherwise the connection would be
-    unusable, and after it is closed the server would continue the statement and hold its locks.
+    psycopg itself cancels only on SystemExit and KeyboardInterrupt. A statement that is not
+    cancelled leaves the connection unusable. It also keeps running on the server and holds its
+    locks, even after the connection is closed.
     """
     if connection.vendor == "postgresql" and connection.connection is not None:
         _cancel_statement(connection.connection)
@@ -155,8 +161,8 @@ def cancel_running_statement(connection: BaseDatabaseWrapper) -> None:
 def close_if_streaming(connection: BaseDatabaseWrapper) -> bool:
     """Close the connection if a psycopg `copy()` or `stream()` is unfinished.
 
-    Return whether it was closed. The next statement, even a rollback, would wait for the unfinished
-    one, and no deadline applies there.
+    Return whether the connection was closed. If it stayed open, the next statement, even a
+    rollback, would wait for the unfinished operation without any timeout.
     """
     raw: psycopg.Connection[Any] | None = connection.connection
     if connection.vendor != "postgresql" or raw is None or not raw.lock.locked():

@@ -1,8 +1,9 @@
 """The isolation level of the transactions on one of Django's PostgreSQL connections.
 
-A project sets it with `isolation_level` in OPTIONS, which applies to `atomic()` blocks, or with
-`default_transaction_isolation`, which applies to single statements as well. The server does not
-report the latter, so the first statements that Concord sends on a connection also read it.
+A project sets the level in one of two ways. `isolation_level` in OPTIONS applies to `atomic()`
+blocks. PostgreSQL's `default_transaction_isolation` applies to single statements as well. The
+server does not announce that default on connect, so Concord queries it along with the first
+statements that it sends on a connection.
 """
 
 from typing import Any

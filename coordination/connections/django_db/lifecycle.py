@@ -29,8 +29,9 @@ _persistent: WeakSet[BaseDatabaseWrapper] = WeakSet()
 def close_old_connections() -> None:
     """Call Django's `close_old_connections`, and also close connections to a read-only standby.
 
-    Only connections that have had an error are checked. After a failover, the old primary may be a
-    standby. It still responds, so Django would consider such a connection healthy and keep it.
+    After a failover, the old primary may be a standby. It still responds, so Django would consider
+    a connection to it healthy and keep it. Only connections that have had an error are checked for
+    a standby.
     """
     for connection in connections.all(initialized_only=True):
         _close_if_standby(connection)
@@ -38,11 +39,11 @@ def close_old_connections() -> None:
 
 
 def release_connections() -> None:
-    """Close this thread's broken or expired connections, or return them to their pool. Never
-    raises.
+    """Close this thread's broken or expired connections, and return pooled ones to their pool.
 
-    Concord's threads call this before and after each call, as Django does around a request. SQLite
-    files stay open: they use no server resources, and reopening costs more than a call.
+    Never raises. Concord's threads run this before and after each call, as Django does around a
+    request. SQLite files stay open: they use no server resources, and reopening costs more than a
+    call.
     """
     for connection in connections.all(initialized_only=True):
         if connection.connection is not None and connection.vendor != "sqlite":

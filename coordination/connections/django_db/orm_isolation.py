@@ -32,7 +32,10 @@ SerializationFailure.code = StoreUnavailable.code
 
 
 def raise_if_conflict(error: StatementError, *, store: str, using: str) -> None:
-    """Raise SerializationFailure if `error`, from the caller's `atomic()`, has SQLSTATE 40001."""
+    """Raise SerializationFailure if `error` is a serialization failure (SQLSTATE 40001).
+
+    Use this for a statement that ran inside the caller's `atomic()`, which must then be retried.
+    """
     if error.sqlstate == SERIALIZATION_FAILURE:
         raise SerializationFailure(
             f"Store {store!r} in database {using!r}: {error}. The transaction cannot be "

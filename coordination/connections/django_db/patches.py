@@ -46,9 +46,10 @@ def commit_is_intercepted(using: str) -> bool:
 def before_next_commit(
     connection: BaseDatabaseWrapper, hook: Callable[[BaseDatabaseWrapper], None]
 ) -> None:
-    """Call `hook` once, just before the connection's next commit. Django has only `on_commit()`.
+    """Call `hook` once, just before the connection's next commit.
 
-    A connection holds one hook: until that has run, further calls do nothing.
+    Django's `on_commit()` runs only after the commit. A connection holds one hook at a time: until
+    that hook has run, further calls to this function do nothing.
     """
     if "commit" not in vars(connection):
         connection.commit = partial(_run_hook_and_commit, connection, hook)  # type: ignore[method-assign]
@@ -87,9 +88,10 @@ def hook_backend_methods(
 ) -> None:
     """Wrap methods of a database backend's class, once and permanently.
 
-    Fenced and versioned models must learn of rollbacks, for which Django has no hook. While a
-    connection's `attribute` is not None, each named method calls
-    `hook(method, connection, value, *args, **kwargs)` instead. Other connections are unaffected.
+    Models that check a fencing token or a version must learn of rollbacks, for which Django has no
+    hook. `hooks` maps method names to replacements. While a connection's `attribute` has a `value`
+    other than None, each named method calls `hook(method, connection, value, *args, **kwargs)`
+    instead. Other connections are unaffected.
     """
     if backend in _hooked_classes:
         return
@@ -149,8 +151,9 @@ def restore_close(connection: BaseDatabaseWrapper) -> None:
 def set_connection(alias: str, connection: BaseDatabaseWrapper) -> None:
     """Make `connections[alias]` return `connection` in this thread.
 
-    Django has one connection for each alias and thread, so ORM code can leave an open transaction
-    only if that connection is swapped. The caller swaps it back.
+    Django has one connection for each alias and thread, so swapping it is the only way to run ORM
+    code outside a transaction that is already open. The caller must restore the original
+    connection.
     """
     connections[alias] = connection
 
@@ -177,9 +180,9 @@ def set_driver(connection: BaseDatabaseWrapper, driver: object) -> None:
 
 
 def restrict_allow_migrate(is_allowed: Callable[..., bool]) -> None:
-    """Make `router.allow_migrate` permanently return False where `is_allowed` does.
+    """Patch `router.allow_migrate` permanently to return False whenever `is_allowed` does.
 
-    An entry in DATABASE_ROUTERS would not do: the project need not list Concord's router, its own
+    An entry in DATABASE_ROUTERS is not enough: the project need not list Concord's router, its own
     routers may allow everything, and `override_settings` replaces the list.
     """
 
@@ -196,9 +199,10 @@ def restrict_allow_migrate(is_allowed: Callable[..., bool]) -> None:
 
 
 def detach_inherited_pool(connection: Any, inherited: Container[object]) -> Any | None:
-    """Remove the alias's pool from Django if it is in `inherited`, and return it.
+    """Make Django forget a connection pool that this forked child inherited from its parent.
 
-    Call it in a forked child. Django's `close_pool()` would end the parent's sessions.
+    Return the pool, or None if the connection's alias has no pool in `inherited`. Django's
+    `close_pool()` cannot be used, because it would end the parent's sessions.
     """
     pools_by_alias = getattr(connection, "_connection_pools", {})
     if pools_by_alias.get(connection.alias) not in inherited:
@@ -219,9 +223,10 @@ def make_connections_greenlet_local() -> None:
 
 
 def resolve_uninstalled_admin_site() -> None:
-    """Keep gevent's `patch_all()`, which evaluates every lazy object, from failing on `admin.site`.
+    """Give `admin.site` a value if the admin is imported but not in INSTALLED_APPS.
 
-    django-tasks imports the admin even in a project that has not installed it.
+    gevent's `patch_all()` evaluates every lazy object, and evaluating `admin.site` fails if the
+    admin is not installed. django-tasks imports the admin even in such a project.
     """
     admin = sys.modules.get("django.contrib.admin")
     if admin is not None and apps.ready and not apps.is_installed("django.contrib.admin"):

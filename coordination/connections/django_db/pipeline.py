@@ -1,9 +1,9 @@
 """Sends batches of statements on one PostgreSQL connection, in libpq's pipeline mode.
 
-See "Pipeline Mode" in the PostgreSQL manual. A batch is some statements followed by a Sync, so it
-takes one round trip and, outside a transaction, is one transaction. A batch may be sent before the
-previous one is done, so a caller that does not need the result yet does not wait. Results arrive in
-order.
+See "Pipeline Mode" in the PostgreSQL manual. A batch is some statements followed by the protocol's
+Sync message. It takes one round trip and, outside a transaction, runs as one transaction. A batch
+may be sent before the previous one is done, so a caller that does not need the result yet does not
+wait. Results arrive in order.
 
 A batch that is its own transaction runs at READ COMMITTED, which Concord's SQL relies on, whatever
 the session's default is.
@@ -335,8 +335,8 @@ class Pipeline:
 def wait(*batches: StatementBatch) -> None:
     """Wait until each batch is done or past its deadline. The batches may use several connections.
 
-    psycopg's own wait handles only one connection, has no deadline and costs 100 µs more a
-    statement.
+    psycopg's own wait function is not used: it handles only one connection, has no deadline and
+    costs 100 µs more per statement.
     """
     poll = select.poll()
     waiting: dict[int, StatementBatch] = {}

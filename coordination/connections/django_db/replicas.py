@@ -1,4 +1,4 @@
-"""Detects read replicas. Concord must not act on their copies of its tables."""
+"""Detects read replicas, so that Concord does not act on a replica's copy of its tables."""
 
 from django.db import connections
 

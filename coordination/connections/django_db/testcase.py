@@ -1,7 +1,8 @@
 """The transaction that Django's `TestCase` wraps around a test and rolls back afterwards.
 
 The code under test did not open that transaction, so Concord behaves as it does outside `atomic()`.
-Statements that read or change the test's uncommitted rows still have to use its connection.
+However, statements that read or change the test's uncommitted rows must still run on the test's
+connection, because no other connection can see those rows.
 """
 
 import re

@@ -1,7 +1,8 @@
 """One of Concord's own PostgreSQL connections: autocommit, one statement at a time, with deadlines.
 
-Once open, it uses libpq directly. Neither Django nor psycopg has a deadline for a stopped server,
-and a lock must not be part of the caller's transaction. Every statement runs at READ COMMITTED.
+Django's connection is not used, because a lock must not be part of the caller's transaction.
+Statements go directly through libpq, because neither Django nor psycopg times out on a frozen
+server. Every statement runs at READ COMMITTED.
 """
 
 import itertools

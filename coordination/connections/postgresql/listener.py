@@ -1,9 +1,10 @@
-"""Receives PostgreSQL notifications in one thread for each process and store, while waiters exist.
+"""Receives PostgreSQL notifications (LISTEN/NOTIFY) for the callers that wait in this process.
 
-A notification is lost if the connection breaks, or behind a transaction pooler, so waiters also
-poll. The thread reports when it may have missed one: when it starts listening and when it is
-disconnected. It regularly sends itself a probe through another connection, to find out whether
-notifications arrive at all.
+Each process runs one listener thread per store, as long as a caller is waiting. A notification is
+lost if the connection breaks, or behind a transaction pooler, so waiters also poll. The thread
+calls `on_missed` when it starts listening and when it is disconnected, because it may have missed a
+notification. It also regularly sends itself a test notification (a probe) through another
+connection, to find out whether notifications arrive at all.
 """
 
 import logging

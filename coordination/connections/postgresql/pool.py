@@ -86,8 +86,8 @@ class PostgreSQLPool(IdlePool[PostgreSQLConnection, "PendingStatement"]):
     def begin(self, sql: str, params: Sequence[Value]) -> "PendingStatement | None":
         """Send one statement without waiting for its rows, and return a `PendingStatement`.
 
-        Return None if sending would block: the pool must have an idle connection that has run the
-        same statement before.
+        Return None, and send nothing, if sending would block. That is the case unless the pool has
+        an idle connection on which the statement can run without being prepared first.
         """
         runtime.check_fork()
         if self._abandoned:
@@ -147,7 +147,7 @@ class PostgreSQLPool(IdlePool[PostgreSQLConnection, "PendingStatement"]):
         return rows
 
     def open(self, until: float) -> PostgreSQLConnection:
-        """Open a connection that the caller owns and the pool does not count.
+        """Open a connection outside the pool's size limit. The caller must close it.
 
         Raises PostgreSQLConnectionLost.
         """

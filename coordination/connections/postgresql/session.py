@@ -1,9 +1,9 @@
 """Opens a PostgreSQL session for Concord exactly as the project opens its own, within a deadline.
 
 The project's database backend does the connecting, so each new session gets a fresh password and
-whatever `get_new_connection`, `init_connection_state` and `connection_created` set up. Only the
-driver's `connect` is replaced: psycopg's timeout counts whole seconds and does not cover the setup
-statements.
+whatever `get_new_connection`, `init_connection_state` and `connection_created` set up. Only
+psycopg's `connect` is replaced, because its own timeout counts whole seconds and does not cover the
+setup statements.
 """
 
 import select
@@ -105,7 +105,7 @@ def conninfos(alias: str) -> list[str]:
 
 
 def one_line(error: Exception) -> str:
-    """Return an error's message on one line. Those of libpq span several."""
+    """Return an error's message on one line. libpq's messages span several lines."""
     return " ".join(str(error).split()).rstrip(".") or type(error).__name__
 
 

@@ -133,9 +133,10 @@ class RabbitMQConnection:
         return self._browse_channel
 
     def count(self, queue: str) -> Steps[int]:
-        """Return the number of ready messages in a queue, or 0 if it is down or slow.
+        """Return the number of ready messages in a queue.
 
-        Raises RabbitMQRefused if the queue does not exist.
+        RabbitMQ reports 0 for a queue that is down or slow to respond. Raises RabbitMQRefused if
+        the queue does not exist.
         """
         channel = yield from self._borrow_channel()
         _, ready, _ = yield channel.declare_passive(queue)
@@ -162,7 +163,10 @@ class RabbitMQConnection:
         return int(ready)
 
     def _borrow_channel(self) -> Steps[Channel]:
-        """Return a spare channel for one query. The caller puts it back after a success."""
+        """Return an unused channel for one request, opening a new one if there is none.
+
+        If the request succeeds, the caller appends the channel to `_spare` for reuse.
+        """
         self._spare = [channel for channel in self._spare if channel.open]
         return self._spare.pop() if self._spare else (yield from self.channel())
 

@@ -78,7 +78,7 @@ class RabbitMQCall(Generic[T]):
             return self.started
 
     def fail(self, error: Exception) -> None:
-        """Raise `error` in the caller, unless the call is already done."""
+        """Pass `error` to the thread that waits for this call, unless the call has finished."""
         if not self.future.done():
             self.future.set_exception(error)
 

@@ -1,13 +1,13 @@
 """The connections to one RabbitMQ store. Each call has a deadline and is never sent twice.
 
 One I/O thread for each process and store owns the connections, sends the heartbeats and does all
-reading and writing. Other threads submit calls to it and wait. Publishing has its own connection: a
-server that is short of memory stops reading from publishers, and the acks that would free memory
-must not be stuck behind them.
+reading and writing. Other threads submit calls to that thread and wait. Publishing has its own
+connection, because RabbitMQ stops reading from publishing connections when it is short of memory.
+On a shared connection, that would also block the acks that free memory.
 
-A queue that is down closes the connection that consumes from it, and delays later publishes to
-other queues on the same connection. So once a call to a queue gets no reply, that queue uses
-dedicated connections until it responds again.
+One unavailable queue can disrupt others: consuming from it makes RabbitMQ close the connection, and
+publishing to it delays later publishes on the same connection. So once a call to a queue gets no
+reply, that queue uses dedicated connections until it responds again.
 """
 
 from __future__ import annotations
@@ -141,15 +141,18 @@ class RabbitMQStore:
         """Run a sequence of AMQP requests in the I/O thread, and return its result.
 
         Args:
-            steps: a generator function that takes the connection. It may wait only for replies.
-            role: which connection to use.
-            queue: the queue that may be the cause if no reply arrives.
+            steps: a generator function that takes the connection and yields each `AmqpReply` that
+                it waits for. It must not block.
+            role: whether to use the publishing or the consuming connection.
+            queue: the queue that the call uses. If no reply arrives, later calls to this queue may
+                get a dedicated connection.
             mutates: whether the call changes anything on the server.
             deadline_ms: how long the call may take. Defaults to the store's deadline.
 
         Raises:
-            StoreUnavailable: the call did not start, or it changes nothing. Nothing was applied.
-            OutcomeUnknown: the call started, but did not finish in time.
+            StoreUnavailable: the call did not start, or a read-only call got no reply. Nothing was
+                applied.
+            OutcomeUnknown: a call that `mutates` started, but did not finish in time.
             RabbitMQRefused: the server closed the channel. Errors of `steps` also propagate.
         """
         runtime.check_fork()
@@ -196,7 +199,10 @@ class RabbitMQStore:
         )
 
     def call_at(self, key: object, at: float, action: Callable[[], None]) -> None:
-        """Call `action` once in the I/O thread, at the monotonic time `at`."""
+        """Call `action` once in the I/O thread, at the monotonic time `at`.
+
+        This replaces any pending action that was scheduled with the same `key`.
+        """
         runtime.check_fork()
         with self._mutex:
             self._timers[key] = (at, action)
@@ -264,11 +270,11 @@ class RabbitMQStore:
     def _drop_if_silent(
         self, key: ConnectionKey, connection: RabbitMQConnection | None, received: int
     ) -> None:
-        """Close a publishing connection on which no frame arrived before a call timed out.
+        """Close a publishing connection if the server sent nothing during a call that timed out.
 
-        `received` is the connection's earlier frame count. A consuming connection is not closed
-        here, because that would requeue its unacked messages. Missed heartbeats detect its failure
-        instead.
+        `received` is the connection's frame count before the call. A consuming connection is not
+        closed here, because that would requeue its unacked messages. Missed heartbeats detect its
+        failure instead.
         """
         if (
             key.role is not ConnectionRole.PUBLISH

@@ -1,4 +1,4 @@
-"""redis-py's `Lock`, which django-redis returns from `cache.lock()`, on Concord's connections."""
+"""Runs redis-py's `Lock` on Concord's connections, to provide django-redis's `cache.lock()`."""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -33,7 +33,10 @@ class _LockClient:
 
 
 class CacheLock(Lock):
-    """A lock with the key and token format of django-redis, so that the two exclude each other."""
+    """A Redis lock that is compatible with django-redis's `cache.lock()`.
+
+    Both use the same key and token format, so a lock held through one blocks the other.
+    """
 
     def __init__(self, store: RedisStore, name: str, **arguments: Any) -> None:
         """Accept the arguments of redis-py's `Lock`. Does no I/O."""

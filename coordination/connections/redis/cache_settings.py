@@ -132,7 +132,10 @@ def _primary(raw: object, options: Mapping[str, Any], where: str) -> str:
 
 
 def _check_classes(options: Mapping[str, Any], where: str) -> None:
-    """Reject a project's own connection classes, whose behavior would silently be lost."""
+    """Raise SettingsError if the cache's OPTIONS name a custom connection class.
+
+    Concord opens its own connections, so it would silently ignore that class.
+    """
     for key in _CLASS_OPTIONS:
         path = options.get(key)
         if path and not str(path).startswith(("redis.", "django_redis.")):

@@ -66,9 +66,10 @@ class ClusterRouter:
     """This process's view of which server holds which slots. All threads share it."""
 
     def __init__(self, seed: RedisServer, until: float) -> None:
-        """Load the slot map from `seed`, the server that LOCATION names.
+        """Load the cluster's map of hash slots from `seed`, the server that LOCATION names.
 
-        Raises CoordinationError, for which `is_rejection` is true if the server is not a cluster.
+        Raises CoordinationError if that fails. If the cause is that the server is not part of a
+        cluster, `is_rejection(error)` is true.
         """
         self._seed = seed
         self._map = _load_slot_map(seed, until)
@@ -261,8 +262,9 @@ class ClusterRouter:
 
 
 def _is_down(reply: Any) -> bool:
-    """Return whether the reply is CLUSTERDOWN: the server may be cut off and about to be
-    replaced.
+    """Return whether the reply is a CLUSTERDOWN error.
+
+    A server that sends it may be cut off from the cluster and about to be replaced.
     """
     return isinstance(reply, RedisReplyError) and reply.error_code == "CLUSTERDOWN"
 
@@ -296,9 +298,7 @@ def _set_replies(replies: Replies, indexes: Sequence[int], received: Sequence[An
 
 
 def _pause(attempts: int, until: float) -> bool:
-    """Sleep before a retry and return True, or return False if the sleep would pass the
-    deadline.
-    """
+    """Sleep before a retry and return True. Return False if that would pass the deadline."""
     wait_s = pause_ms(attempts, base_ms=RETRY_MS, cap_ms=RETRY_MS_MAX) / 1000
     if clock.monotonic() + wait_s >= until:
         return False
@@ -307,7 +307,10 @@ def _pause(attempts: int, until: float) -> bool:
 
 
 def _raise_common_failure(replies: Replies) -> None:
-    """Raise if every command failed to reach its server, preferring OutcomeUnknown."""
+    """Raise an error if every entry of `replies` is StoreUnavailable or OutcomeUnknown.
+
+    If both kinds occur, raise OutcomeUnknown, because some command may have been applied.
+    """
     failed = [each for each in replies if isinstance(each, StoreUnavailable | OutcomeUnknown)]
     if failed and len(failed) == len(replies):
         raise next((each for each in failed if isinstance(each, OutcomeUnknown)), failed[0])

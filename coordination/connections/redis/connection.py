@@ -1,4 +1,4 @@
-"""One connection to Redis, and a Pub/Sub subscription on one.
+"""A single connection to Redis, and a Pub/Sub subscription that uses such a connection.
 
 redis-py opens the socket. This module then reads and writes it directly, always with a deadline.
 """

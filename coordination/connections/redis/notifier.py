@@ -1,14 +1,16 @@
-"""One Pub/Sub connection per process that wakes all of its waiters on a Redis store.
+"""Wakes this process's waiting callers through one Pub/Sub connection per Redis store.
 
 A Lua script publishes a request id, and optionally a payload, on the channel of the waiter's
 process. Messages can be lost, so every waiter is woken whenever the connection is reopened.
 
-One waiting thread reads the connection itself and notifies the others, which saves it a thread
-switch. A background thread reads when no waiting thread does, or when only asyncio tasks wait.
+One of the waiting threads reads the connection itself and notifies the others, so its own
+notification needs no thread switch. A background thread reads when no waiting thread does, or when
+only asyncio tasks wait.
 
-The right to read is not guarded by a lock. A signal handler can raise between any two steps of the
-main thread, and a lock acquired just then would never be released. The reader is identified by its
-wakeup instead, and a wakeup that is no longer registered has lost the right to read.
+Only one thread may read at a time, but no mutex enforces that: a signal handler can raise anywhere
+in the main thread, and a mutex acquired just then would never be released. Instead, the notifier
+records the reading thread's `Wakeup` object. Once that `Wakeup` is no longer registered, another
+thread may take over.
 """
 
 import logging
@@ -45,9 +47,10 @@ class RedisNotifier:
 
         Args:
             store: The store to subscribe to.
-            preload: A script that woken waiters run. It is loaded after each subscription.
-            slot_key: In a cluster, subscribe on the server that holds this key. Other servers
-                forward published messages, but do not count the subscriber in their reply.
+            preload: A Lua script that waiters run once they are woken. It is loaded into Redis
+                after each subscription.
+            slot_key: In a cluster, subscribe on the server that holds this key. PUBLISH reaches
+                subscribers on all servers, but its reply counts only those on its own server.
         """
         self._store = store
         self._preload = preload

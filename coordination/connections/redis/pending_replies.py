@@ -66,7 +66,10 @@ class PendingCommands:
         return is_complete
 
     def replies(self) -> list[Any]:
-        """Return the replies, with errors as values. Raises OutcomeUnknown after a disconnect."""
+        """Return the replies. An error reply is returned as an exception object, not raised.
+
+        Raises OutcomeUnknown if the connection was lost.
+        """
         if self._lost is not None:
             raise self._make_error(self._lost)
         return [

@@ -9,8 +9,8 @@ from coordination.runtime.retry import retry_if_unknown
 def deadline_us(store: RedisStore, remaining_ms: Callable[[], int], *, of: str) -> int:
     """Return a deadline `remaining_ms()` from now, in microseconds on the Redis server's clock.
 
-    The result may be early, but never late. The time is read from the server that holds the key
-    `of`. Raises StoreUnavailable or OutcomeUnknown.
+    Network delay can make the result earlier than the true deadline, but never later. The time is
+    read from the server that holds the key `of`. Raises StoreUnavailable or OutcomeUnknown.
     """
     seconds, microseconds = retry_if_unknown(
         lambda deadline_ms: store.call_at_key(of, "TIME", deadline_ms=deadline_ms),

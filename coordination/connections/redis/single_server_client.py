@@ -89,7 +89,10 @@ class RedisServer:
         return replies
 
     def begin(self, commands: Sequence[Command]) -> PendingCommands | None:
-        """Send the commands without waiting, or return None if no connection is idle."""
+        """Send the commands without waiting, and return an object from which to read the replies.
+
+        Return None, and send nothing, if the pool has no working idle connection.
+        """
         connection = self.pool.take_idle()
         if connection is None:
             return None

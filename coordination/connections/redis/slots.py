@@ -92,11 +92,13 @@ def slot_of_key(key: Any) -> int:
 
 
 def leaders_of(slots: Sequence[int | None]) -> list[int]:
-    """Return, for each command of a batch, the index of the command whose key selects its server.
+    """Decide which command's key selects the cluster server for each command of a batch.
 
-    A command with a key selects its own. A command without one follows the previous command or, at
-    the start of the batch, the first command that has a key. So `WAIT` reaches the server that was
-    written to, and a leading `TIME` reads the clock of the first key's server.
+    `slots` holds each command's hash slot, or None if it has no key. Return one index into the
+    batch for each command. A command with a key gets its own index. A command without a key goes to
+    the same server as the previous command or, at the start of the batch, as the first command that
+    has a key. So `WAIT` reaches the server that was written to, and a leading `TIME` reads the
+    clock of the first key's server.
     """
     leader = next((index for index, slot in enumerate(slots) if slot is not None), 0)
     leaders = []

@@ -1,8 +1,9 @@
 """The client of one Redis store. Each command has a deadline and is never applied twice.
 
-redis-py opens the connection (address, TLS); commands then go straight through its socket and
-hiredis. This takes about 60% of the CPU time of redis-py's client, no hidden retry can apply one
-``INCR`` several times, and the deadline holds even if a reply trickles in.
+redis-py only opens the connection (address, TLS). Commands are then written straight to the socket,
+and replies are parsed with hiredis. That has three benefits: it takes about 60% of the CPU time of
+redis-py's client, no hidden retry can apply one ``INCR`` several times, and the deadline holds even
+if a reply trickles in.
 
 Cluster mode is detected right after the first call.
 """
@@ -110,7 +111,10 @@ class RedisStore:
         return replies
 
     def call_at_key(self, key: Argument, *command: Argument, deadline_ms: int | None = None) -> Any:
-        """Like `call`, but send a command without a key to the server that holds `key`."""
+        """Send a command that has no key, such as TIME, to the server that holds `key`.
+
+        Returns and raises like `call`.
+        """
         return self.pipeline((command, ("EXISTS", key)), deadline_ms=deadline_ms)[0]
 
     def call_all(self, *command: Argument, deadline_ms: int | None = None) -> dict[str, Any]:
@@ -159,9 +163,10 @@ class RedisStore:
                     break
 
     def begin(self, commands: Sequence[Command]) -> PendingCommands | None:
-        """Send the commands without waiting, or return None if no connection is idle.
+        """Send the commands without waiting, and return an object from which to read the replies.
 
-        All commands go to the server of the first command's key.
+        Return None, and send nothing, if no connection is idle. All commands go to the server of
+        the first command's key.
         """
         if per_test_namespace.current is not None:
             commands = per_test_namespace.current.redis_commands(self, commands)
@@ -172,7 +177,8 @@ class RedisStore:
     def blocking(self, *command: Argument, block_ms: int, deadline_ms: int | None = None) -> Any:
         """Send a command, such as BLPOP, that may block on the server for ``block_ms``.
 
-        The deadline starts at the end of that time, so a dead server is still detected.
+        The call times out after ``block_ms`` plus ``deadline_ms``, so a dead server is still
+        detected.
         """
         timeout_ms = self.deadline_ms if deadline_ms is None else deadline_ms
         return self.call(*command, deadline_ms=block_ms + timeout_ms)
@@ -246,11 +252,11 @@ class RedisStore:
     def _detect_cluster(
         self, commands: Sequence[Command], replies: list[Any], until: float
     ) -> list[Any]:
-        """Detect whether the server is part of a cluster, and resend the commands that it
-        redirected.
+        """Detect whether the server is part of a cluster, and resend any redirected commands.
 
-        The slot map is loaded on the first call, while the configured server is up. If that server
-        failed first, the client would know no other server to query for its replacement.
+        Return the updated replies. The cluster's slot map is loaded on the first call, while the
+        configured server is still up. Without the map, the client would know no other server to
+        query if the configured one failed.
         """
         try:
             cluster = ClusterRouter(self._server, until)

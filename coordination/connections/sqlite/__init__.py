@@ -1,1 +1,1 @@
-"""SQLite access: Concord's sidecar file, the project's own file, and wakeups between processes."""
+"""SQLite access: Concord's separate lock file, the project's file, and cross-process wakeups."""

@@ -1,8 +1,9 @@
 """Runs Concord's SQL in the project's SQLite file, on this thread's Django connection.
 
-Inside the caller's `atomic()`, a call joins that transaction. Otherwise it is its own transaction
-and waits for other writers until its deadline or Django's timeout, whichever is shorter. The
-threads of a process queue on a mutex, because SQLite's own backoff is unfair to the longest waiter.
+Inside the caller's `atomic()`, a call joins that transaction. Otherwise the call runs in its own
+transaction, and waits for other writers until its deadline or Django's timeout, whichever is
+shorter. The threads of a process queue on a mutex, because SQLite's own backoff lets new writers
+overtake those that have waited longer.
 """
 
 import sqlite3
@@ -54,7 +55,8 @@ class DjangoFile:
     def transaction(self, deadline_ms: int) -> Iterator[sqlite3.Connection]:
         """Join the caller's transaction, or run the block in a write transaction and commit it.
 
-        Raises StoreUnavailable if it was not applied, and OutcomeUnknown if that is unknown.
+        Raises StoreUnavailable if the writes were not applied, and OutcomeUnknown if they may have
+        been.
         """
         connection, joined = self._connect(), self.joined
         raw: sqlite3.Connection = connection.connection
@@ -185,8 +187,8 @@ class DjangoFile:
 def _execute_waiting(raw: sqlite3.Connection, statement: str, wait_ms: int) -> None:
     """Run a statement that may have to wait for SQLite's file lock.
 
-    With greenlets, SQLite's own wait would also block the greenlet that holds the lock. The
-    statement is then retried for up to `wait_ms` instead.
+    Under gevent, SQLite's own wait would block all greenlets, including the one that holds the
+    lock. In that case the statement is retried for up to `wait_ms` instead, with sleeps in between.
     """
     if not runtime.uses_greenlets():
         raw.execute(statement)

@@ -112,7 +112,8 @@ class Sidecar:
     def transaction(self, deadline_ms: int, *, reads: bool = False) -> Iterator[sqlite3.Connection]:
         """Run the block in one transaction, and commit it unless the block raises.
 
-        With `reads`, the transaction blocks no writer and sees a snapshot from its first statement.
+        Pass `reads=True` for a read-only block. The transaction then blocks no writer, and sees a
+        snapshot taken at its first statement.
 
         Raises:
             StoreUnavailable: the transaction was not applied.
@@ -275,7 +276,10 @@ def _read_header(connection: sqlite3.Connection) -> tuple[int, int]:
 
 
 def retry_while_busy(attempt: Callable[[], object], until: float) -> None:
-    """Retry while another process writes. Raises sqlite3.OperationalError at `until`."""
+    """Call `attempt`, and retry it for as long as SQLite reports that the file is locked.
+
+    Raises sqlite3.OperationalError if the file is still locked at the deadline `until`.
+    """
     pause_s = PAUSE_S
     while True:
         try:

@@ -11,7 +11,7 @@ from coordination.connections.zookeeper.errors import CONNECTION_ERRORS
 class ReplySlot:
     """Receives one reply, and runs a callback directly in kazoo's connection thread.
 
-    kazoo's own AsyncResult runs callbacks in a third thread.
+    It replaces kazoo's AsyncResult, which hands callbacks to yet another thread.
     """
 
     def __init__(self, on_reply: Callable[[], None]) -> None:
@@ -42,10 +42,11 @@ class ReplySlot:
 
 
 class BlockingReplySlot(ReplySlot):
-    """Receives one reply, for which a thread waits.
+    """Receives one ZooKeeper reply, and lets a thread block until the reply arrives.
 
-    It uses a plain lock. kazoo's AsyncResult uses a condition, which stays locked if a signal
-    handler raises while it is held; kazoo's connection thread would then hang forever.
+    The thread waits on a plain lock. kazoo's AsyncResult is not used, because its
+    `threading.Condition` stays locked if a signal handler raises while it is held. kazoo's
+    connection thread would then hang forever.
     """
 
     def __init__(self) -> None:

@@ -1,7 +1,8 @@
 """The requests that Concord sends to ZooKeeper, and their wire encoding.
 
-kazoo supports neither container nodes, which the server removes once they are empty, nor the reply
-to creating one inside a transaction. So this module encodes and decodes `Multi` itself.
+Concord uses container nodes, which the server removes once they are empty. kazoo can neither create
+them nor decode the reply when a transaction creates one, so this module encodes and decodes
+transactions (`Multi`) itself.
 """
 
 from collections.abc import Callable, Sequence
@@ -62,9 +63,10 @@ class GetData:
 
 @dataclass(frozen=True, slots=True)
 class GetChildren:
-    """Read a node's children and Stat. The watch fires when they change or the node is deleted.
+    """A request for a node's children and Stat (metadata).
 
-    An ephemeral node has no children, so this watches it for deletion only.
+    The watch fires when the children change or the node is deleted. An ephemeral node has no
+    children, so its watch fires only on deletion.
     """
 
     path: str
@@ -87,7 +89,10 @@ class Sync:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Create:
-    """A `Multi` operation that creates a node. It returns the path, or a container's Stat."""
+    """An operation in a ZooKeeper transaction (`Multi`) that creates a node.
+
+    Its result is the new node's path or, for a container node, its Stat.
+    """
 
     path: str
     data: bytes = b""
@@ -215,10 +220,12 @@ def encode_request(request: Request) -> Any:
 
 
 def decode_reply(request: Request, raw: Any, *, store: str) -> Any:
-    """Decode a reply: a pair of data or names and the Stat, a bool, or the results of a `Multi`.
+    """Convert kazoo's raw reply to the result of `request`.
 
-    An error, including that of one step, is translated and returned. Raises one of
-    CONNECTION_ERRORS if a `Multi` failed because its session ended.
+    The result is `(data, Stat)` for GetData, `(child names, Stat)` for GetChildren, a bool for
+    Exists, and the operations' results for Multi. An error reply, even to one operation of a Multi,
+    is translated and returned, not raised. Raises one of CONNECTION_ERRORS if a Multi failed
+    because its session ended.
     """
     if isinstance(request, Multi):
         return _multi_reply(request.steps, raw, store=store)

@@ -171,14 +171,16 @@ class ZooKeeperStore:
     ) -> list[Any]:
         """Send the requests in order, in one round trip, and return their replies.
 
-        The reply to GetData or GetChildren is a pair of the data or names and the Stat. The reply
-        to a Multi is the results of its steps. A conflict is returned, not raised, as a
-        ZooKeeperRefused. With `may_connect` False, a closed store sends nothing.
+        The reply is `(data, Stat)` for GetData, `(child names, Stat)` for GetChildren, and the
+        operations' results for Multi. A conflict, such as a missing node or a wrong version, is
+        returned as a ZooKeeperRefused, not raised. With `may_connect=False`, a closed store raises
+        StoreUnavailable instead of connecting.
 
         Raises:
-            StoreUnavailable: the requests were not sent, were denied or change nothing.
-            OutcomeUnknown: they were sent, but not all replies arrived in time; or one was denied
-                and another applied.
+            StoreUnavailable: nothing was applied. The requests were not sent, were denied, or were
+                all reads and got no reply.
+            OutcomeUnknown: a write was sent, but not all replies arrived in time; or one request
+                was denied and another applied.
         """
         if sys.is_finalizing():
             raise self._not_connected()  # the thread that reads replies is gone
@@ -198,10 +200,11 @@ class ZooKeeperStore:
         return self._replies(requests, pending)
 
     def begin(self, *requests: Request, on_reply: Callable[[], None]) -> PendingRequests | None:
-        """Send the requests without waiting. Return None if there is no connection.
+        """Send the requests without waiting, and return an object from which to read the replies.
 
-        `on_reply` is called in another thread as replies arrive. If the caller stops waiting, the
-        next call checks whether the server ever replied.
+        Return None if there is no connection. `on_reply` is called in another thread as replies
+        arrive. The next call to `begin` checks whether these requests got a reply, so an
+        unresponsive server is detected even if the caller stops waiting.
         """
         runtime.check_fork()
         session_client = self._client
@@ -338,7 +341,10 @@ class ZooKeeperStore:
 
 
 class _KazooHandler(SequentialThreadingHandler):
-    """Starts kazoo's threads through `runtime`, so that their greenlets do not survive a fork."""
+    """Starts kazoo's threads as Concord background threads.
+
+    Under gevent these threads are greenlets, which would otherwise keep running in a forked child.
+    """
 
     def __init__(self) -> None:
         super().__init__()
@@ -423,8 +429,9 @@ class _SessionClient:
         self.check_silence()
 
     def check_unawaited(self) -> None:
-        """Check whether the latest request sent without waiting got a reply; reconnect if long
-        overdue.
+        """Check whether the latest request that was sent without waiting has got a reply.
+
+        If the reply is long overdue, count the server as unresponsive, which leads to a reconnect.
         """
         if self.last_unawaited is None:
             return
@@ -435,13 +442,15 @@ class _SessionClient:
             self._record_silence(sent_at)
 
     def check_silence(self) -> None:
-        """Break the connection if the server has stopped replying.
+        """Break the connection if the server has stopped replying, so that kazoo reconnects.
 
-        kazoo sends no ping while requests are being sent, and waits for their replies forever, so
-        under load it never notices. The session lasts for one timeout from the last contact: the
-        last request that got a reply, or a ping up to a third of the timeout before the silence.
-        Disconnecting after two thirds lets a lock holder find out before the server ends its
-        session.
+        Under load, kazoo does not notice such a server: it sends no pings while it sends requests,
+        and it waits for replies forever.
+
+        The connection is broken two thirds of the session timeout after the last contact, so a lock
+        holder finds out before the server expires its session. The last contact is the last request
+        that got a reply or, if later, kazoo's last ping. That ping is assumed to have been a third
+        of the timeout before the replies stopped.
         """
         since, third_s = self._silent_since, self._session_s / 3
         if since is None or not self.connected.is_set():
@@ -453,10 +462,10 @@ class _SessionClient:
                 self.client._connection._socket.shutdown(2)
 
     def _wrap_handshake(self, *, connect_s: float) -> None:
-        """Limit the wait for each handshake, and record the session timeout that it grants.
+        """Patch kazoo's handshake to time out sooner, and to record the granted session timeout.
 
-        A starting server can accept a connection and never reply. kazoo would wait for up to a
-        whole session timeout, and the session would expire before the next attempt.
+        A server that is starting up can accept a connection and never reply. kazoo would wait for
+        up to a whole session timeout, and the session would expire before the next attempt.
         """
         connection = self.client._connection
         invoke = connection._invoke

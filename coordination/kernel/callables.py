@@ -14,7 +14,7 @@ T = TypeVar("T")
 def require_sync_function(function: Callable[..., Any], *, what: str) -> None:
     """Raise InvalidArgument for an `async def` or a generator function.
 
-    Calling one runs none of its code, but Concord would treat the work as done.
+    Calling such a function does not run its body, but Concord would treat the work as done.
     """
     label = f"{what} {getattr(function, '__qualname__', repr(function))!s:.80}"
     if inspect.iscoroutinefunction(function):
@@ -31,8 +31,9 @@ def require_sync_function(function: Callable[..., Any], *, what: str) -> None:
 def require_eager_result(result: T, *, what: str) -> T:
     """Return `result`, or raise InvalidArgument if it is a lazy object whose code has not run.
 
-    Lazy objects are awaitables, generators and `@contextmanager` objects. This catches a decorator
-    or lambda around an `async def`, which passes `require_sync_function`.
+    Lazy objects are awaitables, generators and `@contextmanager` objects. This check catches an
+    `async def` that is wrapped in a decorator or lambda, which `require_sync_function` cannot
+    detect.
     """
     if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
         if inspect.iscoroutine(result):
@@ -55,10 +56,11 @@ def generator_of(result: object) -> object | None:
 
 
 def layers(function: Any, *, decorators: bool) -> Iterator[Any]:
-    """Yield `function` and each callable that it wraps as a partial, method or callable object.
+    """Yield `function`, then each callable that it wraps, from the outermost to the innermost.
 
-    With `decorators`, also follow `__wrapped__`. A decorator may return a different kind of result
-    than the function that it wraps, so those layers are only a hint.
+    This unwraps partials, bound methods and objects with `__call__`. With `decorators`, it also
+    follows `__wrapped__`. A decorator may return a different kind of result than the function that
+    it wraps, so a decorated function is only a hint of what a call returns.
     """
     for _ in range(sys.getrecursionlimit()):  # `__wrapped__` may be circular
         yield function

@@ -1,6 +1,7 @@
-"""The states of a hold: capacity that a counter or queue reserves for one branch of a transaction.
+"""The states of a hold: counter or queue capacity that is reserved for a distributed transaction.
 
-A hold is created at prepare, applied by the commit and cancelled by the abort, each at most once.
+A hold is created in the prepare phase of two-phase commit. It is then applied if the transaction
+commits, or cancelled if it aborts. Each of these steps happens at most once.
 """
 
 from enum import StrEnum
@@ -26,9 +27,7 @@ class HoldState(StrEnum):
 
 
 class ActiveHold(NamedTuple):
-    """Counter or queue capacity that is reserved for a transaction and not yet applied or
-    cancelled.
-    """
+    """Counter or queue capacity reserved for a transaction, and not yet applied or cancelled."""
 
     name: str
     """The name of the counter or queue."""

@@ -5,9 +5,9 @@
        └──────────── a success, or an operator ───┼─────────────────────────────┘  │
                                                   └──────── the probe failed ◀─────┘
 
-Calls are rejected while the breaker is open or another call is probing. The pause doubles after
-each failed probe. A probe that never reports back, because its process was killed, expires after
-`PROBE_MS`.
+An open breaker rejects all calls for a pause, and then allows one trial call (the probe). Other
+calls are rejected while the probe runs. The pause doubles after each failed probe. A probe that
+never reports its result, because its process was killed, expires after `PROBE_MS`.
 """
 
 from dataclasses import dataclass, replace
@@ -60,10 +60,10 @@ class Breaker:
 def step(
     breaker: Breaker, event: BreakerEvent, *, now_ms: int, uniform: float
 ) -> tuple[Breaker, bool]:
-    """Return the breaker after `event`, and whether a requested call is allowed.
+    """Apply `event` to the circuit breaker, and return `(new state, is_allowed)`.
 
-    The second value is False for all other events. `uniform` is a random number in [0, 1), which
-    the caller supplies.
+    For a REQUESTED event, `is_allowed` says whether the call may proceed. It is False for all other
+    events. `uniform` is a random number in [0, 1), which the caller supplies for jitter.
     """
     if event is BreakerEvent.REQUESTED:
         return _on_requested(breaker, now_ms)

@@ -28,6 +28,6 @@ class StoreEvent:
 
     @property
     def era(self) -> int:
-        """The event stream's generation, stored as "era". It rises when events are lost."""
+        """The generation number of the store's event stream, which rises when events are lost."""
         era = self.data.get("era", 0)
         return era if isinstance(era, int) else 0

@@ -1,4 +1,4 @@
-"""Public names that are imported on first use, and attributes that also have a former name."""
+"""Helpers for the public API: lazy imports, and aliases for renamed attributes."""
 
 from collections.abc import Callable, Mapping
 from importlib import import_module
@@ -21,9 +21,10 @@ def lazy_exports(package: str, modules: Mapping[str, str]) -> Callable[[str], An
 
 
 def link_former_names(cls: type, former_names: Mapping[str, str]) -> None:
-    """Make a subclass's override of a renamed attribute apply under both of its names.
+    """Keep the current and former names of a renamed class attribute equal in a subclass.
 
-    Call this from `__init_subclass__`. `former_names` maps each current name to the former one.
+    If the subclass overrides either name, the other name gets the same value. Call this from
+    `__init_subclass__`. `former_names` maps each current name to the former one.
     """
     for current, former in former_names.items():
         nearest = next(each for each in map(vars, cls.__mro__) if current in each or former in each)

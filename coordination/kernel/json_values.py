@@ -1,7 +1,7 @@
 """Validates arguments and values, and encodes them as canonical JSON.
 
-Equal arguments give equal text, which shows whether a repeated idempotency key came with the same
-work. Values that would not survive JSON and PostgreSQL's ``jsonb`` unchanged are rejected before
+Equal arguments give equal text, so comparing the text shows whether an idempotency key was reused
+with different arguments. Values that JSON or PostgreSQL's ``jsonb`` would alter are rejected before
 anything is sent.
 """
 

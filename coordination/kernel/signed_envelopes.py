@@ -1,13 +1,13 @@
 """Signs and verifies messages between services that share a secret and a broker, but no database.
 
-Celery's own `auth` serializer signs only the body. It protects neither the headers, which name the
-task to run, nor against a replayed message. Here one JSON text holds the task, the receiver, the
-validity period and the arguments, and an HMAC-SHA256 (RFC 2104) covers the sender, the key id and
-that text. The text is signed exactly as it is sent, so no canonical JSON is needed.
+Celery's own `auth` serializer signs only the body. It does not protect the headers, which name the
+task to run, and it does not stop replays. Here one JSON text (the envelope) holds the task, the
+receiver, the validity period and the arguments. An HMAC-SHA256 (RFC 2104) covers the sender, the
+key id and that text. The text is signed exactly as it is sent, so no canonical JSON is needed.
 
-Envelopes do not prevent duplicates: the broker itself redelivers, and every task that takes
-envelopes is idempotent. They do expire, because the records that make a task idempotent are pruned
-eventually.
+An envelope can be delivered twice, because the broker redelivers messages, so every task that takes
+envelopes is idempotent. The records that make a task idempotent are eventually pruned, so envelopes
+have an expiry time.
 """
 
 import hashlib

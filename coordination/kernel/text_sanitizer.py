@@ -41,10 +41,10 @@ def storable_json(text: str) -> str:
 
 
 def note_text(value: object, *, what: str) -> str:
-    """Return the actor or reason of a manual action as text that every store accepts.
+    """Return the user name or reason that an operator gave, as text that every store accepts.
 
-    NUL characters and lone surrogates are replaced, not rejected, so that they cannot stop the
-    action. Raises like `bounded_text`.
+    NUL characters and lone surrogates are replaced, not rejected, so that they cannot make the
+    operator's action fail. Raises like `bounded_text`.
     """
     return storable(bounded_text(value, what=what))
 

@@ -1,10 +1,12 @@
-"""The global ids (gids) of transactions and of their branches.
+"""The global ids (gids) of distributed transactions and of their branches.
+
+A branch is one participant's part of a transaction. A node is one service that uses Concord.
 
 - A gid is ``<node>-<8 hex: seconds>-<16 hex: random>``, or ``<node>-key-<32 hex>`` for a
   transaction with an idempotency key.
-- A branch gid, the branch's name in ``pg_prepared_xacts``, is ``cc:<gid>:<seq>``. If a quorum
-  decides, it is ``cc:<gid>:<seq>:<branches>:<period>``, so that recovery can find the deciding
-  registers without the coordinator's rows.
+- A branch gid, the branch's name in ``pg_prepared_xacts``, is ``cc:<gid>:<seq>``. If a Paxos quorum
+  stores the transaction's outcome, it is ``cc:<gid>:<seq>:<branches>:<period>``. The extra fields
+  (see `QuorumSpec`) let recovery find the outcome without the coordinator's database.
 """
 
 import hashlib
@@ -42,9 +44,9 @@ class QuorumSpec:
 
 
 def make_gid(node: str, seconds: int, random_bytes: bytes) -> str:
-    """Return a new gid from a node, the Unix time and 8 random bytes.
+    """Return a new global transaction id (gid) from a node name, the Unix time and 8 random bytes.
 
-    The time comes first so that gids of one node sort, and index, by age (until 2106).
+    The time precedes the random part so that one node's gids sort, and index, by age (until 2106).
     """
     _require_node(node)
     if len(random_bytes) != GID_RANDOM_BYTES:
@@ -64,12 +66,12 @@ def keyed_gid(node: str, name: str, key: str) -> str:
 
 
 def is_gid(text: object) -> bool:
-    """Return whether ``text`` has the form of a gid."""
+    """Return whether ``text`` has the form of a global transaction id (gid)."""
     return isinstance(text, str) and GID_PATTERN.fullmatch(text) is not None
 
 
 def node_of(gid: str) -> str:
-    """Return the node that began the transaction."""
+    """Return the name of the service (node) that began the transaction with the id `gid`."""
     if not is_gid(gid):
         raise InvalidArgument(f"{short_repr(gid)} is not a gid.")
     return gid.rsplit("-", 2)[0]
@@ -77,7 +79,10 @@ def node_of(gid: str) -> str:
 
 @lru_cache(maxsize=1_024)
 def branch_gid(gid: str, seq: int, quorum: QuorumSpec | None = None) -> str:
-    """Return the id of one branch, which is passed to ``PREPARE TRANSACTION``."""
+    """Return the id of one participant's part (branch) of the transaction `gid`.
+
+    `seq` is the branch's number. The id is the name that is passed to ``PREPARE TRANSACTION``.
+    """
     if not is_gid(gid) or not 1 <= seq <= SEQ_MAX:
         raise InvalidArgument(
             f"Cannot make a branch gid from gid {short_repr(gid)} and seq {seq!r}."

@@ -1,12 +1,12 @@
 """Stores UUID, Decimal, datetime, date and time values in JSON, and restores their types.
 
-Plain JSON is stored unchanged. Any other value goes in an envelope, with the typed parts as strings
-and a tree that says where they are::
+Plain JSON is stored unchanged. Any other value is wrapped in a dict (the envelope). Its "value"
+holds the typed parts as strings, and its "types" says which parts they are::
 
     {"concord.format": 9007199254740993, "types": {"total": "decimal"}, "value": {"total": "1.50"}}
 
-No caller's dict can be mistaken for an envelope: every release has rejected integers above 2^53-1,
-and no float equals 2^53+1.
+A caller's own dict can never be mistaken for an envelope, because it cannot contain the format
+number 2^53+1: every release has rejected integers above 2^53-1, and no float equals 2^53+1.
 """
 
 from collections.abc import Callable

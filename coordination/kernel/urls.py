@@ -104,7 +104,7 @@ def redact(text: str) -> str:
 def safe_repr(value: object, *, depth: int = 2) -> str:
     """Return a short `repr` of a setting's value that shows no password.
 
-    A setting of the wrong shape may hold one anywhere, so locations are redacted, the values of a
+    A malformed setting may hold a password anywhere. URLs are therefore redacted, the values of a
     dict are left out, and other objects are shown by their type.
     """
     if isinstance(value, str):

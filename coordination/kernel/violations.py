@@ -1,4 +1,4 @@
-"""The violation that a checker reports when a recorded history breaks a guarantee."""
+"""A violation of one of Concord's guarantees, found by checking a history of recorded events."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Finding:
     evidence: Mapping[str, Any]
 
     def as_json(self) -> dict[str, Any]:
-        """Return the finding as JSON values for display, without the ordinal."""
+        """Return the finding as a JSON-compatible dict for display, without its `ordinal` field."""
         return {
             "key": self.key,
             "kind": self.kind.value,

@@ -1,4 +1,4 @@
-"""Parses ALERTS of the COORDINATION setting. No error quotes a secret or a URL."""
+"""Parses COORDINATION["ALERTS"]. Error messages never include a secret or a URL."""
 
 import re
 from base64 import b64decode
@@ -30,7 +30,7 @@ _ADDRESS = re.compile(rf'{_MAILBOX}|(?:[^\r\n@<>,;:"]*|"[^\r\n"]*" *)<{_MAILBOX}
 
 
 def parse_alerts(top: Mapping[str, object], root: str) -> AlertSettings:
-    """Parse ALERTS. Without it, both channels are off."""
+    """Parse COORDINATION["ALERTS"]. If it is missing, webhook and e-mail alerts are both off."""
     options, where = section(top, "ALERTS", root, KEYS), f"{root}['ALERTS']"
     return AlertSettings(
         webhook=_webhook(optional(options, "WEBHOOK", None), f"{where}['WEBHOOK']"),

@@ -29,7 +29,7 @@ _KEY_ID = re.compile(r"[!-~]{1,100}")
 
 
 def http_participants(raw: object, root: str) -> tuple[tuple[str, HttpService], ...]:
-    """Parse HTTP_PARTICIPANTS into pairs of a name pattern and its service, in order."""
+    """Parse HTTP_PARTICIPANTS into (participant name pattern, remote service) pairs, in order."""
     where = f"{root}['HTTP_PARTICIPANTS']"
     return tuple(
         (_pattern(key, where), _service(service, f"{where}[{safe_repr(key)}]"))
@@ -91,7 +91,10 @@ def _keys(options: Mapping[str, object], where: str) -> Mapping[str, str]:
 
 
 def endpoint_url(options: Mapping[str, object], where: str) -> str:
-    """Validate the URL to which signed requests are sent. No error quotes it."""
+    """Validate and return `options["URL"]`, the URL to which signed requests are sent.
+
+    Error messages never include the URL, because it may contain a secret.
+    """
     url = text(options, "URL", None, where)
     plain = flag(options, "PLAIN_HTTP", default=False, where=where)
     where = f"{where}['URL']"

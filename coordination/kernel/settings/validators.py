@@ -1,7 +1,7 @@
 """Validators for the values of COORDINATION and of a cache's OPTIONS.
 
-Each accepts every spelling whose meaning is clear, such as a number that is read from the
-environment as a string. It returns the value in one form, or raises SettingsError. `where` is the
+Each validator accepts any unambiguous form of a value, such as a number that was read from the
+environment as a string. It returns the normalized value, or raises SettingsError. `where` is the
 value's path in the setting, for the error message.
 """
 
@@ -255,7 +255,10 @@ def text(table: Mapping[str, object], key: str, default: str | None, where: str)
 
 
 def dotted_path(table: Mapping[str, object], key: str, default: str | None, where: str) -> str:
-    """Validate the dotted path of a class or function, or the class or function itself."""
+    """Return `table[key]`, which names a class or function, as a dotted path.
+
+    The setting may be the dotted path, or the class or function itself.
+    """
     value = optional(table, key, default)
     if callable(value) and hasattr(value, "__qualname__"):
         return f"{value.__module__}.{value.__qualname__}"
@@ -263,14 +266,14 @@ def dotted_path(table: Mapping[str, object], key: str, default: str | None, wher
 
 
 def secret(value: object, where: str) -> str:
-    """Validate a secret, which must be too long to guess."""
+    """Return `value` if it is a string of at least `SECRET_CHARS_MIN` characters, else raise."""
     if not isinstance(value, str) or len(value) < SECRET_CHARS_MIN:
         raise SettingsError(f"{where} must be a secret of at least {SECRET_CHARS_MIN} characters.")
     return value
 
 
 def node(value: object, where: str) -> str:
-    """Validate a node name."""
+    """Validate and return a node name, which identifies one service that uses Concord."""
     name = single(value)
     name = name.strip() if isinstance(name, str) else None
     if name is not None and NODE_PATTERN.fullmatch(name):

@@ -215,7 +215,10 @@ class Settings:
         return self.history_ms / 86_400_000
 
     def node_of_participant(self, name: str) -> str | None:
-        """Return the node whose workers run the participant, or None if it runs in this process."""
+        """Return the service (node) whose Celery workers run the transaction participant `name`.
+
+        Return None if the participant runs in this process.
+        """
         for pattern, node in self.participants:
             if fnmatchcase(name, pattern):
                 return node
@@ -229,7 +232,10 @@ class Settings:
         return None
 
     def store_of(self, primitive: str, name: str) -> str:
-        """Return the alias of the store to which this name of this primitive is routed."""
+        """Return the alias of the store for an object of type `primitive`, such as "lock".
+
+        The first entry of ROUTES that matches the type and `name` applies, or else DEFAULT.
+        """
         for route in self.routes:
             if route.primitive == primitive and fnmatchcase(name, route.pattern):
                 return route.store

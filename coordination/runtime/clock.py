@@ -1,9 +1,9 @@
 """The real time, even in a test that freezes or moves Python's clocks.
 
-Leases, deadlines and stored timestamps are compared with the clocks of servers, which freezegun and
-time-machine cannot stop, so Concord reads the time for them here. Times that belong to the caller
-follow the caller's clock and use `datetime.now()` instead: see `datetimes.seconds_until` and the
-results of Django's tasks.
+Concord reads the time for leases, deadlines and stored timestamps here, because they are compared
+with the clocks of servers, which freezegun and time-machine cannot stop. Times that the caller
+passes in or reads back use `datetime.now()` instead, and so follow the mocked clock. Examples are
+`datetimes.seconds_until` and the timestamps in the results of Django's tasks.
 """
 
 import sys

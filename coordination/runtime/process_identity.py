@@ -1,4 +1,4 @@
-"""The name under which this process appears in histories."""
+"""The name that identifies this process to operators, for example in a lock's event history."""
 
 import os
 import socket

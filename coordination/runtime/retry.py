@@ -47,9 +47,10 @@ T = TypeVar("T")
 def retry_if_unknown(call: Callable[[int], T], *, deadline_ms: int) -> T:
     """Run an idempotent `call(deadline_ms)`, and retry it once if its outcome is unknown.
 
-    The call carries an op id, so the retry gets the first result. Both attempts share
-    `deadline_ms`. Raises OutcomeUnknown if the retry does not settle the outcome, and any other
-    error of the first attempt.
+    The call must be safe to repeat, for example because it carries an operation id for which the
+    store returns the first attempt's result. Both attempts share `deadline_ms`. Raises
+    OutcomeUnknown if no time is left, or if the retry also gets no reply or cannot reach the store.
+    Other errors propagate.
     """
     deadline = clock.monotonic() + deadline_ms / 1000
     try:

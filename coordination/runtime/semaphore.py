@@ -6,9 +6,9 @@ import queue
 class SignalSafeSemaphore:
     """Like `threading.Semaphore`, but safe against exceptions from signal handlers.
 
-    The standard semaphore uses a condition. If a signal handler raises while that is held, as
-    Celery's soft time limit does, it stays locked and every later call hangs regardless of its
-    timeout.
+    The standard semaphore uses a `threading.Condition`. If a signal handler raises while the
+    condition is held, as Celery's soft time limit can, the condition stays locked. Every later call
+    then hangs, regardless of its timeout.
     """
 
     def __init__(self, number: int) -> None:

@@ -19,11 +19,14 @@ POLL_S = 1.0
 
 @contextmanager
 def stop_on_signal(stop: threading.Event | None = None) -> Iterator[threading.Event]:
-    """Yield an event that SIGTERM, SIGINT and SIGHUP set, or the event `stop` if it is given.
+    """Yield an event that is set when the process receives SIGTERM, SIGINT or SIGHUP.
 
-    Signal handlers are installed only in the main thread, and only without `stop`. Python runs them
-    in the main thread, and a signal that another thread receives does not wake it. So the main
-    thread must wait at most POLL_S at a time, or use `wait_for_stop`.
+    If `stop` is given, yield that event instead. No signal handlers are installed in that case, or
+    outside the main thread.
+
+    The main thread must wait on the event for at most POLL_S at a time, or use `wait_for_stop`.
+    Python runs signal handlers only in the main thread, and does not wake that thread when the
+    signal is delivered to another one.
     """
     if stop is not None or threading.current_thread() is not threading.main_thread():
         yield stop or threading.Event()
@@ -78,9 +81,10 @@ def background_thread(
 
 
 def wait_for_stop(stopped: threading.Event, on_poll: Callable[[], object] = lambda: None) -> None:
-    """Wait until the event is set, even by a signal that arrived while the process was suspended.
+    """Wait until the `stopped` event is set, and call `on_poll` every POLL_S.
 
-    `on_poll` is called every POLL_S.
+    Unlike one long wait, polling also notices a signal that arrived while the process was
+    suspended.
     """
     while not stopped.wait(POLL_S):
         on_poll()

@@ -1,4 +1,4 @@
-"""Detects a project's test run, so that its tests stay away from the development files."""
+"""Detects a project's test run, so that tests do not use the development SQLite lock file."""
 
 import atexit
 import os

@@ -1,8 +1,8 @@
 """Support for an application that uses Concord while uWSGI's master loads it.
 
 By default the master forks without holding the GIL and without Python's fork hooks. If another
-thread holds the GIL at that moment, the worker waits for it forever. uWSGI offers Python no hook
-before the fork, so a `pthread_atfork` handler pauses Concord's threads.
+thread holds the GIL at that moment, the forked worker waits for the GIL forever. uWSGI offers
+Python no hook before the fork, so a `pthread_atfork` handler pauses Concord's threads.
 """
 
 import ctypes

@@ -16,7 +16,7 @@ EARLY_NOTIFICATIONS_MAX = 256
 
 
 class Wakeup:
-    """The signal that one waiter blocks on: a thread, or a task of the running event loop.
+    """Lets one waiting thread or asyncio task block until it is notified.
 
     Threads wait on a plain lock that `notify()` releases. `threading.Event` is not used, because a
     signal handler that raises inside it can leave it locked, and `notify()` would then hang.

@@ -33,8 +33,9 @@ def current() -> Settings:
 def is_silenced(name: str) -> bool:
     """Return whether SILENCED_SYSTEM_CHECKS lists `name`, such as "concord.W041.http".
 
-    Three check ids that have already been released are each shared by two different checks. A
-    suffix such as ".http" silences only one of the two.
+    The check ids E040, W041 and W141 are each used by two different checks, and cannot be
+    renumbered because they have been released. A suffix such as ".http" silences only one of the
+    two checks.
     """
     return name in django_settings.SILENCED_SYSTEM_CHECKS
 

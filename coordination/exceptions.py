@@ -1,8 +1,9 @@
 """Concord's exceptions.
 
-Every error has ``applied``: ``False`` means that the operation was not applied, and ``None`` that
-its outcome is unknown. In that case, retry with the same op id or key. Each concrete error also
-subclasses the built-in exception that a Python user would catch.
+Every error has an ``applied`` attribute. ``False`` means that the operation was not applied.
+``None`` means that the outcome is unknown: retry with the same operation id (op id) or idempotency
+key, so that the operation is applied at most once. Each concrete error also subclasses the built-in
+exception that a Python user would catch.
 """
 
 import queue as _queue  # so that `import *` does not shadow `coordination.queue`
@@ -85,13 +86,17 @@ class Deadlock(CoordinationError, RuntimeError):
         reason: str | None = None,
         cycle: Sequence[Mapping[str, str]] = (),
     ) -> None:
-        """`cycle` lists each wait of the deadlock: its context, owner, waits_for and held_by."""
+        """Describe the deadlock.
+
+        `cycle` has one dict for each waiting request in the deadlock. The keys include `context`
+        (the thread or task), `owner`, `waits_for` (the requested lock) and `held_by`.
+        """
         super().__init__(message, name=name, store=store, reason=reason)
         self.cycle = tuple(cycle)
 
 
 class NotOwner(CoordinationError, RuntimeError):
-    """This grant does not hold the lock that it tried to renew or release."""
+    """The caller tried to renew or release a lock that it does not hold."""
 
 
 class StaleToken(CoordinationError, RuntimeError):
@@ -107,7 +112,7 @@ class StaleToken(CoordinationError, RuntimeError):
         token: int | None = None,
         newer: int | None = None,
     ) -> None:
-        """`token` is the rejected token, and `newer` the token that had already written."""
+        """Record the rejected fencing token, `token`, and the `newer` one of the earlier write."""
         super().__init__(message, name=name, store=store, reason=reason)
         self.token = token
         self.newer = newer
@@ -130,7 +135,7 @@ class QueuePaused(CoordinationError, RuntimeError):
 
 
 class StaleReceipt(CoordinationError, RuntimeError):
-    """The consumer no longer holds the message: its lease expired, or it was already settled."""
+    """The message's lease expired or it was already acked or nacked, so its receipt is invalid."""
 
     def __init__(
         self,
@@ -141,7 +146,10 @@ class StaleReceipt(CoordinationError, RuntimeError):
         reason: str | None = None,
         receipts: Sequence[str] = (),
     ) -> None:
-        """`receipts` lists the stale receipts. The call's other messages were settled."""
+        """Record the `receipts` (delivery handles) that were no longer valid.
+
+        The call still took effect for its other receipts.
+        """
         super().__init__(message, name=name, store=store, reason=reason)
         self.receipts = tuple(receipts)
 
@@ -155,9 +163,7 @@ class BadSignature(CoordinationError, PermissionError):
 
 
 class RegisterForgotten(CoordinationError, LookupError):
-    """The register's retention period has ended and it was deleted; it cannot be read or
-    written.
-    """
+    """The write-once register was deleted after its retention period, and cannot be used again."""
 
 
 class NoMembers(CoordinationError, LookupError):
@@ -169,7 +175,7 @@ class UnknownParticipant(CoordinationError, LookupError):
 
 
 class TransactionAborted(CoordinationError, RuntimeError):
-    """The transaction was aborted; none of its branches has any lasting effect."""
+    """The distributed transaction was aborted; no participant's work has any lasting effect."""
 
     def __init__(
         self,

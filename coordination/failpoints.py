@@ -5,7 +5,8 @@ app starts only if ``COORDINATION["FAILPOINTS"]`` is True. The directory holds t
 
 - ``<name>.hit``: written by ``hit``, with one line for each pid that reached the point.
 - ``<name>.arm``: written by the test, as JSON: ``{"action": ..., "pid": n, "ms": n, "signal": 9}``.
-- ``<name>.fired``: the arm file, renamed by the one process that claimed it just before it acts.
+- ``<name>.fired``: the ``.arm`` file after it was used. A process renames that file just before it
+  performs the action, so only one process performs it.
 
 The actions are ``kill`` (this process), ``kill-parent``, ``kill-pid`` (with ``pid``), ``pause``
 (with ``ms``) and ``raise`` (``FailpointRaised``).

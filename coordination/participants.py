@@ -1,4 +1,7 @@
-"""Imports the code that enlists counters and queues in transactions, which registers it."""
+"""Imports the modules that let counters and queues take part in distributed transactions.
+
+Each module registers itself when it is imported.
+"""
 
 from coordination.counters import effect_provider as counter_effects
 from coordination.counters import participants as counters

@@ -24,7 +24,10 @@ if TYPE_CHECKING:
 
 
 def route(primitive: str, name: str, *, using: str | None = None) -> str:
-    """Return the alias of the store for this name: ``using``, else ROUTES, else DEFAULT.
+    """Return the alias of the store that holds the lock, counter or other object called `name`.
+
+    An explicit ``using`` wins. Otherwise the first matching entry of COORDINATION["ROUTES"]
+    applies, and failing that COORDINATION["DEFAULT"].
 
     Raises:
         InvalidArgument: ``using`` names no store, or is ambiguous.
@@ -37,7 +40,7 @@ def route(primitive: str, name: str, *, using: str | None = None) -> str:
 def store_alias(using: str) -> str:
     """Return the alias of the store that a ``using`` argument names.
 
-    A Django database alias stands for the one store in that database.
+    ``using`` may also be an alias of DATABASES, if exactly one store uses that database.
 
     Raises:
         InvalidArgument: ``using`` names no store, or is ambiguous.
@@ -135,10 +138,10 @@ def vendor_of(store: StoreSettings) -> str:
 
 
 def sidecar_path(store: StoreSettings) -> Path:
-    """Return the path of a SQLite store's lock file (the sidecar).
+    """Return the path of the separate file (the sidecar) in which a SQLite store keeps its locks.
 
-    The path is OPTIONS["LOCATION"], or next to Django's database file. Tests get a temporary file
-    wherever they would otherwise use the development one.
+    The path is OPTIONS["LOCATION"], or next to Django's database file. A test run gets a temporary
+    file if it would otherwise share the lock file of the development database.
 
     Raises:
         NotSupportedByStore: the database is in memory, so other processes could not share it.

@@ -41,22 +41,22 @@ MySQL. Their rows must commit in the same transaction as the project's own rows.
 
 
 class CoordinationRouter:
-    """Routes Concord's tables to the coordinator's database and to the stores' databases.
+    """Decides which of Concord's tables exist in which database.
 
     Tables that are written in the project's own transactions (`EVERYWHERE`, such as the outbox)
-    exist in every database. The tables of a database store also exist in that store's database. All
-    other tables exist only in the coordinator's.
+    exist in every database. Lock, counter and queue tables also exist in the databases that
+    COORDINATION["STORES"] names. All other tables exist only in the coordinator's database,
+    COORDINATION["TRANSACTIONS"]["USING"].
 
-    Only a project with routers of its own needs this one, before them in DATABASE_ROUTERS. Without
-    any router, `migrate --database=<alias>` creates all the tables that the database supports.
+    Only a project that has routers of its own needs this router. List it before them in
+    DATABASE_ROUTERS. Without any router, `migrate --database=<alias>` creates all the tables that
+    the database supports.
     """
 
     def allow_migrate(
         self, db: str, app_label: str, model_name: str | None = None, **hints: Any
     ) -> bool | None:
-        """Return whether a Concord model's table belongs in `db`, or None for other apps'
-        models.
-        """
+        """Return whether a Concord model's table belongs in `db`; None for other apps."""
         if app_label != "coordination":
             return None
         if model_name is None:
@@ -79,9 +79,10 @@ class CoordinationRouter:
         return model_name in OF_STORES and db in _store_databases()
 
     def db_for_read(self, model: Any, **hints: Any) -> str | None:
-        """Route Concord's models to the coordinator's database, and return None for other apps.
+        """Return the database alias for a Concord model, or None for other apps' models.
 
-        Wherever Concord needs another database, it passes that alias explicitly.
+        The alias is always COORDINATION["TRANSACTIONS"]["USING"]. Wherever Concord needs another
+        database, it passes that alias explicitly.
         """
         if model._meta.app_label != "coordination":
             return None
@@ -91,7 +92,7 @@ class CoordinationRouter:
 
 
 def vendor_supports(db: str, model_name: str) -> bool:
-    """Return whether this kind of database can have the table of one of Concord's models."""
+    """Return whether the vendor of database `db`, such as MySQL, supports this Concord model."""
     vendor = connections[db].vendor
     if vendor == "sqlite":
         return model_name not in CONSENSUS

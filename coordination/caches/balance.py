@@ -69,7 +69,7 @@ def balance(cache: WriteBackCache) -> Balance:
 
 
 def dead_letters(cache: WriteBackCache) -> "QuerySet[CacheDeadLetter]":
-    """Return the changes that the source rejected, each with its reason."""
+    """Return the writes that the cache's backing storage (SOURCE) rejected, with the reasons."""
     from coordination.caches.stores.tables import CacheDeadLetter
 
     rows = CacheDeadLetter.objects.using(cache.tiers.source_adapter.using)

@@ -1,8 +1,9 @@
 """Middleware that lets a browser read its own cache writes, whichever process serves it next.
 
-A copy in another process can be up to MAX_STALENESS out of date. The response to a request that
-wrote therefore sets a cookie with the sequence numbers of those writes. While the browser sends the
-cookie, older copies are bypassed. The cookie expires when no copy can be that old any more.
+Another process's local copy of a value can be up to MAX_STALENESS out of date. If a request writes
+to the cache, its response therefore sets a cookie with the sequence numbers of those writes.
+Requests with that cookie read from Redis instead of using older local copies. The cookie expires
+once those copies are too stale to be served anyway.
 
 Source: D. Terry et al., "Session guarantees for weakly consistent replicated data", 1994.
 """

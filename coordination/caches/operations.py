@@ -38,7 +38,7 @@ DeleteValues = Callable[[Sequence[bytes]], list[bool]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InvalidationResult:
-    """The result of `invalidate`."""
+    """How many values `invalidate` removed, and whether it finished in time."""
 
     values: int
     is_complete: bool
@@ -164,9 +164,10 @@ def drain(alias: str, node: str, *, actor: str, reason: str) -> None:
 
 
 def find(alias: str, key: str, *, within_s: float = QUERY_TIMEOUT_S) -> KeyLocations:
-    """Return the version of a key in Redis and in each process.
+    """Return the key's value in Redis, and the version of its local copy in each process.
 
-    Can raise InvalidArgument, StoreUnavailable and OutcomeUnknown.
+    Processes have `within_s` seconds to reply. Can raise InvalidArgument, StoreUnavailable and
+    OutcomeUnknown.
     """
     _validate_key(key)
     cache = get_cache(alias)

@@ -125,8 +125,8 @@ class AsyncCacheMethods(KeyedCache):
     async def in_thread(self, call: Callable[[], T], *, calls: int = 1) -> T:
         """Run `call` in a thread pool and await its result.
 
-        `calls` is the maximum number of Redis round trips that `call` makes, and sets the time
-        limit.
+        `calls` is the maximum number of Redis round trips that `call` makes. The time limit for
+        `call` grows with that number.
         """
         return await _threads.run(call, store=self.tiers.values, calls=calls)
 

@@ -81,7 +81,10 @@ class WriteBackTiers(Tiers):
         return values
 
     def write(self, key: bytes, value: Any, **conditions: Any) -> bool:
-        """See `Tiers.write`. Raises InvalidArgument if the source would reject the value."""
+        """Write a value; see `Tiers.write`.
+
+        Raises InvalidArgument if the cache's backing storage (SOURCE) would reject the value.
+        """
         self.source_adapter.check(key, value)
         return super().write(key, value, **conditions)
 
@@ -92,7 +95,10 @@ class WriteBackTiers(Tiers):
         ttl_ms: int | None,
         display_key: Mapping[bytes, object],
     ) -> list[bytes]:
-        """See `Tiers.write_many`. Raises InvalidArgument if the source would reject any value."""
+        """Write several values; see `Tiers.write_many`.
+
+        Raises InvalidArgument if the cache's backing storage (SOURCE) would reject any of them.
+        """
         for key, value in values.items():
             self.source_adapter.check(key, value)
         return super().write_many(values, ttl_ms=ttl_ms, display_key=display_key)
@@ -114,7 +120,7 @@ class WriteBackTiers(Tiers):
         return existed
 
     def require_readable(self) -> None:
-        """Raise NotSupportedByStore if the source has no `load` method."""
+        """Raise NotSupportedByStore if the backing storage (SOURCE) has no `load` method."""
         if not self.source_adapter.can_load:
             raise NotSupportedByStore(
                 f"Cache {self.name!r} cannot evict values, because its SOURCE has no load() "
@@ -131,9 +137,9 @@ class WriteBackTiers(Tiers):
         return self.flush({shard_of(key) for key in keys}, wait_s)
 
     def flush(self, shards: Collection[int], wait_s: float) -> bool:
-        """Write the pending changes of these journal shards to the database.
+        """Write the pending changes of these journal shards (groups of keys) to the database.
 
-        Return whether that finished within `wait_s`.
+        Return whether that finished within `wait_s` seconds.
         """
         deadline, attempt = clock.monotonic() + wait_s, 0
         last_error: Exception | None = None
@@ -162,8 +168,9 @@ class WriteBackTiers(Tiers):
             flusher.leave()
 
     def _flush_batch(self, flusher: Flusher, shards: Collection[int]) -> int:
-        """Write one batch to the database, from the journal shards that no other flusher has
-        leased.
+        """Write one batch of pending changes to the database, and return its number of entries.
+
+        The batch comes from those of the journal's `shards` that no other flusher has leased.
         """
         step = partial(flusher.step, shards)
         # Use the public schema, as `concord flush` does: the journal has every tenant's changes.

@@ -156,7 +156,10 @@ class WriteNotifyCache(CoherentCache):
         client: None = None,
         ignore_key_check: bool = False,
     ) -> Any:
-        """See `CoherentCache.incr`. With `ignore_key_check`, a missing key counts from 0."""
+        """Add to a value; see `CoherentCache.incr`.
+
+        With `ignore_key_check`, a missing key is treated as 0 instead of raising ValueError.
+        """
         reject_client(client)
         if not ignore_key_check:
             return super().incr(key, delta, version)
@@ -168,7 +171,10 @@ class WriteNotifyCache(CoherentCache):
 
     @ignorable
     def incr_version(self, key: Any, delta: int = 1, version: int | None = None) -> int:
-        """Move a value to another version, keeping its expiry."""
+        """Move a value to the key version `version + delta`, and return that version.
+
+        The value keeps its expiry. Raises ValueError if the key has no value.
+        """
         version = self.version if version is None else version
         name = self._name(key, version)
         (stored,) = self.tiers.values.read([name])

@@ -18,8 +18,10 @@ class SessionTicket:
     """
 
     def __init__(self, numbers: Mapping[int, int] | None = None) -> None:
-        """Start empty, or continue a session from `numbers`: its highest sequence number per
-        shard.
+        """Start a new session, or continue one from `numbers`.
+
+        `numbers` maps each shard (group of keys) to the sequence number of the newest change that
+        the session has read or written there.
         """
         self.numbers = dict(numbers or {})
 
@@ -52,10 +54,11 @@ class ReadContext:
     def record_read(
         self, copies: Collection[LocalCopy], *, requested: int, numbers: Callable[[], Iterable[int]]
     ) -> None:
-        """Record the versions that a read returned, so that the session reads nothing older later.
+        """Record the versions that a read returned, so that later reads return nothing older.
 
-        `requested` is the number of keys that were read. A miss has no version, so after a miss the
-        session's ticket advances to every shard's latest sequence number, which `numbers` returns.
+        `requested` is the number of keys that were read, so fewer `copies` means a cache miss. The
+        missing key may have been deleted by any change so far. In that case, the latest sequence
+        number of every shard (group of keys) is recorded, as returned by `numbers()`.
         """
         for copy in copies:
             self.ticket.see(copy.shard, copy.number)

@@ -1,11 +1,12 @@
 """`delete_on_commit`: deletes cached values when the transaction that changes their rows commits.
 
-    in the transaction     a `CacheRemoval` row lists the keys
-    just before COMMIT     the values are deleted and the keys marked, which blocks cache fills
-    after COMMIT           the values are deleted again, along with the marks and the row
+1. In the transaction, a `CacheRemoval` row is inserted that lists the cache keys.
+2. Just before COMMIT, the values are deleted. Each key also gets a marker in Redis, which stops
+   `get_or_set` from caching a value computed from the old rows.
+3. After COMMIT, the values are deleted again, along with the markers and the row.
 
-If the process dies after COMMIT, the marks expire and `concord sweep` processes the row. A
-rollback, also to a savepoint, discards the row and the hooks.
+If the process dies after COMMIT, the markers expire, and `concord sweep` deletes the keys that the
+row lists. A rollback, including one to a savepoint, discards the row and cancels steps 2 and 3.
 """
 
 import logging
@@ -43,7 +44,10 @@ COMMIT_WAIT_MS = 500
 
 
 class PendingDeletion:
-    """The keys that one `delete_on_commit` call deletes. It is also the `on_commit` hook."""
+    """The cache keys that one `delete_on_commit` call has to delete.
+
+    The object is callable, and is registered as the transaction's `on_commit` hook.
+    """
 
     def __init__(self, tiers: Tiers, names: Sequence[bytes], row: "CacheRemoval") -> None:
         self.tiers = tiers
@@ -80,8 +84,10 @@ class PendingDeletion:
         return True
 
     def __call__(self) -> None:
-        """After the commit, delete the values again, unblock their keys and delete the
-        `CacheRemoval` row.
+        """Delete the cached values a second time, now that the transaction has committed.
+
+        This also lets `get_or_set` store the keys again, and deletes the `CacheRemoval` row that
+        lists them. After a failure the row stays, so that `concord sweep` can finish the work.
         """
         hit("cache.commit.after")
         _pending.discard(self)
@@ -213,5 +219,5 @@ def _mark_before_commit(connection: BaseDatabaseWrapper) -> None:
 
 
 def _deletions(connection: BaseDatabaseWrapper) -> list[PendingDeletion]:
-    """Return the transaction's deletions, except those in savepoints that were rolled back."""
+    """Return the open transaction's `delete_on_commit` calls, except rolled-back ones."""
     return [hook[1] for hook in connection.run_on_commit if isinstance(hook[1], PendingDeletion)]

@@ -133,8 +133,10 @@ class GetOrSet:
         return clock.monotonic() - duration_s * math.log(uniform) >= copy.expires
 
     def _handle_miss(self, request: FillRequest) -> GetOrSetSteps:
-        """Handle a cache miss. One caller per process requests the lease to compute the value, and
-        the others wait for that caller.
+        """Yield the steps that handle a cache miss, and return the value.
+
+        Only one caller per process asks Redis for the lease that permits computing the value. The
+        process's other callers wait for that caller.
         """
         flights, own_flight = self._tiers.in_flight, InFlightComputation()
         while (flight := flights.setdefault(request.name, own_flight)) is not own_flight:
@@ -159,8 +161,9 @@ class GetOrSet:
             own_flight.done.set_result(None)
 
     def _compute_or_wait(self, request: FillRequest, flight: InFlightComputation) -> GetOrSetSteps:
-        """Compute the value if Redis grants the key's compute lease, or else wait for the lease
-        holder.
+        """Compute the value, or wait for the caller that is already computing it.
+
+        Redis decides which, by granting the key's lease to only one caller at a time.
         """
         name, tiers = request.name, self._tiers
         number = None if request.previous is None else request.previous.number
@@ -180,9 +183,10 @@ class GetOrSet:
                 return self._value_of(copy)
 
     def _acquire_lease(self, name: bytes, previous: int | None) -> GetOrSetSteps:
-        """Request the lease that lets one caller compute the value.
+        """Request the Redis lease that lets only one caller compute the key's value.
 
-        If the caller is cancelled, the lease is released, even if Redis grants it afterwards.
+        `previous` is the version to replace, or None after a miss. If the caller is cancelled, the
+        lease is released, even if Redis grants it only after the cancellation.
         """
         acquired: list[ComputeLease] = []
         cancelled = Event()

@@ -58,9 +58,9 @@ def ignorable(method: Method, fallback: Callable[..., Any] = lambda *_, **__: No
 
 
 def compute_despite_outage(steps: GetOrSetSteps) -> GetOrSetSteps:
-    """Run the steps of `get_or_set`. In an outage, return the computed value without storing it.
+    """Run the steps of `get_or_set`. If Redis fails, return the computed value without storing it.
 
-    The value is computed once, and an error of the caller's own function is never ignored.
+    The caller's `default` function runs at most once, and its errors always propagate.
     """
     computed: list[Any] = []
     own_error = None

@@ -68,7 +68,10 @@ class KeyedCache(BaseCache):
                 self._choose_memo()
 
     def name_of(self, key: Any, version: int | None = None) -> bytes:
-        """Return the name of a key in Redis. For a key prefix, return the prefix of those names."""
+        """Return the name under which a cache key is stored in Redis.
+
+        If `key` is the common start of several keys, the result is the start of their names.
+        """
         return self._name(key, version)
 
     def _choose_memo(self) -> None:
@@ -159,11 +162,11 @@ class KeyedCache(BaseCache):
 
 
 def base_prefix(prefix: object) -> str:
-    """Return a cache's KEY_PREFIX as text, evaluating a lazy prefix without a current tenant.
+    """Return a cache's KEY_PREFIX as text that does not depend on the current tenant.
 
-    The result identifies the cache, so it must not depend on the tenant that a thread served first.
-    A lazy prefix is therefore evaluated once, in a new thread. If it cannot be evaluated without a
-    tenant, the result is "".
+    The text identifies the cache for the whole process, but a lazy KEY_PREFIX can render
+    differently for each tenant. A lazy prefix is therefore evaluated once, in a new thread that has
+    no tenant. If that fails for lack of a tenant, the result is "".
     """
     if type(prefix) in (str, int, NoneType):
         return str(prefix)

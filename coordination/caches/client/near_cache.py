@@ -1,10 +1,13 @@
-"""The near cache: one process's local copies and the time at which they were known to be current.
+"""The near cache: one process's in-memory copies of cached values, and when they were last current.
 
-Every change of a shard has a sequence number, so the next notification reveals a missed one. A
-*sync probe* returns the latest number of every shard over the same connection as the notifications.
-When its reply arrives, every earlier change has either been received or is known to be missed. Each
-remaining copy was therefore current when the probe was sent. That time is on this process's clock,
-so the staleness bound never compares two clocks.
+Keys are grouped into shards, and each shard numbers its changes. A skipped number in the change
+notifications therefore shows that a notification was missed, and the shard's copies are dropped.
+
+To confirm its copies, the process sends a ping (*sync probe*). Redis replies with every shard's
+latest number, over the same connection as the notifications. When the reply arrives, every earlier
+change has either been received or is known to be missed, so each remaining copy was current when
+the ping was sent. That time is on this process's clock, so the staleness bound never compares two
+clocks.
 
 This module does no I/O.
 """
@@ -29,8 +32,10 @@ The next notification drops the copy instead. This applies only if NOTIFY is "au
 
 
 class PendingFill:
-    """Tracks in-flight Redis calls for a key, so that a result is not cached if a newer change
-    arrives first.
+    """The Redis calls that are in flight for one key, and the oldest version they may still cache.
+
+    If the key changes while a call is in flight, the call's outdated result is not kept as a local
+    copy.
     """
 
     __slots__ = ("calls", "min_number")
@@ -138,12 +143,12 @@ class NearCache:
     def invalidate(
         self, key: bytes, number: int, at_us: int, *, by_comparison: bool = False
     ) -> None:
-        """Drop the key's local copy if it is older than version `number`, which was written at
-        `at_us`.
+        """Drop the key's local copy if it is older than version `number`.
 
-        Redis calls that are still in flight are also prevented from caching an older version. By
-        default, this process has just written the new version. `by_comparison` means that a spot
-        check found the version in Redis although no notification had announced it.
+        Redis calls that are still in flight are also prevented from caching an older version.
+        `at_us` is the Redis time at which version `number` was written, normally by this process.
+        `by_comparison` means instead that a spot check found that version in Redis although no
+        notification had announced it.
         """
         with self._mutex:
             self._raise_min_number(key, number)
@@ -155,7 +160,10 @@ class NearCache:
                 self._remove(key)
 
     def apply_change(self, change: ChangeNotification) -> None:
-        """Apply a change notification, which may be for this process's own write."""
+        """Update or drop the local copies that a Pub/Sub change notification makes outdated.
+
+        The notification may be for this process's own write.
+        """
         with self._mutex:
             last = self._numbers[change.shard]
             if change.number > last:
@@ -288,7 +296,10 @@ class NearCache:
         self._put(change.key, newer)
 
     def _drop_shard(self, shard: int, *, gap: bool) -> None:
-        """Drop the copies of a shard that missed a change or was cleared."""
+        """Drop the local copies of all keys in one shard (group of keys).
+
+        `gap` is True if the reason is a missed notification, which is counted in the statistics.
+        """
         self.gaps += gap
         # A result still in flight may be older than the missed change.
         self._pending_fills.clear()

@@ -1,9 +1,11 @@
 """The background thread that receives a cache's change notifications and updates the local copies.
 
-A *sync probe* is a ping that Redis answers on the same subscription, so its reply proves that
-earlier notifications have arrived. Reads go to Redis until the first probe of a new subscription
-returns. The staleness bound does not depend on this thread's speed, because it is measured from the
-time at which the last answered probe was sent.
+A *sync probe* is a ping that Redis answers on the same Pub/Sub subscription, so its reply proves
+that earlier notifications have arrived. After subscribing, reads go to Redis until the first reply
+arrives.
+
+Staleness is counted from the time at which the last answered ping was sent. If this thread is slow,
+the local copies therefore stop being used before they exceed the staleness bound.
 """
 
 import itertools
@@ -47,7 +49,10 @@ class ChangeListener:
     poll_s = POLL_S
 
     def __init__(self, values: RedisValueStore, near: NearCache, *, resend_after_s: float) -> None:
-        """`resend_after_s` is how long to wait for a probe reply before sending another probe."""
+        """Set up the listener without starting its thread.
+
+        `resend_after_s` is how long to wait for Redis's reply to a ping before sending another.
+        """
         self._values = values
         self._near = near
         self._resend_after_s = resend_after_s

@@ -160,7 +160,10 @@ def _max_staleness_ms(options: Mapping[str, object], where: str) -> int:
 
 
 def _local_copies(options: Mapping[str, object], where: str) -> tuple[bool, Mapping[str, object]]:
-    """Return whether processes keep local copies, and the size limits in `L1`."""
+    """Parse the option `L1`, which configures each process's in-memory copies of values.
+
+    Return whether the copies are enabled, and the dict of their size limits.
+    """
     # A copy can always be a little stale, so a bound of 0 turns copies off.
     may_be_stale = _max_staleness_ms(options, where) > 0
     near = as_flag(optional(options, "L1", may_be_stale))

@@ -94,11 +94,11 @@ class Codec:
         return stored, serialized
 
     def decode(self, stored: bytes, *, key: bytes = b"") -> tuple[Any, bytes | None]:
-        """Deserialize bytes from Redis. Return the value, and the bytes that its local copy must
-        keep.
+        """Deserialize bytes from Redis, and return `(value, payload)`.
 
-        The second item is None if all readers can share the value; see `copy_payload`. Errors of
-        the serializer propagate, with a note that names the key.
+        `payload` is the uncompressed bytes from which each read of the local copy deserializes its
+        own object. It is None if all readers can share `value`. Errors of the serializer propagate,
+        with a note that names the key.
         """
         if stored.removeprefix(b"-").isdigit():
             return int(stored), None
@@ -115,7 +115,7 @@ class Codec:
         return value, self.copy_payload(value, serialized)
 
     def value(self, stored: bytes) -> Any:
-        """Deserialize a value without preparing a local copy."""
+        """Deserialize bytes from Redis and return only the value, unlike `decode`."""
         if stored.removeprefix(b"-").isdigit():
             return int(stored)
         return self._serializer.loads(self._decompressed(stored))

@@ -55,7 +55,7 @@ class StalenessReporter:
         self._lag_us = 0
 
     def record_notification(self, change: ChangeNotification) -> None:
-        """Count a notification, and measure the delay of a sample of them."""
+        """Count a change notification. For a sample of them, also measure the delivery delay."""
         self._notifications += 1
         offset = self._near.staleness.clock_offset
         if offset is not None and self._notifications % LAG_SAMPLE_RATE == 1:
@@ -63,7 +63,10 @@ class StalenessReporter:
             self._lag_us = max(self._lag_us, round(lag_us))
 
     def step(self) -> None:
-        """Send a report if one is due and anything has changed. An outage is only logged."""
+        """Send this process's staleness report if it is due and the statistics have changed.
+
+        Redis errors are logged, not raised.
+        """
         started_at = clock.monotonic()
         if started_at < self._due_at or self._near.staleness.clock_offset is None:
             return

@@ -188,12 +188,16 @@ class Tiers:
     def _read_through(
         self, keys: Sequence[bytes], stale: Mapping[bytes, LocalCopy]
     ) -> dict[bytes, LocalCopy]:
-        """Read keys from Redis, applying ON_STALE if Redis does not respond."""
+        """Read keys from Redis, and return the values that exist.
+
+        If Redis does not respond, the option ON_STALE decides whether to raise StoreUnavailable or
+        to return the outdated local copies in `stale`.
+        """
         on_stale = self.options.on_stale
         if on_stale is OnStale.RAISE and self.listener.is_probe_overdue(self.max_staleness_s):
             raise StoreUnavailable(
                 f"Cache {self.name}: its local copies may be stale, because Redis has not "
-                f"answered a sync probe for {self.max_staleness_s} s. The read fails because "
+                f"answered a ping for {self.max_staleness_s} s. The read fails because "
                 "ON_STALE is 'raise'.",
                 store=self.values.alias,
             )
@@ -253,7 +257,7 @@ class Tiers:
         return copy if copy.expires <= clock.monotonic() < copy.expires + within_s else None
 
     def entry(self, key: bytes) -> CacheEntry | None:
-        """Return the value that `find` returns, with its metadata."""
+        """Return the key's value with its version, age and staleness bound, or None on a miss."""
         fresh_at = self.near.fresh_at
         copy = self.find(key)
         if copy is None:
@@ -375,9 +379,9 @@ class Tiers:
         return rejected
 
     def delete_many(self, keys: Sequence[bytes], **transaction: Any) -> list[bool]:
-        """Delete values. Return for each key whether it had one.
+        """Delete values. Return for each key whether it had a value.
 
-        `transaction` holds the keyword arguments of `RedisValueStore.delete_many`.
+        The keyword arguments in `transaction` are passed on to `RedisValueStore.delete_many`.
         """
         existed: list[bool] = []
         for page in pages(keys):
@@ -448,18 +452,20 @@ class Tiers:
         )
 
     def _record_write(self, key: bytes, version: ValueVersion) -> None:
-        """Drop the outdated local copy after a write, and record the version for
-        read-your-writes.
+        """Drop the key's outdated local copy after a write.
+
+        The new version is also recorded, so that read-your-writes sessions read nothing older.
         """
         if self.options.near:
             self.near.invalidate(key, version.number, version.at_us)
         self._advance_ticket(shard_of(key), version.number)
 
     def _advance_ticket(self, shard: int, number: int, *, is_own: bool = True) -> None:
-        """Record a write's sequence number, so that the session reads nothing older afterwards.
+        """Record a write's sequence number, so that the caller's session reads nothing older.
 
-        Only explicit writes (`is_own`), not `get_or_set` results, go into the read-your-writes
-        cookie.
+        The number is recorded for the open `cache.reading()` block, if there is one. With `is_own`,
+        it also goes into the request's read-your-writes cookie. `is_own` is False for values that
+        `get_or_set` stores.
         """
         context, tickets = self.reading.get(), request_writes.get()
         if context is not None:
@@ -477,7 +483,11 @@ def _make_copy(
     sent_at: float,
     ttl_ms: int | None,
 ) -> LocalCopy:
-    """Return the local copy of a value that was current at `sent_at`."""
+    """Build a `LocalCopy` of a value that was read from or written to Redis.
+
+    `sent_at` is the monotonic time at which that Redis call was sent. The copy's staleness and time
+    to live are counted from then.
+    """
     return LocalCopy(
         value,
         payload,

@@ -17,7 +17,11 @@ NO_TTL = b"-"
 
 
 class ChangeNotification(NamedTuple):
-    """A notification of one write. Parsed lazily, since most keys have no copy in this process."""
+    """The Pub/Sub notification of one cache write.
+
+    Some fields are parsed only on access, because most notifications are for keys of which this
+    process has no local copy.
+    """
 
     shard: int
     number: int
@@ -68,7 +72,7 @@ class CopyQuery(NamedTuple):
 
 
 def encode_copy_query(id_: str, key: bytes) -> bytes:
-    """Return the message for a `CopyQuery`."""
+    """Return the Pub/Sub message that asks every process which version of `key` it has."""
     return b"%b %b\n%b" % (COPY_QUERY, id_.encode(), key)
 
 

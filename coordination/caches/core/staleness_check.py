@@ -88,7 +88,10 @@ def check_balance(
 
 
 def describe_balance(journal: Mapping[str, Any]) -> str:
-    """Describe a balance, e.g. `1,204 acknowledged: 1,150 in the database, 54 in the journal`."""
+    """Summarize where a write-back cache's writes are stored, given its `Balance` as a dict.
+
+    Example: `1,204 acknowledged: 1,150 in the database, 54 in the journal`.
+    """
     rejected = f", {journal['dead']:,} rejected" if journal["dead"] else ""
     return (
         f"{journal['acknowledged']:,} acknowledged: {journal['database']:,} in the database, "

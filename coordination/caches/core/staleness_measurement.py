@@ -1,13 +1,15 @@
-"""Measures how stale the reads of one process were, once the next change of a key is known.
+"""Measures how stale this process's cache reads really were, to verify the staleness bound.
 
-The staleness bound of a read uses only this process's clock. This module verifies that bound. Each
-change carries the time on the Redis clock, so the last read of the outdated copy can be compared
-with the time of the change.
+When a change outdates a local copy, the time of the copy's last read is compared with the time of
+the change. The read is timed by this process's clock and the change by Redis's clock, so the
+comparison needs the offset between the two.
 
-That comparison needs the offset between the two clocks. A sync probe returns the Redis time at some
-point between its request and its reply, which limits the offset to an interval, and each further
-probe narrows it. A read is checked when the next probe returns. If that probe contradicts the known
-offset, the Redis clock was adjusted and the read is not checked.
+The offset is estimated from pings (sync probes). Each reply contains a Redis time that lies between
+sending the ping and receiving the reply. That limits the offset to an interval, which each further
+ping narrows.
+
+A read is checked when the next reply arrives. If that reply contradicts the known offset, Redis's
+clock was adjusted and the read is not checked.
 """
 
 from __future__ import annotations
@@ -136,15 +138,16 @@ class StalenessTracker:
         self._fresh_at: list[float] = []
 
     def reset_max(self) -> None:
-        """Start a new measurement period for the highest staleness."""
+        """Reset the highest measured staleness to 0, to start a new reporting period."""
         self.max_stale_us = self.max_stale_error_us = 0
 
     def record_probe(self, *, sent_at: float, received_at: float, at_us: int) -> None:
-        """Refine the clock offset with a ping's reply, then check pending reads for excess
-        staleness.
+        """Process Redis's reply to a ping: refine the clock offset and check the queued reads.
 
-        From `received_at` on, every local copy is known to have been current at `sent_at`. Both are
-        monotonic seconds. `at_us` is the Redis time in the reply.
+        Those are reads of local copies that turned out to be outdated, and each is compared with
+        its staleness bound. `sent_at` and `received_at` are the ping's times in monotonic seconds,
+        and `at_us` is the Redis time in the reply. Reads after `received_at` use copies that were
+        current at `sent_at`.
         """
         measured = ClockOffset.from_probe(at_us, sent_at, received_at)
         offset = measured if self.clock_offset is None else self.clock_offset.narrowed(measured)
@@ -174,11 +177,11 @@ class StalenessTracker:
     def record_outdated(
         self, key: bytes, copy: LocalCopy, number: int, at_us: int, *, by_comparison: bool = False
     ) -> None:
-        """Record that a change outdated a local copy, to check later how stale its last read was.
+        """Queue the last read of an outdated local copy, to check later how stale that read was.
 
-        The change has sequence number `number` and was made at `at_us`. `by_comparison` means that
-        no notification announced the change. A copy that is replaced by the same version was not
-        stale and is ignored.
+        The change that outdated the copy has sequence number `number` and was made at Redis time
+        `at_us`. `by_comparison` means that a spot check found the change, not a notification.
+        Nothing is queued if the copy already has that version, or was last read before the change.
         """
         offset = self.clock_offset
         if offset is None or copy.number >= number:

@@ -47,7 +47,7 @@ class ReadLevel(StrEnum):
 
 
 class ValueVersion(NamedTuple):
-    """Identifies the change that wrote a value."""
+    """The version of a cached value: the sequence number and time of the write that stored it."""
 
     number: int
     """The change's sequence number within the key's shard (a group of keys that share a counter).
@@ -115,10 +115,11 @@ class LocalCopy:
         since: float,
         expires: float,
     ) -> None:
-        """Hold the value written by change `number`.
+        """Create a copy of `value`, which the write with sequence number `number` stored.
 
-        The value was current at `since` and expires at `expires`, both in monotonic seconds. With a
-        `payload`, each read deserializes its own object. Without one, all reads share `value`.
+        The value was current at `since` and expires at `expires`, both in monotonic seconds. If
+        `payload` has the serialized value, each read deserializes its own object from it. If
+        `payload` is None, all reads share `value`.
         """
         self.value = value
         self.payload = payload

@@ -1,9 +1,11 @@
-"""The cache staleness auditor: collects the reports of all processes and updates the verdict.
+"""The cache staleness auditor: checks from every process's report that no read was too stale.
 
-Any number of auditors can run. Each pass is one transaction that first advances the auditor's
-cursor, so each report is counted once. The verdict is HOLDS only with evidence. It is UNPROVEN if a
-Redis is unreachable, notifications were missed, no copy was read for an hour, or the verdict is not
-refreshed in time (see `Verdict`).
+Its conclusion is saved as a `Verdict` row. The verdict is HOLDS only if there is evidence for that.
+It is UNPROVEN if a Redis is unreachable, notifications were missed, no local copy was read for an
+hour, or the verdict is not refreshed in time.
+
+Any number of auditors can run. Each pass is one transaction that first advances a shared cursor row
+by compare-and-set, so each report is counted once.
 """
 
 from __future__ import annotations
@@ -102,7 +104,7 @@ _DELETE_REMOVED_CACHES: Final = "DELETE FROM concord_cache_record WHERE NOT key 
 
 
 class AuditTarget(Protocol):
-    """What the auditor needs from a cache."""
+    """The interface through which the staleness auditor reads one cache's settings and reports."""
 
     @property
     def alias(self) -> str:

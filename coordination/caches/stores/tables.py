@@ -1,6 +1,8 @@
-"""Cache tables in the project's databases: pending deletions, watermarks and dead letters.
+"""The tables that caches keep in the project's databases.
 
-Each row is written in the same transaction as the changes that it describes.
+They hold unfinished `delete_on_commit` calls, the progress of write-back flushes (watermarks) and
+rejected write-back changes (dead letters). Each row is written in the same transaction as the
+changes that it describes.
 """
 
 from django.db import models

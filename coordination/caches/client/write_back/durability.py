@@ -115,9 +115,11 @@ class DurabilityGuard:
     def handle_full_journal(self, retry: Send, write_through: Send, key: bytes) -> Any:
         """Handle a write that Redis rejected because the journal of unflushed changes is full.
 
-        Depending on JOURNAL["WHEN_FULL"], call `retry` until there is space, raise StoreUnavailable
-        at once, or call `write_through` to exceed the limit and then wait for the key's flush.
-        Return Redis's reply to the write. Retrying raises StoreUnavailable after JOURNAL["WAIT"].
+        Return Redis's reply to the write. JOURNAL["WHEN_FULL"] selects one of three behaviors:
+
+        - Call `retry` until there is space. Raise StoreUnavailable after JOURNAL["WAIT"].
+        - Raise StoreUnavailable at once.
+        - Call `write_through`, which ignores the size limit, and wait until the key is flushed.
         """
         options, alias = self._options, self._store.alias
         if options.when_full is WhenFull.THROUGH:

@@ -78,11 +78,14 @@ _DEAD_LETTER_KEYS = (
 
 
 class ShardLeaseLost(Exception):
-    """Another flusher has taken over a shard, so the batch is rolled back."""
+    """This flusher's lease on a journal shard has passed to another flusher.
+
+    The batch that this flusher was writing to the database is rolled back.
+    """
 
 
 class RetriedChange(NamedTuple):
-    """A dead letter that is being retried."""
+    """A change that the cache's SOURCE rejected earlier (a dead letter), now being retried."""
 
     key: bytes
     payload: bytes | None
@@ -200,7 +203,7 @@ class Flusher:
         self._evict([*_conflicting_keys(rejections), *exhausted])
 
     def leave(self) -> None:
-        """Release the shards, so that other flushers can take them at once."""
+        """Release this flusher's leases on journal shards, so that others can take them at once."""
         if not self._leases.tokens:
             return
         self._journal.acquire_shards(
@@ -226,7 +229,10 @@ class Flusher:
             self._batch_size = min(ROWS_MAX, self._batch_size * 2)
 
     def _evict(self, keys: Sequence[bytes]) -> None:
-        """Evict values that the database rejected, so that the next read loads the row instead."""
+        """Evict keys whose changes the database rejected, so that reads load their rows again.
+
+        Does nothing if the cache's SOURCE has no `load` method.
+        """
         if keys and self._source_adapter.can_load:
             self._journal.evict(keys)
 
@@ -240,9 +246,10 @@ class Flusher:
     def _commit(
         self, entries: Sequence[JournalEntry], *, isolate_errors: bool
     ) -> "list[RejectedChange[JournalEntry]]":
-        """Write a batch in one transaction and return the rejected changes.
+        """Write a batch of journal entries to the database in one transaction.
 
-        Raises ShardLeaseLost if another flusher has taken over a shard.
+        Return the changes that the cache's SOURCE rejected. Raises ShardLeaseLost if another
+        flusher has taken over one of the entries' shards.
         """
         with _transaction(self._source_adapter.using):
             watermark_rows = self._fence({entry.shard for entry in entries})
@@ -291,10 +298,10 @@ class Flusher:
         return locked_rows
 
     def _apply(self, changes: Sequence[C], *, isolate_errors: bool) -> "list[RejectedChange[C]]":
-        """Write changes, at most one per key, to the cache's SOURCE.
+        """Write changes, at most one per key, to the cache's SOURCE. Return the rejected ones.
 
-        With `isolate_errors`, a failing batch is bisected, and the changes that fail alone are
-        returned.
+        Without `isolate_errors`, any error propagates. With it, a failing batch is split in half
+        repeatedly to find the changes that fail, and the other changes are written.
         """
         if not isolate_errors:
             self._source_adapter.write(changes)
@@ -320,8 +327,10 @@ class Flusher:
         latest: Mapping[bytes, JournalEntry],
         rejected: "Iterable[RejectedChange[JournalEntry]]",
     ) -> None:
-        """Store rejected changes as dead letters, and delete dead letters that the batch
-        supersedes.
+        """Save each rejected change as a `CacheDeadLetter` row.
+
+        Older dead letters of the keys in `latest` are deleted, because those keys now have a newer
+        change.
         """
         from coordination.caches.stores.tables import CacheDeadLetter
 

@@ -40,8 +40,9 @@ class WriteBackSource(Protocol):
     def store(self, batch: Mapping[str, Any]) -> None:
         """Write the latest value of each key.
 
-        Raise ConflictError if another writer changed a row after its value was read. The change
-        then becomes a dead letter, and the next read loads the row again.
+        An implementation should raise ConflictError if another writer changed a row after the cache
+        read it. The rejected change is then saved as a dead letter, and the next cache read loads
+        the row again.
         """
 
     def delete(self, batch: Sequence[str]) -> None:

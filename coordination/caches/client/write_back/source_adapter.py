@@ -26,8 +26,9 @@ class SourceAdapter:
     """Loads values from and writes changes to a write-back cache's backing storage (SOURCE)."""
 
     def __init__(self, source_option: Any, codec: Codec) -> None:
-        """Take `OPTIONS["SOURCE"]`. It is imported on first use, because models may not be
-        ready.
+        """Set up the adapter for `source_option`, the value of `OPTIONS["SOURCE"]`.
+
+        The source is imported on first use, because Django's models may not be loaded yet.
         """
         self._source_option = source_option
         self._codec = codec
@@ -151,7 +152,7 @@ class SourceAdapter:
         if is_per_tenant and self.tenant_keys is None:
             raise InvalidArgument(
                 f"{model} has a table in each tenant's schema, but the cache's keys do not "
-                f"name it. Set the cache's KEY_FUNCTION to {tenant_schemas.KEY_FUNCTION!r}."
+                f"name the tenant. Set the cache's KEY_FUNCTION to {tenant_schemas.KEY_FUNCTION!r}."
             )
         if self.tenant_keys is not None and not is_per_tenant:
             raise InvalidArgument(

@@ -62,10 +62,10 @@ def use_schema(schema: str | None, using: str) -> Iterator[None]:
 
 
 def check_exists(schema: str, using: str, *, table: str) -> None:
-    """Raise LookupError if the schema or its table is missing. An empty `table` checks only the
-    schema.
+    """Raise LookupError if the tenant's schema is missing, or lacks `table` when one is given.
 
-    The database's own error would count as an outage and stop the flushing of every tenant.
+    Without this check, the flusher would mistake the database's own error for an outage, and one
+    missing table would stop the flushing of every tenant.
     """
     if using not in tenants.aliases():
         return

@@ -71,7 +71,7 @@ class NextReaderOwns(WriterOwns):
 
 
 class CustomPlacement(WriterOwns):
-    """A function of the project chooses the owner."""
+    """The OWNER policy in which the project's own function chooses the owner of an unowned key."""
 
     def __init__(self, ownership: NodeOwnership, choose_owner: OwnerFunction) -> None:
         super().__init__(ownership)

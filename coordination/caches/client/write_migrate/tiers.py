@@ -118,7 +118,7 @@ class WriteMigrateTiers(Tiers):
         Other processes can then take those keys without waiting for the lease to expire.
         """
         runtime.check_fork()  # a child must not end its parent's lease
-        self.listener.close()  # first, or it would renew the lease
+        self.listener.close()  # stop it first, or it would renew the lease
         self.listener.end_lease()
         super().close()
 
@@ -179,8 +179,11 @@ class OwnerListener(ChangeListener):
         self._lease_mutex = threading.RLock()
 
     def drain(self) -> None:
-        """Stop owning keys until this process exits. A forked child can own keys again."""
-        with self._lease_mutex:  # or a concurrent renewal would restore the lease
+        """Give up all keys that this process owns, and own no others for as long as it runs.
+
+        A forked child can own keys again.
+        """
+        with self._lease_mutex:  # keeps a concurrent renewal from restoring the lease
             self._ownership.drain()
             hit("cache.owner.drained")
             with suppress(CoordinationError):  # the lease will expire

@@ -39,7 +39,7 @@ class BulkUpsert:
     """Upserts rows of one model, matched on a unique field."""
 
     def __init__(self, model: type[models.Model], unique: Field, names: Sequence[str]) -> None:
-        """`names` are the fields to write."""
+        """Prepare to write the fields `names` to rows that are identified by the field `unique`."""
         self._model = model
         self._unique = unique
         self._fields = [_concrete(model, name) for name in names]
@@ -66,8 +66,10 @@ class BulkUpsert:
             self._send(connection, INSERT, [*columns, *others])
 
     def _needs_row_by_row(self, connection: BaseDatabaseWrapper) -> bool:
-        """Return whether the model spans several tables or has an array column, which `unnest`
-        flattens.
+        """Return whether the model's rows must be written one by one instead of with `unnest`.
+
+        That is the case if the model spans several tables, or has an array column, which `unnest`
+        would flatten.
         """
         fields = (self._unique, *self._fields, *self._other_fields)
         return bool(self._model._meta.parents) or any(
@@ -77,7 +79,7 @@ class BulkUpsert:
     def _send(
         self, connection: BaseDatabaseWrapper, statement: str, columns: Sequence[Column]
     ) -> int:
-        """Run a statement on column arrays and return the number of changed rows."""
+        """Run `statement` with each column's values as one array. Return how many rows changed."""
         count = len(columns[0][1])
         columns = [
             *columns,
@@ -109,8 +111,10 @@ class BulkUpsert:
     def _run_row_by_row(
         self, connection: BaseDatabaseWrapper, rows: Sequence[Sequence[Any]]
     ) -> None:
-        """Update row by row. SQLite's upsert rejects a row with missing columns even if the row
-        exists.
+        """Update the rows one by one, then insert those that do not exist.
+
+        SQLite's upsert cannot be used: it rejects a row that omits required columns, even if the
+        row already exists.
         """
         # Bypass the manager, because that of a VersionedModel adds its own conditions.
         existing: models.QuerySet[Any] = models.QuerySet(self._model, using=connection.alias)

@@ -36,7 +36,10 @@ def lock_rows(using: str, journal: str, shards: Collection[int]) -> dict[int, Ca
 
 
 def save_rows(using: str, watermarks: Iterable[CacheWatermark]) -> None:
-    """Save watermarks that `lock_rows` returned."""
+    """Save `CacheWatermark` rows, which record how far each journal shard has been flushed.
+
+    The rows must come from `lock_rows`.
+    """
     # Django's bulk_update takes ten times as long.
     upsert = BulkUpsert(CacheWatermark, CacheWatermark._meta.pk, UPDATED_FIELDS)
     upsert.run(

@@ -36,7 +36,7 @@ class LeaseStatus(StrEnum):
 
 
 class ComputeLease(NamedTuple):
-    """The reply to a lease request."""
+    """Redis's reply when a `get_or_set` caller requests the exclusive right to compute a value."""
 
     status: LeaseStatus
     token: str = ""
@@ -56,7 +56,11 @@ class ComputeLeaseStore:
         self._release = values.store.script(lua_source("release_lease"))
 
     def acquire(self, key: bytes, *, lease_ms: int, previous: int | None) -> ComputeLease:
-        """Request the lease to compute a missing value, or to replace version `previous` of it."""
+        """Request the lease that makes this caller the only one to compute the key's value.
+
+        `previous` is the version to replace, or None if the key has no value. Other callers wait up
+        to `lease_ms` for the result.
+        """
         keys = self._values.keys_of(key)
         token = secrets.token_hex(8)
         number = "" if previous is None else previous

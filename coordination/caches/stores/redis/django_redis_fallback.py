@@ -64,8 +64,9 @@ class FallbackValueStore(RedisValueStore):
     """
 
     def __init__(self, store: RedisStore, *, name: str, has_django_redis_settings: bool) -> None:
-        """`has_django_redis_settings` is whether the cache's settings were written for
-        django-redis.
+        """Set up the store without contacting Redis.
+
+        `has_django_redis_settings` says whether the cache's settings were written for django-redis.
         """
         super().__init__(store, name=name)
         self.has_django_redis_settings = has_django_redis_settings

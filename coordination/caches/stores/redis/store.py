@@ -58,7 +58,7 @@ class InexactIncrement(Exception):
 
 
 class BatchedScript(Script):
-    """A Lua script whose single calls run as a batch of one, through the method `many`.
+    """A Lua script that sends even a single call through its batch method, `many`.
 
     A subclass therefore only has to override `many` to change every call.
     """
@@ -114,7 +114,7 @@ class RedisValueStore:
         self._probe = store.script(lua_source("sync_probe"))
 
     def mutation_script(self, operation: str) -> Script:
-        """Return the script of an operation that changes values."""
+        """Return the Lua script for an operation that changes values, such as "set"."""
         return self.store.script(lua_source(operation))
 
     def read(
@@ -258,7 +258,7 @@ class RedisValueStore:
         return [int(number) for number in cleared]
 
     def keys_of(self, key: bytes) -> tuple[Argument, ...]:
-        """Return the Redis keys that belong to a cache key, as the KEYS of acquire_lease.lua."""
+        """Return the Redis keys that acquire_lease.lua and delete.lua need for one cache key."""
         (value, number, cleared), _ = self._call(key, INVALIDATED)
         return value, number, cleared, self._lease + key, self._marks + key
 
@@ -353,7 +353,7 @@ def parse_stored(
     cleared: bytes | None, value: bytes | None, remaining_ms: int
 ) -> StoredValue | None:
     """Parse a value from Redis. Return None if it is missing, expired or cleared."""
-    # it expired between the two commands, or is expiring now
+    # A PTTL of -2 or 0 means that the value expired between the two commands, or is expiring now.
     if value is None or remaining_ms in (-2, 0):
         return None
     header, _, payload = value.partition(b"\n")
@@ -376,7 +376,10 @@ def parse_deletions(replies: Sequence[Any]) -> list[tuple[bool, ValueVersion]]:
 
 
 def parse_version(header: bytes) -> ValueVersion:
-    """Parse the version header that starts each value and is the reply of most scripts."""
+    """Parse a version header, `b"<sequence number> <seconds> <microseconds>"`.
+
+    Each value in Redis starts with such a header, and most Lua scripts return one.
+    """
     number, seconds, micros = header.split(b" ")
     return ValueVersion(int(number), int(seconds) * 1_000_000 + int(micros))
 

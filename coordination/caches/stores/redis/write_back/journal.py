@@ -66,11 +66,11 @@ class WriteBackJournal:
     def acquire_shards(
         self, owner: str, *, lease_ms: int, shards: Collection[int], guest: bool
     ) -> ShardLeases:
-        """Lease or renew this flusher's fair share of the journal shards. `lease_ms=0` releases
-        them.
+        """Acquire or renew the leases on this flusher's share of the journal shards.
 
-        A `guest` (a temporary flusher) takes only unleased shards, and does not count when the
-        shares are calculated.
+        The shards are divided evenly among the running flushers. A `guest` (a temporary flusher)
+        takes only unleased shards, and is not counted in that division. `lease_ms=0` releases the
+        flusher's leases.
         """
         name = f"{self._values.prefix}{uuid.uuid4().hex}"
         arguments = (owner, lease_ms, "1" if guest else "", name, *shards)

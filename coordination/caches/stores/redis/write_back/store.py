@@ -1,7 +1,11 @@
-"""The store of a write-back cache. The script that changes a value also appends it to the journal.
+"""The Redis store of a write-back cache.
 
-A missing key is looked up in the journal, and in the source only if it has no unflushed change. The
-result is written back to Redis unless the key has been changed in the meantime.
+The Lua script that changes a value also appends the change to the journal, the log of changes that
+are not in the database yet.
+
+On a cache miss, the value comes from the journal if the key has an entry there, and otherwise from
+the cache's backing storage (SOURCE). The value is then cached in Redis, unless the key has been
+changed in the meantime.
 """
 
 import re
@@ -80,7 +84,7 @@ class DurabilityPolicy(Protocol):
 
 
 class JournalScript(BatchedScript):
-    """A mutation script that also appends to the journal."""
+    """A Lua script that changes a cached value and appends the change to the write-back journal."""
 
     def __init__(self, operation: str, values: "JournalValueStore") -> None:
         super().__init__(values.store, journal_lua(operation, capacity=values.capacity))
@@ -88,7 +92,11 @@ class JournalScript(BatchedScript):
         self._values = values
 
     def many(self, calls: Sequence[ScriptCall], *, deadline_ms: int | None = None) -> list[Any]:
-        """See `Script.many`. Also applies backpressure and waits for durability."""
+        """Run the script for several keys; see `Script.many`.
+
+        If the journal is full, JOURNAL["WHEN_FULL"] applies. Return only once the changes are as
+        durable as the option DURABILITY requires.
+        """
         durability = self._values.durability
         durability.verify()
         calls = [
@@ -178,7 +186,7 @@ class JournalValueStore(RedisValueStore):
         self._evict = store.script(lua_source("write_back/evict"))
 
     def mutation_script(self, operation: str) -> Script:
-        """Return the script of a mutation, extended to append to the journal."""
+        """Return an operation's Lua script, extended to append its change to the journal."""
         return JournalScript(operation, self)
 
     def read(
@@ -248,8 +256,10 @@ class JournalValueStore(RedisValueStore):
         return added
 
     def evict(self, keys: Sequence[bytes]) -> list[tuple[bool, ValueVersion]]:
-        """Delete cached values without journaling, so the next read uses the journal or the
-        source.
+        """Delete values from Redis only, without recording a deletion for the database.
+
+        The next read loads the value from the journal or from the cache's SOURCE. Return for each
+        key whether it had a value, and its new version.
         """
         calls = [(self._all_keys(key), self._call(key, INVALIDATED)[1]) for key in keys]
         return parse_deletions(self._evict.many(calls))
@@ -332,11 +342,11 @@ class JournalValueStore(RedisValueStore):
         return found
 
     def journal_keys(self, keys: Sequence[Argument], key: bytes) -> Sequence[Argument]:
-        """Return a script's KEYS followed by those that append_entry.lua needs."""
+        """Return a script's KEYS, plus the Redis keys needed to append to the journal of `key`."""
         shard = shard_of(key)
         # Pad to five keys. A script that declares fewer never uses the padding.
         padding = [keys[0]] * (5 - len(keys))
-        # "leave" is the stored name of the load token.
+        # The Redis key of the load token is named "leave:<key>".
         load_token = b"%bleave:%b" % (self.prefix.encode(), key)
         return (
             *keys,

@@ -39,7 +39,7 @@ It returns None to leave the key unowned.
 
 
 class ReleaseBackoff:
-    """Paces the attempts to take a key from its owner, until a deadline."""
+    """The backoff between retries, up to a deadline, while another process owns a cache key."""
 
     def __init__(self, deadline_ms: int) -> None:
         self._deadline = clock.monotonic() + deadline_ms / 1000
@@ -125,9 +125,10 @@ class OwnerCheckedScript(BatchedScript):
     def _send(
         self, calls: Iterable[ScriptCall], deadline_ms: int | None
     ) -> list[tuple[bytes, Any]]:
-        """Send the script calls without retrying. Return each one's ownership state and reply.
+        """Send the script calls without retrying. Return `(state, reply)` for each call.
 
-        check_owner.lua lists the states, such as "owned" and "busy".
+        `state` says who owns the key: for example "owned" for this process, or "busy" for another.
+        check_owner.lua lists all states.
         """
         runtime.check_fork()
         ownership, node, is_change = self._ownership, self._ownership.node, self._is_change

@@ -1,9 +1,11 @@
-"""Tracks which keys this process owns, and which of its copies are certain to be current. No I/O.
+"""Tracks which cache keys this process owns, and which of their local copies are current. No I/O.
 
-While a process owns a key, no other process changes it, so the version that it last wrote or read
-is current. That holds until it releases the key or its lease expires on its own monotonic clock.
-While one of its own writes is in flight, Redis may already have the new value, so reads go to
-Redis.
+No other process can change a key that this process owns, so the version that this process last
+wrote or read is current. That stays true until the process releases the key, or its ownership lease
+expires according to its own monotonic clock.
+
+The exception is while one of this process's own writes is in flight. Redis may already have the new
+value then, so reads go to Redis.
 """
 
 import itertools
@@ -134,19 +136,19 @@ class NodeOwnership:
             self.tracked_keys.clear()
 
     def drain(self) -> None:
-        """Stop owning keys permanently. Ownership that an in-flight call gains later has no
-        effect.
+        """Give up all keys, and own no others for as long as this process runs.
+
+        This applies even if a Redis call that is still in flight is granted ownership of a key.
         """
         self.is_drained = True
         self.until = NEVER
         self.drop_all()
 
     def owns(self, key: bytes, at: float) -> bool:
-        """Return whether this process owns the key, with a lease that is valid at monotonic time
-        `at`.
+        """Return whether this process owns the key at monotonic time `at`.
 
-        Unlike `current_version`, this does not update `used_at`, so it does not cause an idle
-        process to keep renewing its lease.
+        Unlike `current_version`, this does not count as a use of the cache (`used_at`), so it does
+        not cause an idle process to keep renewing its ownership lease.
         """
         state = self.tracked_keys.get(key)
         return state is not None and state.is_owned and at < min(state.until, self.until)

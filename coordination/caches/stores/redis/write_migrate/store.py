@@ -65,10 +65,10 @@ class NodeStatus(Enum):
 
 
 class OwnedValueStore(RedisValueStore):
-    """The values of one write-migrate cache, as one node reads and changes them.
+    """One process's access to the values of a write-migrate cache in Redis.
 
-    A write waits until the key's owner releases it or the owner's lease expires. If neither happens
-    within the deadline, it raises StoreUnavailable.
+    A write to a key that another process owns waits until the owner releases the key or the owner's
+    lease expires. If neither happens within the deadline, the write raises StoreUnavailable.
     """
 
     def __init__(
@@ -127,7 +127,10 @@ class OwnedValueStore(RedisValueStore):
     def read(
         self, keys: Sequence[bytes], *, deadline_ms: int | None = None
     ) -> list[StoredValue | None]:
-        """See `RedisValueStore.read`. Reading a key that this node owns renews the ownership."""
+        """Read values; see `RedisValueStore.read`.
+
+        Reading a key that this process owns also extends its ownership of the key.
+        """
         scripts = {key: self._read_script(key) for key in keys}
         values: dict[bytes, StoredValue | None] = {}
         for script in set(scripts.values()):
@@ -248,16 +251,22 @@ class OwnedValueStore(RedisValueStore):
         return bool(self.store.call("EXISTS", self._node_keys(self.ownership.node)[1]))
 
     def end_lease(self, *, deadline_ms: int | None = None) -> None:
-        """End this node's lease, so that any node can take its keys."""
+        """End this process's lease on the keys that it owns, so that any process can take them."""
         self.store.call("DEL", *self._node_keys(self.ownership.node), deadline_ms=deadline_ms)
 
     def release_key(self, key: bytes, epoch: int) -> None:
-        """Tell Redis that this node no longer owns a key."""
+        """Tell Redis that this process no longer owns a key.
+
+        `epoch` numbers the period of ownership that ends, so a delayed call cannot end a later one.
+        """
         limits = (UNCONTENDED_MS, FREE_TRANSFERS, COOLDOWN_MS, COOLDOWN_MS_MAX)
         self._release((self._owner + key,), (self.ownership.node, epoch, *limits))
 
     def _node_keys(self, node: str) -> tuple[str, str]:
-        """Return the Redis keys of a node's lease and of its drain request."""
+        """Return the Redis keys of a process's ownership lease and of its drain request.
+
+        A drain request tells the process to stop owning cache keys.
+        """
         return f"{self.nodes}{node}", f"{self.prefix}drained:{node}"
 
     def _unknown_node_error(self, name: str) -> InvalidArgument:

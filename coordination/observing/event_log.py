@@ -21,10 +21,10 @@ EVENT_COLUMNS: Final = "kind, object, name, version, at, node, actor, data"
 
 
 def object_type_condition(object_type: str) -> str:
-    """Return an SQL condition on the object type, for queries that read a range of the feed.
+    """Return an SQL condition on the object type, for queries that read a range of `seq` values.
 
-    The expression matches no index on purpose. If PostgreSQL estimates that the type has few
-    events, it would otherwise scan all of them instead of the range.
+    The expression is written so that it cannot use an index. Otherwise PostgreSQL might scan all
+    events of that type through the index, instead of scanning only the range.
     """
     return f"object || '' = '{object_type}'"
 
@@ -95,7 +95,7 @@ class FeedPosition:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SequencedEvent:
-    """An event with its feed position."""
+    """An event with its sequence number (`seq`) in the feed, the ordered stream of all events."""
 
     seq: int
     id: int
@@ -121,7 +121,10 @@ class EventLog:
     def pending(
         self, *, after_id: int = 0, limit: int = BATCH_EVENTS_MAX
     ) -> tuple[FeedPosition, list[PendingEvent]]:
-        """Return the feed's current position and the events that have no feed position yet."""
+        """Return the last sequence number assigned, as a `FeedPosition`, and the unnumbered events.
+
+        The result has at most `limit` events, all with an id above `after_id`.
+        """
         cursor, events = database.run(
             self.using,
             Statement(READ_POSITION, (FEED_CURSOR,)),
@@ -150,7 +153,7 @@ class EventLog:
         )
 
     def between(self, after: int, until: int, *, limit: int) -> list[SequencedEvent]:
-        """Return the events whose position is above `after` and at most `until`, in feed order."""
+        """Return up to `limit` events with `after < seq <= until`, ordered by `seq`."""
         rows = database.run(self.using, Statement(BETWEEN, (after, until, limit)))[0].rows
         return [_sequenced(row) for row in rows]
 
@@ -175,8 +178,9 @@ class EventLog:
         return [_sequenced(row) for row in database.run(self.using, statement)[0].rows]
 
     def renew_epoch(self, old: str) -> FeedPosition:
-        """Give the feed a new epoch id, which makes readers reload, and return its position.
+        """Replace the feed's epoch id, and return the updated `FeedPosition`.
 
+        A new id tells readers that the Redis stream was restarted, so that they reload their data.
         The id stays unchanged if another observer has already replaced `old`.
         """
         database.run(self.using, Statement(NEW_EPOCH, (new_epoch(), FEED_CURSOR, old)))

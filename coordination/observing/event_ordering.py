@@ -30,10 +30,11 @@ class PendingEvent:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EventSelection:
-    """The result of `select_events`.
+    """The result of `select_events`: which new events the observer can process now.
 
-    `ready` events enter the feed now, and `held` events wait for an earlier version. `late` lists
-    the objects with an event that arrived after its version was skipped.
+    `ready` events are processed now. `held` events wait for a missing earlier event of the same
+    object. `late` lists the objects for which such a missing event arrived after the observer had
+    stopped waiting for it.
     """
 
     ready: tuple[PendingEvent, ...]
@@ -42,11 +43,11 @@ class EventSelection:
 
 
 def limit_batch(pending: Sequence[PendingEvent], *, most: int) -> Sequence[PendingEvent]:
-    """Shorten a batch of events so that it does not take too long to process.
+    """Return the first events of `pending`, so that one batch does not take too long to process.
 
-    The size of an event is the number of list items in its data, and the batch may have `most` in
-    total. One event can be large: a single call may publish a thousand messages. The first event is
-    always kept.
+    The lists in the events' data may have `most` items in total. Items are counted instead of
+    events because one event can be large: a single call may publish a thousand messages. The first
+    event is always included.
     """
     listed = 0
     for index, item in enumerate(pending):

@@ -156,9 +156,9 @@ class Feed:
         return AppendStatus(status.decode()), int(last)
 
     def read_since(self, seq: int, *, count: int = 500, block_ms: int = 0) -> list[dict[str, Any]]:
-        """Return the decoded messages after `seq`, in order. Wait up to `block_ms` for the first.
+        """Return up to `count` decoded feed messages whose sequence number is above `seq`.
 
-        Raises FeedUnavailable.
+        If there are none yet, wait up to `block_ms` for one. Raises FeedUnavailable.
         """
         block: tuple[str | int, ...] = ("BLOCK", block_ms) if block_ms > 0 else ()
         command = ("XREAD", "COUNT", count, *block, "STREAMS", self.stream, f"{seq}-0")

@@ -1,4 +1,7 @@
-"""Keeps the feed in step with the event log: appends batches, fills gaps, restarts a lost feed."""
+"""Copies events from the database to the feed, the Redis stream that the dashboard reads.
+
+It appends each new batch, adds events that the stream is missing, and restarts a lost stream.
+"""
 
 from __future__ import annotations
 
@@ -28,9 +31,9 @@ TAIL_EVENTS = 1_000
 
 
 class FeedPublisher:
-    """Appends one observer's batches to the Redis feed.
+    """Appends the events that one observer has processed to the feed's Redis stream.
 
-    The read models do not depend on its success.
+    If Redis fails, the observer still updates the read models in the database.
     """
 
     def __init__(self, feed: Feed, event_log: EventLog, projections: ProjectionDispatcher) -> None:
@@ -47,7 +50,7 @@ class FeedPublisher:
         self._in_sync = False
 
     def publish(self, position: FeedPosition, batch: Sequence[ProjectedEvent]) -> None:
-        """Append a batch of events that the observer has just committed to the Redis feed.
+        """Append a batch of events to the Redis feed, after the observer has committed the batch.
 
         `position` is where the feed ended before the batch. If the Redis stream is out of sync with
         the database, it is repaired instead. Nothing is sent during the backoff after a Redis
@@ -119,10 +122,10 @@ class FeedPublisher:
         self._fill(position, max(0, position.seq - TAIL_EVENTS), fresh=True)
 
     def _matches_event_log(self, newest: dict[str, Any] | None) -> bool:
-        """Return whether the database has the feed's last event at the same feed position.
+        """Return whether `newest`, the Redis feed's last entry, matches the database's event.
 
-        After the database is restored from a backup this is false, because positions have been
-        reassigned.
+        The two are matched by sequence number. They can differ after the database is restored from
+        a backup, because the numbers are then assigned again to other events.
         """
         if newest is None:
             return True

@@ -38,7 +38,10 @@ def intervention(
 
 
 def save(rows: Sequence[Mapping[str, Any]]) -> list[Statement]:
-    """Return the statement that inserts the rows, if any. Existing rows are left unchanged."""
+    """Return the statement that inserts these audit log rows, or an empty list if there are none.
+
+    Rows that already exist are left unchanged.
+    """
     return [Statement(_SAVE, (json.dumps(rows),))] if rows else []
 
 

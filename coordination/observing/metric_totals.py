@@ -30,5 +30,5 @@ def increment(amounts: Mapping[str, int]) -> Statement:
 
 
 def count_by_kind(events: Iterable[StoreEvent]) -> dict[str, int]:
-    """Count the events by kind. The keys are the names of their totals."""
+    """Count the events by kind. Each key is the name of the `Total` row for that kind's metric."""
     return Counter(EVENTS_PREFIX + event.kind for event in events)

@@ -1,9 +1,10 @@
-"""The observer: gives new events their feed positions, updates read models, appends to the feed.
+"""The observer: numbers new events, applies them to the read models and publishes them to Redis.
 
-Any number of observers may run. Each batch is sent to the database as one message, whose first
-statement moves the cursor from where this observer read it. Other observers find the cursor moved,
-and their batches are rolled back. Because it is one message, an observer cannot be paused between
-locking the cursor and committing.
+Any number of observers may run. The first statement of each batch advances a shared cursor row by
+compare-and-set. If another observer has already advanced it, the batch is rolled back.
+
+A batch is sent to the database as one message, so an observer that stalls cannot keep the cursor
+row locked.
 """
 
 from __future__ import annotations
@@ -36,7 +37,10 @@ class Observer:
     def __init__(
         self, event_log: EventLog, projections: Sequence[Projection], feed: Feed | None
     ) -> None:
-        """Observe `event_log`. Without a `feed`, only the read models are updated."""
+        """Set up an observer that applies the events in `event_log` to the read models.
+
+        If `feed` is given, the events are also appended to that Redis stream.
+        """
         self._event_log = event_log
         self._projections = ProjectionDispatcher(projections)
         self._publisher = (
@@ -45,7 +49,7 @@ class Observer:
         self._after_id = 0
 
     def step(self) -> int:
-        """Process one batch. Return how many events were given a feed position.
+        """Number one batch of new events, apply it and publish it. Return the number of events.
 
         Raises CursorMoved if another observer committed first, and the errors of `database.run`.
         """
@@ -96,7 +100,7 @@ class Observer:
         return batch
 
     def _rebuild_record(self, key: ObjectKey, ready: Sequence[PendingEvent]) -> object:
-        """Rebuild an object's record from its whole history, after an event arrived late."""
+        """Recompute an object's read model row from all its events, after one arrived late."""
         ids = [item.id for item in ready if item.key == key]
         record = None
         for event in self._event_log.history(*key, ids):

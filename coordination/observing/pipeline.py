@@ -1,4 +1,7 @@
-"""How a primitive plugs into `manage.py concord observe`: its projection and its loops."""
+"""The interface through which a primitive, such as locks, plugs into `manage.py concord observe`.
+
+A primitive supplies a projection, which builds its read models from events, and background loops.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,10 @@ from coordination.observing.projections import Projection
 
 
 class LoopRole(Enum):
-    """What a loop does. The role decides how often it polls, and whether `--once` runs it."""
+    """The job of one background loop in `concord observe`.
+
+    The role decides how often the loop polls, and whether `--once` runs it.
+    """
 
     IMPORTER = auto()
     """Copies events from the stores' own streams into the event log."""
@@ -66,7 +72,7 @@ class ObserverLoop:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ObserverPipeline:
-    """Everything that the observer process runs for one primitive."""
+    """The projection and the background loops that `concord observe` runs for one primitive."""
 
     make_projection: Callable[[], Projection]
     make_loops: Callable[[str], Sequence[ObserverLoop]]

@@ -13,7 +13,7 @@ from coordination.observing.event_ordering import PendingEvent
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProjectedEvent:
-    """An event with its feed position, and the object's record before and after the event."""
+    """An event with its sequence number, and its object's read model row before and after it."""
 
     seq: int
     event_id: int
@@ -39,13 +39,16 @@ class Projection(Protocol):
         """
 
     def load(self, using: str, names: Sequence[str]) -> Mapping[str, Any]:
-        """Return the existing records of the objects `names`."""
+        """Return the read model rows (records) that exist for the objects `names`, by name."""
 
     def version(self, record: Any) -> int:
         """Return the version of the last event that was applied to the record."""
 
     def apply(self, record: Any, event: StoreEvent, seq: int) -> Any:
-        """Return the record after `event`, whose feed position is `seq`. Has no side effects."""
+        """Return the object's read model row (`record`) with `event` applied. Has no side effects.
+
+        `seq` is the event's sequence number in the feed.
+        """
 
     def row(self, record: Any) -> dict[str, Any]:
         """Return an object's read model row as the JSON object that is sent in the dashboard's
@@ -72,7 +75,7 @@ class ProjectionDispatcher:
         self.projections: Mapping[str, Projection] = {p.object: p for p in projections}
 
     def load(self, using: str, events: Sequence[StoreEvent]) -> dict[ObjectKey, Any]:
-        """Return the stored records of the objects that `events` refer to."""
+        """Return the stored read model rows of the objects that `events` refer to."""
         records: dict[ObjectKey, Any] = {}
         for object_type, projection in self.projections.items():
             names = sorted({event.name for event in events if event.object == object_type})
@@ -86,9 +89,9 @@ class ProjectionDispatcher:
     ) -> dict[ObjectKey, int]:
         """Return the version of the last event that was applied to each object in `pending`.
 
-        An object without a read model row is left out, unless its type prunes old events or has no
-        projection. It then gets the version just before its oldest pending event, so that this
-        event can be applied next.
+        An object without a read model row is normally left out. But if its type has no projection
+        or deletes old events, its history need not start at version 1. Such an object gets the
+        version just before its oldest pending event, so that this event can be applied next.
         """
         versions: dict[ObjectKey, int] = {}
         for item in pending:
@@ -126,7 +129,10 @@ class ProjectionDispatcher:
         return steps
 
     def apply(self, record: Any, event: StoreEvent, seq: int) -> Any:
-        """Return the record after `event`, or None if its object type has no projection."""
+        """Return the read model row `record` with `event` applied.
+
+        Return None if the event's object type has no projection.
+        """
         projection = self.projections.get(event.object)
         return None if projection is None else projection.apply(record, event, seq)
 
@@ -139,6 +145,6 @@ class ProjectionDispatcher:
         ]
 
     def row(self, event: StoreEvent, record: Any) -> dict[str, Any] | None:
-        """Return the record as a JSON object, or None if the event's object has no record."""
+        """Return the read model row `record` as a JSON object, or None if the object has no row."""
         projection = self.projections.get(event.object)
         return None if projection is None or record is None else projection.row(record)

@@ -1,7 +1,8 @@
-"""The event log and the cursors of the processes that follow it.
+"""The event log, and the cursors that record how far each process has read it.
 
 The SQL functions that change an object insert its events in the same transaction. Nothing writes
-events through these models. Only the observer sets `seq` and moves the feed cursor.
+events through these models. Only the observer assigns an event's sequence number (`seq`) and
+advances the cursor that stores the last number assigned.
 """
 
 from __future__ import annotations
@@ -15,7 +16,10 @@ from django.db.models import Func, Q
 
 
 class Event(models.Model):
-    """One recorded change of one object. Only its feed position is ever updated."""
+    """One recorded change of one object, such as a lock.
+
+    Only its sequence number (`seq`) is ever updated, which the observer assigns.
+    """
 
     id = models.BigAutoField(primary_key=True)
     # Ids are assigned before commit, so the feed is ordered by `seq` and not by id.
@@ -62,7 +66,10 @@ class Event(models.Model):
 
 
 class Cursor(models.Model):
-    """The progress of an observer, importer or auditor. Moved by compare-and-set on `seq`."""
+    """How far an observer, importer or auditor has processed events.
+
+    `seq` is advanced by compare-and-set, so that only one process commits each batch.
+    """
 
     name = models.TextField(primary_key=True)
     seq = models.BigIntegerField(default=0)

@@ -6,7 +6,10 @@ from enum import StrEnum
 
 
 class VerdictState(StrEnum):
-    """What an auditor can conclude about a guarantee. HOLDS always requires evidence."""
+    """An auditor's conclusion about a guarantee.
+
+    Finding no violation is not enough for HOLDS: the auditor must have checked recent activity.
+    """
 
     HOLDS = "HOLDS"
     """A recent check covered everything that can be checked and found no violation."""
@@ -18,10 +21,11 @@ class VerdictState(StrEnum):
     """The auditor is behind and catching up."""
 
     def after(self, age: float | None, *, period: float) -> VerdictState:
-        """Return the state to display: UNPROVEN if the last check is older than two periods.
+        """Return the state to display, given that the auditor's last check was `age` ago.
 
-        VIOLATED never expires. `age` is the age of the last check in the unit of `period`, or None
-        if there has been no check.
+        The result is UNPROVEN if `age` is more than twice the audit `period`, or is None because
+        there has been no check. VIOLATED is always returned unchanged. `age` and `period` have the
+        same unit.
         """
         overdue = age is None or age > 2 * period
         return VerdictState.UNPROVEN if overdue and self is not VerdictState.VIOLATED else self

@@ -1,9 +1,12 @@
-"""The base class of auditors that check each event of the feed once and save a verdict.
+"""The base class of auditors, which check recorded events for violations of a guarantee.
 
-Any number of auditors may run, because each pass is one transaction that first moves the audit
-cursor. A verdict is HOLDS only with evidence. It is UNPROVEN if a store is not being imported, if
+An auditor checks each event once, and saves its conclusion as a `Verdict` row. The verdict is HOLDS
+only if there is evidence for that. It is UNPROVEN if a store's events are not being imported, if
 events were lost in the last minute, or after an hour without activity. It also expires when the
-auditor stops: see `Verdict`.
+auditor stops.
+
+Any number of auditors may run. Each batch is one transaction that first advances a shared cursor
+row by compare-and-set, so only one auditor commits it.
 """
 
 from __future__ import annotations
@@ -147,10 +150,10 @@ class HistoryAuditor(ABC, Generic[StateT]):
     """
 
     def __init__(self, using: str, *, stores: Sequence[str]) -> None:
-        """Audit the database `using`.
+        """Set up an auditor for the events in the database `using`.
 
-        `stores` are the aliases whose events an importer copies. The verdict is UNPROVEN while one
-        of them is not being imported.
+        `stores` are the aliases of the stores whose events must first be imported into that
+        database. While the import from one of them is not running, the verdict is UNPROVEN.
         """
         self.using, self._stores = using, stores
 
@@ -177,10 +180,10 @@ class HistoryAuditor(ABC, Generic[StateT]):
         return violation_from_finding(finding)
 
     def step(self) -> int:
-        """Check the next batch of events and save the verdict.
+        """Check the next batch of events for violations, and save the verdict.
 
-        Returns how many feed positions were covered, or 0 if the auditor has caught up. Raises
-        CursorMoved if another auditor committed first, and the errors of `database.run`.
+        Return how many sequence numbers the batch covered, or 0 if the auditor has caught up.
+        Raises CursorMoved if another auditor committed first, and the errors of `database.run`.
         """
         audit_pass = self._begin_pass()
         events = self.read_events(audit_pass)
@@ -251,7 +254,11 @@ def _evidence(
     findings: int,
     active_at: datetime | None,
 ) -> dict[str, Any]:
-    """Return the verdict's new evidence: the previous totals plus this pass's counts and status."""
+    """Return the statistics to save with the verdict (its evidence), updated with this batch.
+
+    They are the running totals, the backlog, the time of the last activity, and the time at which
+    lost events were last detected.
+    """
     previous, last_activity = audit_pass.evidence, f"last_{spec.activity}_at"
     has_gap = counts["gaps"] or audit_pass.imports.lost
     return {

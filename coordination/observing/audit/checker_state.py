@@ -27,7 +27,7 @@ class CheckerState(Protocol):
     """The version of the last event that was checked."""
 
     def __init__(self, key: str, /) -> None:
-        """Create the state of an object with no checked events."""
+        """Create the initial state for the object `key`, before any of its events is checked."""
 
     def as_json(self) -> Mapping[str, Any]:
         """Return the state as JSON values, without `key` and `version`."""
@@ -50,7 +50,7 @@ class CheckerStateTable(Generic[StateT]):
         self._table, self._state_class = table, state_class
 
     def load(self, using: str, keys: Collection[str]) -> dict[str, StateT]:
-        """Return the state of each key. Keys without a row get a new state."""
+        """Return the saved checker state of each object in `keys`, or else a new state."""
         states = {key: self._state_class(key) for key in sorted(keys)}
         if states:
             states |= {state.key: state for state in self._read(using, _SELECT, list(states))}

@@ -94,8 +94,9 @@ def parse_import_status(
 
 
 def oldest_unsequenced_query(object_type: str) -> Statement:
-    """Return a query for the time of the oldest `object_type` event that still awaits the
-    observer.
+    """Return a query for the time of the oldest event that the observer has not processed.
+
+    Only events of `object_type` count.
     """
     return Statement(READ_OLDEST_UNSEQUENCED, (object_type,))
 

@@ -34,7 +34,7 @@ logger = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class _ImportedStore(Generic[EventT]):
-    """What one importer remembers about one store."""
+    """The importer's state for one store: its event source, retry backoff and backlog."""
 
     source: EventSource[EventT]
     gaps: GapHandler

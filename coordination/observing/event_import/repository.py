@@ -71,10 +71,11 @@ class ImportRow:
 
 
 def versioned_insert_sql(object_type: str, records_table: str) -> str:
-    """Return SQL that inserts events and numbers each object's versions without gaps.
+    """Return SQL that inserts events, and gives each object's events consecutive version numbers.
 
-    Versions continue from the object's last event or its row in `records_table`. An object belongs
-    to one shard, so only the importer that has locked that shard's cursor assigns its versions.
+    The numbers continue from the object's last event or its row in `records_table`. Two importers
+    cannot assign the same number: all events of an object come from one stream shard, and an
+    importer locks that shard's cursor row first.
     """
     return f"""
 WITH given AS (
@@ -134,7 +135,7 @@ class ImportRepository:
         return {names[name]: StreamCursor.parse(seq, epoch) for name, seq, epoch in rows}
 
     def is_backlogged(self) -> bool:
-        """Return whether `WAITING_MAX` imported events of this type still await the observer."""
+        """Return whether at least `WAITING_MAX` events of this type still await the observer."""
         counts = database.run(
             self.using, Statement(COUNT_WAITING, (self._object_type, WAITING_MAX))
         )[0].rows
@@ -170,9 +171,9 @@ class ImportRepository:
         )
 
     def record_progress(self, alias: str, *, left: int) -> None:
-        """Record that the store was just read, and has at least `left` events to import.
+        """Record that the importer has just read store `alias`, and `left` or more events remain.
 
-        Writes at most once a second, which is often enough for the auditors.
+        Auditors use this to see whether the import is running. It is written at most once a second.
         """
         now = clock.monotonic()
         if now - self._progress_saved_at.get(alias, 0.0) < PROGRESS_EVERY_S:

@@ -1,4 +1,7 @@
-"""What the importer does after a store has lost events: record the gap, or resync by snapshots."""
+"""What the importer does when a store has lost events before they were imported.
+
+It either only records the loss, or repairs the read models from snapshots of the store's state.
+"""
 
 from __future__ import annotations
 
@@ -23,25 +26,26 @@ SnapshotT = TypeVar("SnapshotT")
 
 
 class GapHandler:
-    """Handles lost events in one store's stream.
+    """Decides what the importer does when events are missing from one store's stream.
 
-    This base class continues without repairing anything.
+    This base class continues without repairing anything. The loss stays visible, because later
+    events carry a higher stream generation (a counter of losses).
 
-    The loss still shows in the higher stream generation of the next event. For each batch, the
-    importer calls `read_records`, `read_store`, `handle` once per shard, and then `after_commit` or
-    `reset`.
+    For each batch, the importer calls `read_records`, `read_store`, `handle` once per shard, and
+    then `after_commit` or `reset`.
     """
 
     def read_records(self, cursors: Mapping[int, StreamCursor]) -> None:
-        """A hook to query the read models before a batch.
+        """Let a subclass query the read model tables before each batch. Does nothing here.
 
         May raise the errors of `database.run`.
         """
 
     def read_store(self, *, is_behind: bool) -> None:
-        """A hook to query the store before a batch.
+        """Let a subclass query the store before each batch. Does nothing here.
 
-        May raise StoreUnavailable or OutcomeUnknown.
+        `is_behind` is whether the import has a backlog. May raise StoreUnavailable or
+        OutcomeUnknown.
         """
 
     def handle(self, batch: ShardBatch[Any]) -> tuple[StreamCursor, Sequence[ImportRow]]:
@@ -62,7 +66,11 @@ class GapHandler:
 
 
 class SnapshotResync(GapHandler, ABC, Generic[NameT, SnapshotT]):
-    """Repairs a gap by importing a snapshot of every object in the shard that lost events."""
+    """Repairs the read models after a store has lost events.
+
+    For every object in the affected stream shard, it reads the current state from the store (a
+    snapshot) and imports that as an event.
+    """
 
     def __init__(self, alias: str) -> None:
         self.alias = alias
@@ -139,7 +147,12 @@ class SnapshotResync(GapHandler, ABC, Generic[NameT, SnapshotT]):
         self._snapshots = self.take_snapshots(names)
         for name in names:
             if name not in self._snapshots:
-                logger.warning("cannot resync %s: its state in %s is unreadable", name, self.alias)
+                logger.warning(
+                    "cannot repair the read model of %s after lost events: "
+                    "its state in %s is unreadable",
+                    name,
+                    self.alias,
+                )
                 del self._pending[name]
 
     def handle(self, batch: ShardBatch[Any]) -> tuple[StreamCursor, Sequence[ImportRow]]:
@@ -164,14 +177,14 @@ class SnapshotResync(GapHandler, ABC, Generic[NameT, SnapshotT]):
         return batch.end, rows
 
     def after_commit(self) -> None:
-        """Remove the objects that are now in sync from the snapshot queue."""
+        """Stop taking snapshots of the objects that the committed batch has repaired."""
         for name in self._resynced:
             self._pending.pop(name, None)
 
     def reset(self) -> None:
-        """Clear the snapshot queue, because another importer committed first.
+        """Clear the queue of objects to snapshot, because another importer committed first.
 
-        Either that importer repairs the gap, or this one detects the gap again.
+        Either that importer repairs the lost events, or this importer detects the loss again.
         """
         self._pending.clear()
         self._listed.clear()

@@ -42,7 +42,10 @@ class StreamEntry(Generic[EventT]):
 
 @dataclass(frozen=True, kw_only=True)
 class StreamPage(Generic[EventT]):
-    """Consecutive entries of a shard, starting with the requested position if that still exists."""
+    """Consecutive entries read from one shard of a store's event stream.
+
+    The first entry is the one at the requested position, unless the store no longer has it.
+    """
 
     entries: Sequence[StreamEntry[EventT]]
     untrimmed: bool
@@ -121,7 +124,7 @@ class ShardBatch(Generic[EventT]):
 
     @property
     def lost_events(self) -> bool:
-        """Whether this read found a new gap in the stream."""
+        """Whether this read discovered that the store has lost events."""
         return self.end.generation != self.start.generation
 
 
@@ -140,7 +143,11 @@ class EventSource(Protocol[EventT]):
 
 
 def entry_checksum(entry: bytes) -> str:
-    """Return a checksum that distinguishes the entry from others at the same position."""
+    """Return a checksum of a stream entry.
+
+    A store that lost its newest events reuses their positions. The checksum shows whether the entry
+    at a position is still the one that was imported.
+    """
     return f"{crc32(entry):08x}"
 
 

@@ -60,7 +60,11 @@ class Attempts:
 
 
 class OptimisticFunction:
-    """The type of `optimistic`. Call it for a loop, or use `run` or `arun` with a function."""
+    """The type of the `optimistic` object, which retries an update after a write conflict.
+
+    Use `for attempt in optimistic(name)`, or pass a function to `optimistic.run` or
+    `optimistic.arun`.
+    """
 
     def __call__(self, name: names.Name, *, retries: int = 3, using: str | None = None) -> Attempts:
         r"""Return the attempts to update the value `name`. Does no I/O before `with attempt`.
@@ -93,9 +97,10 @@ class OptimisticFunction:
         retries: int = 3,
         using: str | None = None,
     ) -> T:
-        """Call `fn(attempt)` in each attempt, and return its result from the one that succeeds.
+        """Call `fn(attempt)`, and call it again after each write conflict on the value `name`.
 
-        Raises the same errors as the loop, and whatever `fn` raises.
+        Return the result of the call that succeeds. Raises the same errors as a loop over
+        `optimistic()`, and whatever `fn` raises.
         """
         if not callable(fn):
             raise InvalidArgument(f"optimistic.run takes a function first, not {short_repr(fn)}.")

@@ -70,6 +70,9 @@ class VersionField(models.PositiveBigIntegerField):  # type: ignore[type-arg]
     descriptor_class = VersionAttribute
 
     def deconstruct(self) -> Any:
-        """Deconstruct as a plain PositiveBigIntegerField, so that models need no migration."""
+        """Describe the field to migrations as a plain PositiveBigIntegerField.
+
+        Models whose migrations already have such a column therefore need no new migration.
+        """
         name, _, args, kwargs = super().deconstruct()
         return name, "django.db.models.PositiveBigIntegerField", args, kwargs

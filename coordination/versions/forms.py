@@ -104,7 +104,10 @@ class VersionedFormMixin:
             self._add_conflict(self.conflict_message(datetime.now(UTC)))
 
     def conflict_message(self, opened_at: datetime) -> str:
-        """Return the text of the error for a form that was rendered at `opened_at`."""
+        """Return the error text for a row that has changed since the form was rendered.
+
+        `opened_at` is the time of that rendering, for use by subclasses.
+        """
         return conflict_message(self.instance)
 
     def _add_conflict(self, message: str) -> None:

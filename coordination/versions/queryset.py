@@ -20,10 +20,11 @@ M = TypeVar("M", bound=models.Model)
 
 
 class VersionedQuerySet(models.QuerySet[M]):
-    """A queryset whose `update` increments each row's version, so earlier readers get a conflict.
+    """A queryset whose writes increment each row's version.
 
-    `update` compares no version, because its values are computed in the database. `bulk_update`
-    writes values that were read, so it does compare.
+    Saving an instance that was read before such a write then raises ConflictError. `update` does
+    not check versions itself, because it does not write back values from loaded instances.
+    `bulk_update` does write such values, so it checks each instance's version.
     """
 
     _bumped = False

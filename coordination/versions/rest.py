@@ -33,9 +33,10 @@ class _RequestVersion(SubmittedVersion):
 
 
 class VersionSerializerField(_Integer):
-    """The field that every ModelSerializer builds for a version. A request never sets the version.
+    """The serializer field for a model's `version`, which every ModelSerializer uses.
 
-    The submitted value is compared with the instance's, and `save()` compares that with the row's.
+    A submitted version is never stored. Validation compares it with the instance's version, and
+    `save()` then compares the instance's version with the row's.
     """
 
     def __init__(self, **kwargs: Any) -> None:
@@ -88,7 +89,10 @@ class VersionedSerializerMixin:
             return own.update(instance, validated_data)
 
     def save(self, **kwargs: Any) -> Any:
-        """Save the instance. Raises VersionConflict even if the serializer overrides `update()`."""
+        """Save the instance. Raises VersionConflict (HTTP 409) if the row has changed.
+
+        ConflictError is converted here too, in case the serializer overrides `update()`.
+        """
         own: Any = super()
         with _as_http_conflict():
             return own.save(**kwargs)

@@ -23,7 +23,7 @@ reject nested attempts on the same value.
 
 
 class Stage(Enum):
-    """The state of an attempt."""
+    """The state of one attempt in an `optimistic()` loop."""
 
     NEW = auto()
     OPEN = auto()

@@ -1,8 +1,9 @@
 """Keep the versions of model instances correct when a database transaction is rolled back.
 
-This module tracks the versions that an open transaction has written, and the instances that read
-them. After a rollback the next writer gets the same version number for different data. An instance
-that still had that number would pass the version check and overwrite the other writer's commit.
+After a rollback, the next writer gets the rolled-back version number for different data. An
+instance that still had that number would pass the version check and overwrite that writer's commit.
+To prevent this, the module tracks the versions that an open transaction has written, and the
+instances that read them.
 """
 
 from collections.abc import Iterable

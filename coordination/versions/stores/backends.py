@@ -27,7 +27,10 @@ BACKENDS: Mapping[str, Callable[[StoreSettings], VersionStore]] = {
 
 @conf.cached
 def version_store(alias: str) -> VersionStore:
-    """Return the version store of an alias. Raises NotSupportedByStore before any I/O."""
+    """Return the `VersionStore` for a store alias, without any I/O.
+
+    Raises NotSupportedByStore unless the store is PostgreSQL, SQLite or Redis.
+    """
     settings = registry.settings_of(alias)
     if settings.backend == DATABASE:
         technology = registry.vendor_of(settings)
@@ -36,7 +39,7 @@ def version_store(alias: str) -> VersionStore:
         technology = REDIS if "." in settings.backend else settings.backend
     if technology not in BACKENDS:
         raise NotSupportedByStore(
-            f"Store {alias!r} uses {technology}, but optimistic names need PostgreSQL, SQLite or "
+            f"Store {alias!r} uses {technology}, but optimistic() needs PostgreSQL, SQLite or "
             "Redis. Pass using= with the alias of such a store.",
             store=alias,
         )

@@ -7,10 +7,10 @@ from coordination.versions.core.types import VersionSnapshot
 
 
 class VersionStore(Protocol):
-    """The named, versioned values of one store alias.
+    """The interface of a store for the named, versioned values that `optimistic()` updates.
 
-    Every method may raise StoreUnavailable (not applied) or OutcomeUnknown, within the store's
-    deadline.
+    Every method returns or raises within the store's deadline. It may raise StoreUnavailable
+    (nothing was changed) or OutcomeUnknown.
     """
 
     alias: str
@@ -23,13 +23,20 @@ class VersionStore(Protocol):
         """
 
     def may_see_newer(self) -> bool:
-        """Return whether a retry could see other writers' changes. Call it inside `block`."""
+        """Return whether a retry after a conflict could read the other writer's changes.
+
+        Call this inside the context manager that `block()` returns.
+        """
 
     def read(self, name: str) -> VersionSnapshot:
         """Return the current value and version."""
 
     def write(self, name: str, snapshot: VersionSnapshot, value: str, *, call: str) -> bool:
-        """Write the next version if the value still matches `snapshot`. Return whether it did."""
+        """Store `value` as the next version, unless another writer has changed it since `snapshot`.
+
+        Return whether the value was stored. `call` is a unique id of this write, with which a store
+        can recognize a retry.
+        """
 
     def is_unchanged(self, name: str, snapshot: VersionSnapshot) -> bool:
         """Return whether the value still matches `snapshot`."""

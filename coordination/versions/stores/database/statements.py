@@ -1,8 +1,8 @@
-"""The SQL of optimistic values, for each database vendor.
+"""The SQL that reads and writes the values of `optimistic()`, for each database vendor.
 
-In each tuple of `VersionStatements`, the last statement returns a row if the version check passed.
-If the database has the event table, PostgreSQL inserts the event in the statement that writes the
-value.
+Each operation in `VersionStatements` is a tuple of statements, the last of which returns a row if
+the version check passed. On PostgreSQL, the statement that writes a value also records the write in
+the event table, if that table exists.
 """
 
 from dataclasses import dataclass, replace

@@ -1,9 +1,12 @@
-"""Optimistic values in a database. The version check is the last statement of the transaction.
+"""Stores the values of `optimistic()` in a database.
 
-The attempt uses Django's connection, so a conflict rolls back every query that the caller's `with`
-block ran on it. Under READ COMMITTED, PostgreSQL waits for a concurrent writer and then compares
-with its commit. Under stricter isolation the server rejects the write itself. SQLite allows one
-writer at a time, and rejects one that read before another committed.
+Each attempt is a transaction on Django's connection, and ends with the version check. A conflict
+therefore rolls back every query that the caller's `with` block ran on that connection.
+
+Under READ COMMITTED, PostgreSQL waits for a concurrent writer to commit, and then checks the
+version that it committed. Under stricter isolation, PostgreSQL rejects the write with a
+serialization failure. SQLite allows one writer at a time, and rejects a write if another
+transaction has committed since this one read.
 """
 
 from collections.abc import Iterator, Sequence
@@ -83,9 +86,10 @@ class DatabaseVersionStore:
         lift_deadline(self._using)
 
     def may_see_newer(self) -> bool:
-        """Return whether a retry could see newer data.
+        """Return whether a retry after a conflict could read the other writer's changes.
 
-        It cannot inside an outer transaction that reads from a fixed snapshot.
+        The result is False inside an outer transaction that reads from a fixed snapshot, as under
+        REPEATABLE READ or on SQLite.
         """
         connection = connections[self._using]
         if len(connection.atomic_blocks) < 2:
@@ -107,7 +111,10 @@ class DatabaseVersionStore:
         return VersionSnapshot(version=version, value="null" if value is None else value)
 
     def write(self, name: str, snapshot: VersionSnapshot, value: str, *, call: str) -> bool:
-        """Write the next version if the value still matches `snapshot`. Return whether it did."""
+        """Store `value` as the next version, unless another writer has changed it since `snapshot`.
+
+        Return whether the value was stored.
+        """
         statements = self._statements.update if snapshot.version else self._statements.insert
         values = {"name": name, "value": value, "version": snapshot.version}
         return self._check(statements, **values, node=conf.current().node, bytes=len(value))

@@ -31,11 +31,11 @@ class RedisVersions:
         self._write = store.script(_source())
 
     def block(self) -> AbstractContextManager[None]:
-        """Return a no-op context manager: Redis cannot roll back an attempt's other work."""
+        """Return a no-op context manager, because Redis cannot roll back an attempt's work."""
         return nullcontext()
 
     def may_see_newer(self) -> bool:
-        """Return True: every read sees the latest write."""
+        """Return True: a retry after a conflict always reads the latest value from Redis."""
         return True
 
     def read(self, name: str) -> VersionSnapshot:
@@ -47,7 +47,10 @@ class RedisVersions:
         return VersionSnapshot(version=int(version), value=value.decode(), writer=writer.decode())
 
     def write(self, name: str, snapshot: VersionSnapshot, value: str, *, call: str) -> bool:
-        """Write the next version if the value still matches `snapshot`. Return whether it did."""
+        """Store `value` as the next version, unless another writer has changed it since `snapshot`.
+
+        Return whether the value was stored. `call` is a unique id that makes retries idempotent.
+        """
         keys = _keys(name, call)
         arguments = (name, self._node, call, snapshot.version, snapshot.writer, value, RETRY_TTL_MS)
         written = retry_if_unknown(
@@ -62,7 +65,10 @@ class RedisVersions:
         return (now.version, now.writer) == (snapshot.version, snapshot.writer)
 
     def is_conflict(self, error: BaseException) -> bool:
-        """Return False: Redis cannot undo the caller's code, so its errors are never retried."""
+        """Return False: errors from the caller's `with` block are never retried on Redis.
+
+        Unlike a database transaction, Redis cannot roll back what the block has already done.
+        """
         return False
 
 

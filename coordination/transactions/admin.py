@@ -135,7 +135,11 @@ class BranchInline(BranchTable):
 
 
 class OutcomeFilter(StatusFilter):
-    """Filter transactions by state: undecided, unfinished, ended or heuristic."""
+    """Filter transactions by state: undecided, unfinished, ended or heuristic.
+
+    "Unfinished" means decided but not yet applied in every branch. "Heuristic" means that a branch
+    did, or may have done, the opposite of the decided outcome.
+    """
 
     CHOICES = {
         "undecided": (_("undecided"), {"outcome__isnull": True}),

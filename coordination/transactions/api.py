@@ -163,8 +163,10 @@ class DistributedTransaction:
     def add(self, counter: Name | CounterLike, amount: int = 1, **options: Any) -> None:
         """Add to a counter if and only if this transaction commits. Repeated calls are summed.
 
-        `options` are those of `counter`. The transaction aborts if the amount, together with those
-        of other open transactions, could cross a bound. Once prepared, the amount is added.
+        `options` are those of `coordination.counter()`. The transaction aborts if this amount,
+        together with the amounts of other open transactions, could take the counter past its
+        minimum or maximum. Once the counter's branch has prepared, those bounds can no longer
+        reject the amount.
 
         Raises the same errors as `Counter.add` for bad input. Nothing is sent before `submit`.
         """
@@ -187,9 +189,10 @@ class DistributedTransaction:
     def cancel(self, reason: str = "cancelled by its caller") -> str | None:
         """Abort the transaction unless it is already decided, and return its outcome.
 
-        Return None if the transaction was not submitted, or if the outcome now depends on a
-        participant that may already have committed: the only participant, a last resource, or a
-        saga's pivot. Call `result` in that case.
+        Return None if the transaction was not submitted. Also return None if the outcome now
+        depends on a participant whose own commit decides it, because that participant may already
+        have committed; call `result` to learn the outcome. This applies to a transaction's only
+        participant, a last resource (a participant that cannot be undone) and a saga's pivot.
         """
         reason = note_text(reason, what="reason")
         self._open = False

@@ -7,11 +7,14 @@ from coordination.transactions.core.types import ActualOutcome, BranchBallot
 
 
 class BranchBusy(Exception):
-    """Another attempt is running this branch, so this delivery has nothing to do."""
+    """Another attempt is already running this branch, so the current attempt has nothing to do."""
 
 
 class InDoubt(Exception):
-    """The result of the attempt is unknown, or the server cannot report it now. Retry later."""
+    """A branch's vote or result is unknown for now, so the step must be retried later.
+
+    For example, the database's reply was lost, or the database is unreachable.
+    """
 
 
 class StepFailed(InDoubt):

@@ -100,10 +100,10 @@ def retry_all_now(*, actor: str, reason: str) -> int:
 
 
 def resolve(gid: str, *, outcome: str, actor: str, reason: str) -> Resolution:
-    """Commit or abort a transaction that is in doubt.
+    """Commit or abort an undecided transaction on an operator's request.
 
-    The outcome is proposed to the register, so it can never contradict a concurrent decision. The
-    result contains the outcome that holds. A commit requires every vote.
+    The outcome can be written only once, so a decision that was stored first wins. The result
+    contains the final outcome. A commit requires that every branch has voted.
 
     Raises InvalidArgument for an unknown transaction or outcome, a missing reason, or a commit with
     missing votes.
@@ -141,12 +141,12 @@ def _resolve(gid: str, requested: Outcome, *, actor: str, reason: str) -> Resolu
 
 
 def acknowledge(gid: str, *, actor: str, reason: str) -> int:
-    """Mark a transaction's violations as repaired, and return how many were open.
+    """Mark a transaction's atomicity violations as repaired, and return how many were open.
 
     Until then the transaction is shown as stuck and is not pruned.
 
-    Raises InvalidArgument without a reason, for a transaction that is unknown or has not ended, and
-    for one that has nothing to acknowledge.
+    Raises InvalidArgument if `reason` is missing, or if the transaction is unknown, has not ended
+    or has nothing to acknowledge.
     """
     require_actor(actor)
     require_reason(reason)
@@ -171,14 +171,14 @@ def acknowledge(gid: str, *, actor: str, reason: str) -> int:
 
 
 def resolve_orphan(gid: str, *, outcome: str, actor: str, reason: str) -> int:
-    """Finish the prepared branches and holds of a transaction whose row is lost; return how many.
+    """Commit or abort the leftover work of a transaction whose coordinator rows were lost.
 
-    Only an operator can decide, because there is no outcome to read. Holds (capacity reserved in a
-    counter or queue) can only be released, since their messages and amounts were stored in the lost
-    rows.
+    Return how many prepared branches and holds (capacity reserved in a counter or queue) were
+    finished. The operator must choose `outcome`, because the stored outcome was lost too. A hold
+    can only be released, because the message or amount to apply was in the lost rows.
 
-    Raises InvalidArgument if the transaction has a row, without a reason, or for a commit of a
-    transaction that has holds.
+    Raises InvalidArgument if the transaction still has a row, if `reason` is missing, or for a
+    commit of a transaction that has holds.
     """
     require_reason(reason)
     requested = _parse_outcome(outcome)
@@ -205,18 +205,20 @@ def _list_open_work() -> _OpenWork:
     branches = [branch for using in orphans.aliases() for branch in orphans.prepared(using)]
     held, unreachable = open_holds.list_holds()
     for using, error in unreachable:
-        logger.warning("Cannot list the holds of lost transactions in store %r: %s", using, error)
+        logger.warning(
+            "Cannot list the counter and queue reservations in store %r: %s", using, error
+        )
     return _OpenWork(branches, held)
 
 
 def _agree_with_quorum(
     gid: str, requested: Outcome, branches: Sequence[orphans.PreparedBranch]
 ) -> None:
-    """Check the requested outcome against the transaction's Paxos quorum, if it has one.
+    """Check that the operator's requested outcome matches the transaction's Paxos quorum, if any.
 
-    An abort is written to an undecided quorum; a commit must already be there. Raises
-    InvalidArgument if the quorum disagrees, and StoreUnavailable or OutcomeUnknown if it does not
-    respond.
+    If the quorum has not decided yet, a requested abort is proposed to it, and a requested commit
+    is rejected. Raises InvalidArgument unless the quorum then holds the requested outcome, and
+    StoreUnavailable or OutcomeUnknown if the quorum does not respond.
     """
     quorums = [each.quorum for each in branches if each.gid == gid and each.quorum]
     if not quorums:

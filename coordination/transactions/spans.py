@@ -1,9 +1,9 @@
 """OpenTelemetry spans for transactions.
 
-The traceparent is stored in the begin event and sent with every message, and each process caches it
-by gid. A thread-local context would not work: one message covers many transactions, and threads
-begin, vote and finish on each other's behalf. Without tracing the cache stays empty, which is the
-only thing that is checked.
+A transaction's W3C traceparent is stored in its begin event and sent with every message, and each
+process caches it by gid. A thread-local context would not work, because one message covers many
+transactions and one thread may work on other threads' transactions. With tracing off, the cache
+stays empty, so the functions that trace branches only check for that and create no span.
 """
 
 import re

@@ -26,10 +26,11 @@ def _branch_task(phase: Phase) -> Any:
         sealed: dict[str, str] | None = None,
         **_: Any,
     ) -> str:
-        """Run one phase for the branches `seqs` of `gid`, and for those in `more`.
+        """Run one phase for the branches `seqs` of transaction `gid`, and for those in `more`.
 
-        `sealed` is a peer's signed request. Extra arguments from a newer version are ignored,
-        because the rows define the work.
+        `more` holds further (gid, seqs) pairs. Another project sends its signed request in `sealed`
+        instead. Unknown arguments from a newer Concord version are ignored, because the
+        coordinator's rows define the work.
         """
         if sealed is not None:
             return worker.handle_peer_message(phase, sealed)
@@ -52,5 +53,8 @@ cancel = json_task("coordination.transaction.cancel", task_handlers.cancel_trans
 
 @shared_task(name=VOTE_TASK, ignore_result=True, **DURABLE_TASK_OPTIONS)
 def vote(sealed: dict[str, str]) -> dict[str, Any]:
-    """Record a vote or a result from a peer, whose workers cannot reach our tables."""
+    """Record a branch's vote or result from another project, which cannot write to our tables.
+
+    `sealed` is that project's signed message.
+    """
     return call_for_response(peer_reports.receive, sealed)

@@ -1,11 +1,11 @@
-"""Restrict a participant's writes to its own database, and isolate its reads of the others.
+"""Restrict a participant's writes to its own database, and isolate its reads of other databases.
 
-A write to another database would commit whatever the outcome, or would wait for rows that another
-branch keeps locked until the decision. Such a write is an immediate no vote.
+A write to another database makes the branch vote no at once. Such a write would commit even if the
+transaction aborts, or would wait for rows that another branch keeps locked until the decision.
 
-If the caller or another branch has a transaction open in this thread, the participant gets a
-separate connection to that database. On the shared connection it would see uncommitted data, and
-could break or end the other transaction.
+If the caller or another branch has a transaction open on another database in this thread, the
+participant reads that database through a separate connection. On the shared connection, the
+participant would see uncommitted data, and could break or end the open transaction.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -67,11 +67,10 @@ def run(participant: Participant, work: BranchWork, context: Context) -> None:
 def call(
     context: Context, code: Callable[..., Any], args: Mapping[str, Any], *used: BaseDatabaseWrapper
 ) -> None:
-    """Run a participant's code, and vote no if it leaves one of the `used` connections
-    mid-operation.
+    """Run a participant's code, and vote no if it leaves an operation open on a `used` connection.
 
-    That means an `atomic()` block that was never exited, or an unfinished psycopg `copy()` or
-    `stream()`.
+    An open operation is an `atomic()` block that was never exited, or an unfinished psycopg
+    `copy()` or `stream()`.
     """
     depths = [len(connection.atomic_blocks) for connection in used]
     try:

@@ -63,8 +63,8 @@ class BarrierRows:
     """Reads and writes a branch's barrier rows, which record the steps that have taken effect.
 
     A step's row stops that step from running twice, and is accessed inside the step's database
-    transaction. A SERIALIZABLE transaction never reads the rows: a read would conflict with the
-    steps of every other branch that inserts a row into the same index page.
+    transaction. Under SERIALIZABLE isolation, the rows are never read with a SELECT. A SELECT would
+    cause serialization conflicts with every other branch that inserts into the same index page.
     """
 
     using: str

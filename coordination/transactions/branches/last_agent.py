@@ -1,9 +1,9 @@
 """The last agent optimization: one branch's local COMMIT decides the whole transaction.
 
-That branch runs in the coordinator's database. All other branches have voted yes, so one local
-commit can store their votes, the outcome and this branch's work atomically. That saves a prepare, a
-separate decision and a finish (Gray 1978). The transaction's row remains the only place where the
-outcome is decided.
+That branch (the last agent) runs in the coordinator's database, after all other branches have voted
+yes. One local commit can therefore store their votes, the outcome and the last agent's work
+atomically. This saves the PREPARE, a separate write of the decision and the COMMIT PREPARED (Gray
+1978). The outcome is still decided only in the transaction's row.
 """
 
 from collections.abc import Sequence
@@ -64,8 +64,9 @@ def start_commit(attempt: XaAttempt, others: Sequence[BranchBallot]) -> LastAgen
 def finish_commit(attempt: XaAttempt, commit: LastAgentCommit) -> TransactionStatus | None:
     """Wait for the reply to `start_commit`, leave `atomic()` and return the transaction's status.
 
-    Return None if nothing was committed; `attempt.refusal` or `attempt.error` then says why. The
-    server rejects the commit if the transaction was already decided.
+    Return None if the commit did not succeed. Either `attempt.refusal` then holds the reason for
+    the branch's no vote, or `attempt.error` holds the reason why it cannot vote. The database
+    rejects the commit if the transaction was already decided.
     """
     replies = attempt.finish_seal(database.wait_for(commit.request), commit.vote, COMMIT)
     if replies and replies[1].status != COMMIT.sql:

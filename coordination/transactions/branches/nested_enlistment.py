@@ -1,8 +1,8 @@
 """Store the branches that a participant added through a nested `distributed_transaction`.
 
-They are stored before the participant's own work becomes durable. The participant has not voted
-yet, so the transaction cannot commit without the new branches. A participant that is retried must
-enlist the same branches again.
+The new branches are stored before the participant's own work becomes durable, and so before the
+participant votes. The transaction needs that vote, so it cannot commit without the new branches. A
+participant that is retried must enlist the same branches again.
 """
 
 import json
@@ -57,7 +57,8 @@ def enlist(work: BranchWork, context: Context) -> None:
 def _is_fixed(protocol: Protocol) -> bool:
     """Return whether the commit protocol forbids adding branches once a transaction has started.
 
-    That is so for sagas, transactions with a last resource, and Paxos commit.
+    That is so for sagas, for Paxos commit, and for a transaction with a last resource (a
+    participant that cannot be undone, and so commits last).
     """
     return protocol.is_ordered or protocol is Protocol.PAXOS
 

@@ -1,9 +1,9 @@
-"""One-phase commit for a transaction with a single branch.
+"""One-phase commit: a transaction's only branch commits directly, without a PREPARE.
 
-The branch's own commit is the decision. A row that commits with the work (the witness row) proves
-it, and the transaction's stored outcome (the register) only copies it. This saves the prepare. In
-exchange, only the branch's database knows the outcome until the branch has voted, so the register
-rejects an abort and the sweeper has to query the branch.
+That commit is the decision. A witness row, inserted in the same commit, proves that it happened,
+and the outcome is copied to the coordinator's database afterwards. Until the branch reports its
+vote, only its own database knows the outcome. The coordinator therefore rejects an abort during
+that time, and the sweeper has to query the branch.
 """
 
 from coordination.connections.django_db import database

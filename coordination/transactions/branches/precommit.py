@@ -1,4 +1,7 @@
-"""The pre-commit of 3PC: a row in a participant's database saying that every vote was yes."""
+"""The pre-commit phase of three-phase commit.
+
+Before the decision, each branch records in its own database that all branches have voted yes.
+"""
 
 from collections.abc import Sequence
 

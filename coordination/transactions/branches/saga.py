@@ -1,8 +1,11 @@
 """Saga branches: an action that commits at once, and a compensation that runs after an abort.
 
-A step is a TCC branch whose reserve is the action and whose cancel is the compensation. It uses the
-same barrier, so an action that arrives after its compensation is rejected. A commit needs no
-further work. After the pivot, a branch of any mode has no vote and runs once the commit is decided.
+A saga step reuses the code for try-confirm-cancel (TCC) branches: its action runs as `reserve` and
+its compensation as `cancel`. As in TCC, each leaves a row in the barrier table, so an action that
+arrives after its compensation is rejected. If the saga commits, the step has nothing left to do.
+
+The pivot is the step whose commit decides the saga. A branch that comes after the pivot, whatever
+its mode, does not vote and runs only once the saga has committed.
 """
 
 from coordination.transactions.branches import tcc, xa
@@ -25,7 +28,10 @@ from coordination.transactions.participants.registry import Participant
 
 
 def prepare(work: BranchWork, participant: Participant) -> BranchBallot:
-    """Run a saga step's action at most once and return its vote. Raises like `tcc.prepare`."""
+    """Run a saga step's action at most once, and return the step's vote.
+
+    Raises the same errors as `tcc.prepare`.
+    """
     if participant.cancel is None and work.form is Form.PREPARE:
         reason = (
             f"the saga step {participant.name} has no compensate method, and is neither the "

@@ -1,9 +1,10 @@
-"""Detect a participant that waits for a dead server, or for a row that another branch of the same
-distributed transaction has locked.
+"""Stop a participant's SQL statement from hanging on a dead server or on a self-deadlock.
 
-That branch keeps the row locked until the decision. PostgreSQL sees no deadlock, because a prepared
-transaction waits for nothing that the server knows of. The waiting thread therefore inspects the
-locks from a second connection and cancels its own statement.
+In a self-deadlock, the statement waits for a row that another branch of the same distributed
+transaction has locked. That branch keeps the lock until the decision, and the decision needs the
+waiting branch's vote. PostgreSQL cannot detect this, because it does not know that the two branches
+are related. The waiting thread therefore inspects the locks from a second connection, and cancels
+its own statement.
 """
 
 from contextlib import AbstractContextManager

@@ -1,9 +1,10 @@
-"""PostgreSQL session settings that a participant may change and that Concord's SQL depends on.
+"""Save and restore the PostgreSQL session settings that Concord's SQL depends on.
 
-They are read when a branch starts and restored when the participant returns. Otherwise the branch
-could be prepared under the participant's role, and only that role could finish it; the witness or
-barrier table might not be on the search path; and a commit that decides the transaction might not
-be flushed to disk.
+The settings are read when a branch starts and restored when the participant returns, because the
+participant may have changed them. With a changed role, the branch would be prepared under that
+role, and no other role could finish it. With a changed search path, Concord's tables might not be
+found. With `synchronous_commit` off, a commit that decides the transaction might not be flushed to
+disk.
 """
 
 from collections.abc import Sequence

@@ -1,13 +1,15 @@
-"""TCC branches: reserve, then confirm or cancel, each in a local transaction with a barrier row.
+"""Try-confirm-cancel (TCC) branches: `reserve`, then `confirm` or `cancel`.
 
-The barrier lets each step take effect at most once and resolves races between messages: a cancel
-that overtakes its reserve inserts the reserve's row itself, so the late reserve does nothing.
+Each step runs in a local database transaction that also inserts a barrier row. That row records the
+step, so the step takes effect at most once. If a cancel arrives before its reserve, the cancel
+inserts the reserve's row too, so the late reserve does nothing.
 
-A participant with `external_store` works in a store that shares no transaction with the barrier. It
-may have reserved even though its barrier row was rolled back. It therefore receives every cancel,
+A participant with `external_store` writes to a store outside that database transaction, so it may
+have reserved even though its barrier row was rolled back. Its `cancel` is therefore always called,
 and its steps must be idempotent and safe to arrive late.
 
-Source: the sub-transaction barrier of dtm (Ye Dongfu, 2021), with the row checked before the body.
+Source: the sub-transaction barrier of dtm (Ye Dongfu, 2021). Here the row is checked before the
+participant's code runs.
 """
 
 import json

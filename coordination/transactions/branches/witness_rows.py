@@ -1,8 +1,8 @@
-"""Witness rows prove, in the participant's PostgreSQL database, how a branch finished.
+"""Witness rows prove, in the participant's PostgreSQL database, whether a branch committed.
 
-Every attempt takes the branch's advisory lock. The lock is transactional, so a prepared transaction
-keeps it. A session that gets the lock therefore knows that no attempt is running or prepared, and
-that the witness is final.
+Every attempt to run a branch takes the branch's advisory lock. The lock lasts until the database
+transaction ends, so a prepared transaction keeps it. A session that gets the lock therefore knows
+that no attempt is running or prepared, and that it reads the final state of the witness row.
 """
 
 from typing import Any
@@ -23,9 +23,10 @@ ON CONFLICT DO NOTHING"""
 
 
 def read(using: str, branch_gid: str) -> str | None:
-    """Return COMMITTED or TOMBSTONE from the branch's witness row, or None if there is no row.
+    """Return how the branch finished, according to the row that records this (its witness row).
 
-    `using` must not be a replica.
+    The result is COMMITTED, TOMBSTONE (aborted), or None if there is no row. `using` must not be a
+    replica.
     """
     rows = database.run(using, Statement(READ, (branch_gid,)))[0].rows
     return rows[0][0] if rows else None

@@ -1,9 +1,11 @@
-"""XA branches: a participant's work becomes a PostgreSQL prepared transaction, which is committed
-or rolled back once the outcome is known.
+"""XA branches: run a participant's work as a PostgreSQL prepared transaction.
 
-Source: PostgreSQL manual, PREPARE TRANSACTION and COMMIT PREPARED. Two cases need extra care.
-PREPARE in a failed transaction returns ROLLBACK without an error, so the command tag is checked. A
-missing prepared transaction proves nothing, so the witness row is read to learn how it finished.
+The prepared transaction is committed or rolled back once the outcome is known. Two cases need extra
+care. First, PREPARE in a failed transaction returns ROLLBACK without an error, so the command tag
+is checked. Second, a prepared transaction that no longer exists may have been committed or rolled
+back. The witness row, which is inserted together with the branch's work, shows which.
+
+Source: PostgreSQL manual, PREPARE TRANSACTION and COMMIT PREPARED.
 """
 
 import re
@@ -156,10 +158,11 @@ def _vote_after_deadline(work: BranchWork) -> BranchBallot:
 
 
 def finish(work: BranchWork, outcome: Outcome) -> BranchResult:
-    """Commit or roll back the prepared transaction.
+    """Commit or roll back the branch's prepared transaction, and return how the branch finished.
 
-    If the prepared transaction no longer exists, the witness row shows how it finished. Raises
-    InDoubt or BranchBusy if the result cannot be known yet.
+    If the prepared transaction no longer exists, the result comes from the witness row, which was
+    inserted together with the branch's work. Raises InDoubt or BranchBusy if the result cannot be
+    known yet.
     """
     request = start_finish(work, outcome)
     database.wait(request)

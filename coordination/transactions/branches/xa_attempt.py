@@ -1,11 +1,13 @@
-"""One attempt to run an XA branch: the database transaction around a participant's function (its
-*body*).
+"""One attempt to run an XA branch: the database transaction around a participant's function.
 
 The steps (`begin`, `run`, `start_seal`, `finish_seal`, `close`) are separate so that several
-branches can be in flight at once. None of them raises for a failure of the database or the body.
-Between steps the attempt keeps Django's `atomic()` open and blocks its commit. The work may become
-durable only after the *seal*: a call of the SQL function `concord_seal`, which checks that the
-session is still in the original transaction and writes the witness row.
+branches can be in flight at once. They store a failure of the database or of the participant's
+function (the *body*) on the attempt, instead of raising it.
+
+Between steps, the attempt keeps Django's `atomic()` open and blocks its commit. The work may become
+durable only after the *seal*, a call of the SQL function `concord_seal`. That function checks that
+the session is still in the original transaction, and inserts the witness row, which later proves
+that the branch committed.
 """
 
 import json
@@ -102,8 +104,8 @@ class XaAttempt:
 
     Attributes:
         persisted: the work has been prepared or committed. Only `finish_seal` sets it to True.
-        prior_state: what an earlier attempt left (a witness kind, or `PREPARED`).
-            The body is not run in that case.
+        prior_state: set if an earlier attempt already prepared, committed or aborted the branch
+            (PREPARED, COMMITTED or TOMBSTONE). The body is not run in that case.
         refusal: why the branch votes no.
         error: why the branch cannot vote at all (BranchBusy or InDoubt).
         wrote: False if the body wrote nothing.
@@ -263,9 +265,10 @@ class XaAttempt:
     def finish_seal(
         self, seal_request: StatementBatch, *final_statements: Statement
     ) -> list[database.StatementResult]:
-        """Read the reply to `start_seal`, and set `persisted`, `wrote`, `refusal` or `error`.
+        """Read the reply to the PREPARE or COMMIT that `start_seal` began, and store the result.
 
-        Return the replies to `final_statements`, or an empty list if nothing was persisted.
+        The result is stored in `persisted`, `wrote`, `refusal` or `error`. Return the replies to
+        `final_statements`, or an empty list if nothing was prepared or committed.
         """
         try:
             replies = seal_request.replies()[session_state.RESTORE_STATEMENTS :]

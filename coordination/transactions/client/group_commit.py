@@ -1,9 +1,9 @@
-"""Group commit: begin the transactions of several threads with one commit and few messages.
+"""Group commit: store the new transactions of several threads in one database commit.
 
-A thread that arrives while no commit is running begins at once, alone. Threads that arrive during a
-commit wait, and the first of them commits for all. The pause between commits grows with the time
-that decisions take (see `core.batching`), so the higher the load, the more transactions share a
-flush, a message and a worker.
+If no commit is running, a thread stores its transaction at once, alone. Threads that arrive during
+a commit wait, and the first of them then commits for all. The pause between commits grows with the
+time that transactions take to be decided (see `core.batching`). Under higher load, more
+transactions therefore share one disk flush, one Celery message and one worker.
 """
 
 import logging
@@ -56,9 +56,10 @@ class _GroupMember(Generic[Item]):
 
 
 class GroupCommit(Generic[Item]):
-    """Lets one thread, the leader, process the items of all waiting threads.
+    """Batches items from concurrent threads, so that one thread (the leader) processes them all.
 
-    `perform` receives at most `max_size` items and returns whether it succeeded.
+    The leader calls `perform` with at most `max_size` items. `perform` returns whether it
+    succeeded.
     """
 
     def __init__(

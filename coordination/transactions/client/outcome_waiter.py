@@ -1,5 +1,7 @@
-"""Wait for a transaction's outcome, by Redis notification (the mailbox) or by polling the
-coordinator's row or the Paxos quorum.
+"""Wait for a transaction's outcome.
+
+The outcome arrives as a Redis notification, or is found by polling the coordinator's database or
+the Paxos quorum.
 """
 
 import time

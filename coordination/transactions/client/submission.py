@@ -1,7 +1,8 @@
 """Submit a transaction: store its rows, message the workers and run the inline branches.
 
-Inline branches run in the caller's process, with the same rows and code as those in workers. If
-this process dies at any point, the sweeper hands its branches to the workers of this node.
+An inline branch runs in the caller's process, but uses the same rows and code as a branch that runs
+in a worker. If the caller's process dies at any point, the sweeper can therefore hand the inline
+branches to this node's workers.
 """
 
 import logging

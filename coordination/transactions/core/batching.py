@@ -13,10 +13,11 @@ VOTES_MAX = 16
 
 @dataclass(frozen=True, slots=True)
 class GroupCommitPacing:
-    """How long a process collects its threads' transactions before the next group commit.
+    """How long a process collects its threads' new transactions before storing them in one commit.
 
-    The interval is an eighth of the average time to a decision. With idle workers that is
-    negligible. With a backlog it merges many messages into few, and adds little to the wait.
+    The interval is an eighth of the average time that a transaction takes to be decided. While the
+    workers are idle, the interval is negligible. While they have a backlog, the longer interval
+    merges many Celery messages into few, and adds little to the caller's total wait.
     """
 
     latency_ms: float = 0

@@ -1,8 +1,8 @@
-"""The pure engine: computes what must happen next to one transaction.
+"""Compute what must happen next to one transaction, from a snapshot of its rows and without I/O.
 
-The same `step` drives the vote handler, the sweeper, operator actions and the model checker. It
-uses only a snapshot of the rows. The runner performs its effects, and the next step repeats any
-effect that was lost.
+`step` returns the actions that are due, and `execution.action_runner` carries them out. If an
+action is lost, the next call of `step` returns it again. Vote handling, the sweeper, operator
+actions and the model checker all use this same function.
 """
 
 from dataclasses import dataclass

@@ -1,6 +1,7 @@
-"""The order of a saga's steps: their dependencies, the pivot, and the steps after it. Pure.
+"""The order of a saga's steps: their dependencies, and the step that decides the saga (the pivot).
 
-A step can depend only on steps that were enlisted before it, so there are no cycles.
+A step can depend only on steps that were enlisted before it, so there are no cycles. This module
+does no I/O.
 """
 
 from collections.abc import Iterable
@@ -21,10 +22,10 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Rank:
-    """A step's place in a saga: the steps that it waits for, and whether it is the pivot (`form`).
+    """A step's position in a saga: the steps that it waits for (`after`), and its role (`form`).
 
-    Do not rename this class, its fields or `Form`: their repr is part of the stored digest of a
-    transaction with an idempotency key.
+    Do not rename this class, its fields or `Form`. Their repr is part of a stored hash, which shows
+    whether an idempotency key is being reused for the same work.
     """
 
     after: tuple[int, ...]
@@ -83,13 +84,12 @@ class SagaOrder:
         return any(number == self._pivot or number in self._after_pivot for number in numbers)
 
     def ranks(self, effects: int) -> list[Rank]:
-        """Return each step's predecessors and role (`Rank`), then those of `effects` extra
-        branches.
+        """Return the predecessors and role (`Rank`) of every branch of the saga.
 
-        The extra branches add to counters and publish to queues. They run as late as possible,
-        because other transactions wait for their locks and reservations: after every voting step,
-        but before the pivot. The pivot, whose commit decides the saga, comes after everything that
-        may vote no.
+        The enlisted steps are listed first. They are followed by `effects` branches, which come
+        from `tx.add()` and `tx.publish()`. Those branches run as late as possible, because other
+        transactions wait for their locks and reservations. They run after every other step that may
+        vote no, but before the pivot (the step whose commit decides the saga).
         """
         voting = [
             number

@@ -31,7 +31,11 @@ class Vote(StrEnum):
 
 
 class ActualOutcome(StrEnum):
-    """How a branch really finished. The heuristic values contradict the transaction's outcome."""
+    """How a branch really finished.
+
+    A HEURISTIC value means that the branch did, or may have done, the opposite of the transaction's
+    decided outcome.
+    """
 
     COMMITTED = "committed"
     ABORTED = "aborted"
@@ -46,8 +50,9 @@ class ActualOutcome(StrEnum):
 
 
 class Heuristic(StrEnum):
-    """Whether and how a transaction's branches finished against its outcome, for example by
-    hand.
+    """Whether and how branches finished contrary to the transaction's decided outcome.
+
+    For example, an operator may have run ROLLBACK PREPARED on a branch of a committed transaction.
     """
 
     NONE = ""
@@ -58,7 +63,7 @@ class Heuristic(StrEnum):
 
 
 class Mode(StrEnum):
-    """The mechanism by which a participant takes part."""
+    """How a participant's work is made atomic with the rest of the transaction."""
 
     XA = "xa"
     """One database transaction, prepared by PostgreSQL."""
@@ -71,7 +76,7 @@ class Mode(StrEnum):
 
 
 class Form(StrEnum):
-    """The role of a branch in the protocol."""
+    """A branch's role in the commit protocol: when it runs, and whether its commit decides."""
 
     PREPARE = "prepare"
     """Prepares, votes, and is finished after the decision."""
@@ -116,8 +121,10 @@ class Protocol(StrEnum):
 
     @property
     def is_ordered(self) -> bool:
-        """Whether this protocol runs branches in a defined order: a saga, or 2PC with a last
-        resource.
+        """Return whether this protocol runs the branches in a defined order.
+
+        That is so for a saga, and for two-phase commit with a last resource (a participant that
+        cannot be undone, and so commits last).
         """
         return self in (Protocol.SAGA, Protocol.LAST_RESOURCE)
 
@@ -247,8 +254,9 @@ class TransactionSnapshot:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BranchBallot:
-    """A branch's vote, ready to be recorded. `actual` is set if the vote also finishes the
-    branch.
+    """A branch's vote, ready to be recorded.
+
+    If the branch needs no later commit or rollback, `actual` says how it finished.
     """
 
     seq: int

@@ -109,7 +109,10 @@ class TransactionProgress:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Explanation:
-    """A readable explanation of what a transaction waits for. `next` is empty if nothing is due."""
+    """A readable explanation of what a transaction waits for.
+
+    `next` describes the awaited step, and is empty if the transaction waits for nothing.
+    """
 
     gid: str
     stuck: bool

@@ -85,7 +85,11 @@ def perform(
     resend: bool = False,
     finish_locally: bool = False,
 ) -> None:
-    """Carry out the actions that `engine.step` returns, and those that follow from a decision."""
+    """Carry out the actions that are due for a transaction, as computed by `engine.step`.
+
+    If one of them decides the outcome, also carry out the actions that then become due. See
+    `advance` for the arguments.
+    """
     if not resend:
         _perform(snapshot, skip=skip, resend=False, finish_locally=finish_locally)
         return
@@ -326,7 +330,8 @@ def prepare_branch(work: BranchWork) -> BranchBallot:
 def vote_unavailable(work: BranchWork, open_circuit: OpenCircuit) -> BranchBallot:
     """Return a no vote for a branch whose circuit breaker is open, without running the branch.
 
-    Raises InDoubt for a one-phase branch or a saga's pivot, which may already have committed.
+    Raises InDoubt instead if the branch's own commit decides the transaction (a one-phase branch or
+    a saga's pivot). An earlier attempt may already have committed such a branch.
     """
     if work.form in (Form.ONE_PHASE, Form.PIVOT):
         raise InDoubt(open_circuit.reason)
@@ -336,11 +341,12 @@ def vote_unavailable(work: BranchWork, open_circuit: OpenCircuit) -> BranchBallo
 
 
 def outcome_if_skipped(work: BranchWork) -> ActualOutcome | None:
-    """Return ABORTED if a branch that was not run needs no rollback, otherwise None.
+    """Return ABORTED if a skipped branch can count as rolled back, or None if it needs a rollback.
 
-    Only the first attempt of an XA branch needs none, because the sweeper's orphan scan finds
-    anything left prepared. In other cases an earlier attempt may have left work, or a worker may
-    have run the TCC reserve in the meantime, which only a cancel undoes.
+    The result is ABORTED only on the first attempt of an XA branch. Even if another process has
+    prepared that branch, the sweeper's scan of prepared transactions rolls it back. On a later
+    attempt, an earlier one may have left work behind. For a TCC branch, a worker may have run
+    `reserve` in the meantime, and only `cancel` undoes that.
     """
     first = work.attempt == 1 and work.mode is Mode.XA
     return ActualOutcome.ABORTED if first else None

@@ -5,11 +5,12 @@ Start reading at `commit_inline`, the caller's path. A Celery worker runs the sa
 1. Sort the branches and split them into *waves*: batches that can be in flight together.
 2. For each wave, open a transaction in every database, run the participants one after another, and
    send each PREPARE without waiting, so that the disk flushes overlap.
-3. Record all votes in one statement, which also decides. A *last agent*, a branch in the
-   coordinator's database that commits last, does that in its own commit.
+3. Record all votes in one statement, which also decides the outcome. If a branch in the
+   coordinator's database commits last (a *last agent*), that statement is part of its commit.
 4. Commit or roll back the prepared branches.
 
-If the process dies at any point, a worker can continue from the rows and the witnesses.
+If the process dies at any point, a worker can continue from the coordinator's rows and from the
+rows in each participant's database that record how its branch finished.
 """
 
 import logging

@@ -1,7 +1,7 @@
-"""Run a saga's steps in this process, in the engine's order, for as long as they are local.
+"""Run the saga steps that belong to this process, and ask Celery workers to run the others.
 
-Steps of other processes are requested by message. Each process handles only the steps that its own
-work has unblocked, so a step is normally requested once. The sweeper resends lost requests.
+`core.engine` determines the order. Each process runs or requests only the steps that its own work
+has unblocked, so a step is normally requested once. The sweeper resends lost requests.
 """
 
 import logging

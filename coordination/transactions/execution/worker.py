@@ -179,10 +179,10 @@ def _precommit_for_peer(work: BranchWork) -> None:
 
 
 def _step(gid: str, begin: Callable[[SagaRunner], None]) -> None:
-    """Run the requested saga steps, then every step that they unblock.
+    """Run the saga steps that a message requests, then every step that they unblock.
 
-    A prepare message that arrives after the decision does nothing, because steps must be finished
-    in order.
+    `begin` runs the requested steps. A prepare request that arrives after the saga is decided does
+    nothing. It does not commit or compensate its steps either, because that must happen in order.
     """
     saga = SagaRunner(gid=gid)
     begin(saga)

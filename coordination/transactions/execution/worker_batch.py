@@ -1,11 +1,11 @@
 """Prepare the branches of several transactions from one message, and record their votes together.
 
-Each transaction is prepared separately and has its own witness; the batch itself is not stored. If
-the worker dies halfway, the message is redelivered and the prepared branches repeat their votes.
+Each transaction is prepared separately; the batch itself is not stored. If the worker dies halfway,
+the message is redelivered and the prepared branches repeat their votes.
 
-A body may be slow, or may wait for a lock that an earlier transaction of the batch holds until its
-vote is recorded. A watchdog thread therefore records overdue votes, and hands the transactions that
-have not started to other workers.
+One participant can stall the batch: it may be slow, or may wait for a lock that an earlier
+transaction of the batch holds until its vote is recorded. A watchdog thread therefore records
+overdue votes, and hands the transactions that have not started to other workers.
 """
 
 import logging
@@ -147,10 +147,10 @@ class WorkerBatch:
 
 
 def _record_votes(groups: Sequence[BranchGroup]) -> None:
-    """Record all votes in one commit.
+    """Record the votes of several transactions in one commit, and set each group's `status`.
 
-    Fall back to one call per transaction if the database rejects the commit, and for transactions
-    that are decided by an external register.
+    If the database rejects that commit, record them one transaction at a time. Transactions whose
+    outcome is stored outside the coordinator's database are also handled one at a time.
     """
     separate = {group.gid for group in groups if group.quorum is not None}
     ballots = {group.gid: group.ballots for group in groups if group.gid not in separate}

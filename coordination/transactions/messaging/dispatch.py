@@ -1,7 +1,8 @@
-"""Send requests to participants, and start continuations, through Celery.
+"""Send Celery messages: requests to participants, and the `then` task that follows a decision.
 
-Sending is only the fast path: the sweeper resends any message that the broker loses or rejects. A
-broker outage is therefore logged and never raised to the caller, whose rows are already durable.
+The sweeper resends any message that the broker loses or rejects, based on the transaction's stored
+rows. A broker outage therefore only delays a transaction, so it is logged and never raised to the
+caller.
 """
 
 import logging
@@ -70,7 +71,10 @@ def send(
 
 
 def report(kind: str, *, gid: str, seq: int, node: str, facts: Mapping[str, Any]) -> bool:
-    """Send a vote or a result to the peer that coordinates the transaction."""
+    """Send a branch's vote or result to the other project (`node`) that began the transaction.
+
+    Return whether the broker accepted the message.
+    """
     arguments = {"gid": gid, "seq": seq, "kind": kind, "facts": dict(facts)}
     message = peer_signatures.sign_message(
         VOTE_TASK, node, arguments | {"traceparent": spans.traceparent_of(gid)}

@@ -105,7 +105,10 @@ class DecisionSubscription:
 
 
 class Mailbox:
-    """Route decisions to this process's waiters. Without a Redis store, waiters only poll."""
+    """Passes each transaction's decision to the callers in this process that wait for it.
+
+    Decisions from other processes arrive on a Redis list. Without Redis, the callers poll for them.
+    """
 
     def __init__(self, store: RedisStore | None, *, node: str, poll_ms: int = POLL_MS) -> None:
         self._store = store
@@ -175,10 +178,11 @@ class Mailbox:
     def wait(
         self, gid: str, *, until: float, poll: Callable[[], Decision | None]
     ) -> Decision | None:
-        """Wait for a transaction that began earlier. Poll at once, then at growing intervals.
+        """Wait for the decision of an already submitted transaction; return None after `until`.
 
-        The decision may be sent to another process's mailbox, for example when this caller reuses
-        the idempotency key of an existing transaction.
+        Call `poll` at once, and then at growing intervals. Polling starts early because the
+        notification may go to another process, for example when this caller reuses the idempotency
+        key of an existing transaction.
         """
         with self.subscribe(gid) as subscription:
             decision, pause_s = poll(), FIRST_POLL_MS / 1000
@@ -279,7 +283,9 @@ class Mailbox:
                 for payload in json.loads(message)
             }
         except (ValueError, KeyError, TypeError):
-            logger.exception("Ignoring a malformed mailbox message: %.200r", message)
+            logger.exception(
+                "Ignoring a malformed decision notification from Redis: %.200r", message
+            )
             return
         for gid, decision in decisions.items():
             self._wake(gid, decision)
@@ -287,7 +293,10 @@ class Mailbox:
 
 @conf.cached
 def process_mailbox() -> Mailbox:
-    """Return the mailbox of this process, on the store that TRANSACTIONS["MAILBOX"] names."""
+    """Return this process's `Mailbox`, which notifies waiting callers of transaction decisions.
+
+    The mailbox uses the Redis store that TRANSACTIONS["MAILBOX"] names.
+    """
     settings = conf.current()
     alias = settings.transactions.mailbox
     store = registry.redis_store(alias) if alias is not None else None

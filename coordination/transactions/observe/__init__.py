@@ -1,1 +1,1 @@
-"""Read models built from transaction events, and the atomicity audit."""
+"""Dashboard records built from transaction events, and the check that transactions were atomic."""

@@ -53,7 +53,10 @@ NO_HISTORY = EventSummary(events=0, first=0, last=0, outcomes=())
 def unaudited(
     using: str, *, node: str, skip_databases: Sequence[str], limit: int
 ) -> list[CompletedTransaction]:
-    """Return unaudited transactions, oldest first, except those that use `skip_databases`."""
+    """Return the ended transactions whose atomicity has not been checked yet, oldest first.
+
+    Omit those that have a branch of `node` in one of `skip_databases`.
+    """
     return _load(using, Statement(UNAUDITED, (node, list(skip_databases), limit)))
 
 

@@ -1,8 +1,9 @@
-"""The live atomicity auditor: checks each completed transaction once and stores the verdict.
+"""The background atomicity audit: checks each completed transaction once and stores a verdict.
 
-Several auditors may run at once; the one that marks a transaction as audited counts it. The verdict
-is HOLDS only on evidence. It becomes UNPROVEN if a database is unreachable, or if it is not
-refreshed in time (see `Verdict`).
+Several auditors may run at once. A transaction is counted only by the auditor that marks it as
+audited. The verdict is HOLDS (atomicity is confirmed) only if the participants' databases prove it.
+The verdict becomes UNPROVEN if a database is unreachable, or if no auditor refreshes it in time
+(see `Verdict`).
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
-"""Read the evidence about branches from a participant's database.
+"""Read the evidence of how branches finished from a participant's database.
 
-The evidence is its witnesses, barriers and prepared transactions. Reading takes one round trip for
-any number of branches.
+The evidence is the witness rows (an XA branch committed or aborted), the barrier rows (a TCC or
+saga step ran) and the list of prepared transactions. Reading takes one round trip for any number of
+branches.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class PreparedXact:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatabaseEvidence:
-    """The evidence read from one database."""
+    """The rows of one participant database that show how branches finished, or are prepared."""
 
     witnesses: Sequence[tuple[str, str]]
     barriers: Sequence[tuple[str, str, str]]

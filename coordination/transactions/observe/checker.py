@@ -1,8 +1,8 @@
-"""Check the atomicity of a completed transaction against its participants' databases. Pure.
+"""Check a completed transaction's atomicity against rows read from its participants' databases.
 
-A branch that finished against the outcome breaks atomicity and produces exactly one finding,
-`heuristic`. The caller's `is_visible` excludes branches whose database it cannot query, and the
-caller must count those as unverified.
+This module does no I/O. A branch that finished contrary to the decided outcome produces exactly one
+finding, of the kind `heuristic`. The caller passes `is_visible` to exclude branches whose database
+it cannot query, and must count those branches as unverified.
 """
 
 from __future__ import annotations
@@ -98,7 +98,7 @@ class CompletedTransaction:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BranchEvidence:
-    """The evidence in the participants' databases, by branch gid."""
+    """The rows in the participants' databases that show how each branch finished, by branch gid."""
 
     witnesses: Mapping[str, str] = field(default_factory=dict)
     """Each branch's witness row, which proves how the branch finished: `W` (committed) or `A`

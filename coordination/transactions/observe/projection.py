@@ -229,7 +229,10 @@ def _describe_abort(record: ProjectedTransaction) -> str:
 
 
 def _missed_deadline_s(record: ProjectedTransaction) -> float:
-    """Return the time allowed for the transaction in seconds if it was decided late, else 0."""
+    """Return the transaction's time limit in seconds if the decision came after its deadline.
+
+    Otherwise return 0.
+    """
     begun_at, deadline_at, decided_at = record.begun_at, record.deadline_at, record.decided_at
     if begun_at is None or deadline_at is None or decided_at is None or decided_at < deadline_at:
         return 0

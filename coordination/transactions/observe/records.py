@@ -1,7 +1,7 @@
-"""Read models of transactions: one record each for the dashboard, and roll-ups for rates.
+"""The dashboard's tables: one record per transaction, and totals per time bucket (roll-ups).
 
-Only the observer writes them, from events, so they can be dropped and rebuilt. No decision depends
-on them.
+Only the observer process writes these tables, from transaction events, so they can be dropped and
+rebuilt. No transaction's outcome depends on them.
 """
 
 from __future__ import annotations
@@ -55,7 +55,10 @@ class TransactionRecord(models.Model):
 
 
 class RollUp(models.Model):
-    """The counts and times of one 5-second bucket, by the coordinator database's clock."""
+    """The transaction counts and latencies of one 5-second interval, for the dashboard's rates.
+
+    The intervals follow the clock of the coordinator's database.
+    """
 
     bucket = models.DateTimeField(primary_key=True)
     begun = models.IntegerField(default=0)

@@ -14,9 +14,10 @@ BUCKET_S = 5
 
 @dataclass(slots=True, kw_only=True)
 class RollUpBucket:
-    """The counts and times of one bucket. The fields are the columns of `RollUp`.
+    """The transaction counts and latencies of one time interval: the columns of a `RollUp` row.
 
-    `decide` is the time from begin to decision, and `window` the time from decision to end.
+    The `decide_*` fields measure the time from a transaction's start to its decision. The
+    `window_*` fields measure the time from the decision until every branch has finished.
     """
 
     begun: int = 0

@@ -31,11 +31,12 @@ seconds, and the transaction is not checked until then.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VerificationResult:
-    """The result of verifying some transactions.
+    """The result of checking the atomicity of some completed transactions.
 
-    `checked` lists those whose databases all responded and that have no branch waiting for the
-    sweeper. `unverifiable_branches` counts their branches on other nodes, whose databases this
-    process cannot reach. `unreachable` maps each database that did not respond to its error.
+    `checked` lists the transactions that could be checked. It omits those with an unreachable
+    database, and recent ones that still have a prepared branch for the sweeper to finish.
+    `unverifiable_branches` counts the checked transactions' branches on other nodes, whose
+    databases this process cannot query. `unreachable` maps each unreachable database to its error.
     """
 
     checked: tuple[CompletedTransaction, ...]

@@ -103,7 +103,11 @@ class TransactionProjection:
         return record.as_row()
 
     def save(self, steps: Sequence[ProjectedEvent]) -> list[Statement]:
-        """Return the statements that save each gid's latest record and update the roll-ups."""
+        """Return the SQL statements that store the result of applying a batch of events (`steps`).
+
+        They save each transaction's latest dashboard record, add to the statistics, and log any
+        operator actions.
+        """
         if not steps:
             return []
         last = {step.event.name: step.after for step in steps}
@@ -125,11 +129,14 @@ class TransactionProjection:
         return statements + interventions.save(operator_actions)
 
     def clear(self) -> list[Statement]:
-        """Return the statements that delete all transaction records, roll-ups and interventions."""
+        """Return the SQL statements that delete the dashboard's data about transactions.
+
+        That data is the transaction records, the statistics and the log of operator actions.
+        """
         return list(CLEAR)
 
     def prune(self) -> list[Statement]:
-        """Return the statement that deletes roll-ups older than `ROLLUP_DAYS` days."""
+        """Return the SQL statement that deletes transaction statistics older than `ROLLUP_DAYS`."""
         return [Statement(PRUNE, (ROLLUP_DAYS,))]
 
 

@@ -1,8 +1,8 @@
 """Circuit breakers for failing participants, kept per process.
 
 Each counter and queue in a transaction counts as its own participant. Those in one store also share
-a breaker for the store. It opens when several different participants fail in a row, but not when
-one participant fails repeatedly.
+a breaker for the store. The store's breaker opens when several different participants fail in a
+row, but not when one participant fails repeatedly.
 
 Breakers are per process because one process may reach a server that another cannot. An operator's
 "retry all" stores a timestamp in the coordinator's database. Before a process rejects a call, it
@@ -97,7 +97,11 @@ class ParticipantBreakers:
         return open_circuit
 
     def record_failure(self, participant: str, reason: str, *, store: str | None = None) -> None:
-        """Record that a participant was unreachable or timed out. `store` is its shared store."""
+        """Record that a participant was unreachable or timed out.
+
+        For a counter or queue, `store` names the circuit breaker of its store, against which the
+        failure may count too.
+        """
         with self._lock:
             self._fail(participant, reason)
             if store is not None and self._implicates_store(participant, store):

@@ -1,8 +1,8 @@
 """The extension point through which queues and counters take part in transactions.
 
-An *effect* is a `tx.publish()` or a `tx.add()`. Transactions do not import queues or counters.
-Each of those registers a provider instead, which `coordination.participants` imports in every
-process when Django starts.
+An *effect* is a call of `tx.publish()` or `tx.add()`. The transactions package does not import the
+queue and counter packages. Instead, each of them registers an `EffectProvider` here.
+`coordination.participants` imports those providers in every process when Django starts.
 """
 
 from collections.abc import Callable, Iterable, Mapping

@@ -111,9 +111,10 @@ def participant(
     Args:
         name: the name to pass to `enlist`.
         using: the Django database alias in which the body works.
-        mode: "xa" makes the work a prepared transaction of PostgreSQL. "last" is for one
-            database that cannot prepare: it commits after all others have voted yes, and
-            that commit decides. For several steps, subclass `TCC` or `Saga` instead.
+        mode: "xa" runs the body in a PostgreSQL prepared transaction. "last" is for a database
+            that cannot prepare: the body commits after all other participants have voted yes,
+            and that commit decides the outcome. A transaction may have one such participant.
+            For several steps, subclass `TCC` or `Saga` instead.
         autonomous: other aliases that the body may write to. Those writes commit at once,
             whatever the outcome, and are repeated if the body runs again. A write to any
             other database is a no vote.
@@ -144,9 +145,9 @@ class TCC:
 
     Subclass it with `name`, optionally `using`, and the three methods, each `(self, ctx, **args)`.
     `reserve` must set aside everything that `confirm` needs, because confirm and cancel cannot vote
-    no: they are retried until they succeed. Each step takes effect at most once, in one local
-    transaction with its barrier row. For work that must wait for the decision, use
-    `ctx.after_commit`, not `on_commit`.
+    no: they are retried until they succeed. Each step takes effect at most once, because it runs in
+    one database transaction with a row that records the step. For work that must wait for the
+    decision, use `ctx.after_commit`, not `on_commit`.
     """
 
     name: ClassVar[str]
@@ -183,9 +184,10 @@ class Saga:
     """A saga step: `action` commits immediately, and `compensate` undoes it after an abort.
 
     Subclass it with `name`, optionally `using`, and the two methods, each `(self, ctx, **args)`.
-    Each takes effect at most once, in one local transaction with its barrier row. `compensate`
-    cannot vote no: it is retried until it succeeds. The pivot and the steps after it do not need
-    one. For work that must wait for the decision, use `ctx.after_commit`, not `on_commit`.
+    Each method takes effect at most once, because it runs in one database transaction with a row
+    that records the call. `compensate` cannot vote no: it is retried until it succeeds. The pivot
+    (the step whose commit decides the saga) and the steps after it need no `compensate`. For work
+    that must wait for the decision, use `ctx.after_commit`, not `on_commit`.
     """
 
     name: ClassVar[str]

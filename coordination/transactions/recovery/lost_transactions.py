@@ -40,10 +40,10 @@ class OutcomeEvidence:
 
     @property
     def outcome(self) -> Outcome | None:
-        """Return how to finish the remaining branches, or None if an operator must investigate.
+        """Return the outcome for the remaining branches, or None if an operator must investigate.
 
-        If no branch has finished, either outcome is atomic. Abort is chosen, so that the caller can
-        retry.
+        If no branch has finished, both commit and abort would keep the transaction atomic. Abort is
+        chosen, so that the caller can retry.
         """
         if self.decided is not None:
             return self.decided

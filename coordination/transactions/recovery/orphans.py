@@ -1,9 +1,9 @@
-"""Find and finish prepared transactions that no process is going to finish.
+"""Commit or roll back orphans: prepared transactions that no other process is going to finish.
 
-Following Citus's transaction recovery, this reads the prepared transactions, then the coordinator's
-rows, then the prepared transactions again. A branch is finished if it appears in both reads, its
-outcome is decided, and it is old enough that no finish can be in flight. A branch without a row is
-left alone, because a missing row is not a decision.
+As in Citus's transaction recovery, the scan lists the prepared transactions, reads the
+coordinator's rows, and lists the prepared transactions again. It finishes a branch that is in both
+lists, has a decided outcome, and is so old that no commit or rollback can still be in flight. A
+branch whose transaction has no row is left alone, because its outcome is unknown.
 """
 
 import logging
@@ -120,8 +120,8 @@ def _sweep_alias(using: str, min_age_s: float) -> int:
             }
         except UNREACHABLE as error:
             logger.warning(
-                "The coordinator's database is unreachable; finishing orphans through the "
-                "quorum: %s",
+                "The coordinator's database is unreachable; finishing prepared branches from "
+                "the outcomes in the Paxos quorum instead: %s",
                 error,
             )
             return sum(_finish_from_quorum(each) for each in before)
@@ -147,7 +147,11 @@ def _finish(orphan: PreparedBranch, snapshot: TransactionSnapshot | None) -> boo
 
 
 def _finish_from_quorum(orphan: PreparedBranch) -> bool:
-    """Finish a prepared branch from the Paxos quorum's outcome, while the coordinator is down."""
+    """Commit or roll back a prepared branch according to the outcome in the Paxos quorum.
+
+    This is used while the coordinator's database is down. After `QUORUM_ABORT_AGE_S`, an undecided
+    quorum is made to decide. Return whether the branch was finished.
+    """
     if orphan.quorum is None:
         return False
     try:
@@ -159,7 +163,9 @@ def _finish_from_quorum(orphan: PreparedBranch) -> bool:
             )
     except CoordinationError as error:
         logger.warning(
-            "Cannot read the registers of orphaned branch %s: %s", orphan.branch_gid, error
+            "Cannot get the outcome of prepared branch %s from the Paxos quorum: %s",
+            orphan.branch_gid,
+            error,
         )
         return False
     return outcome is not None and finish(orphan, outcome)

@@ -1,9 +1,9 @@
-"""Delete transactions whose retention period is over, in small batches. Several may run at once.
+"""Delete transactions whose retention period is over, in small batches.
 
-The witnesses and barriers in this node's databases are deleted first, then the coordinator's rows.
-A later transaction with the same key therefore never meets the old witness and mistakes it for its
-own. While the rows exist they reject late messages; once they are gone, late messages find nothing
-to do.
+The rows that record how each branch finished (its witness and barrier rows) are deleted first, and
+the coordinator's rows last. A later transaction with the same idempotency key therefore cannot
+mistake an old branch's rows for its own. A late message is harmless: the remaining rows reject it,
+and once they are gone it finds nothing to do. Several pruners may run at once.
 """
 
 from __future__ import annotations
@@ -221,7 +221,11 @@ def _prune(prunable: Sequence[PruneCandidate]) -> int:
 
 
 def _prune_branches(prunable: Sequence[PruneCandidate]) -> set[str]:
-    """Delete the branches' witnesses and barriers. Return the databases that were unreachable."""
+    """Delete the rows that record how these transactions' branches finished.
+
+    These are the witness and barrier rows in the participants' databases. Return the aliases of the
+    databases in which the delete failed.
+    """
     by_database: dict[str, list[str]] = {}
     for each in prunable:
         for using, branch in each.branches:

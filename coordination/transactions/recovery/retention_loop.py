@@ -49,7 +49,10 @@ def run_once() -> None:
 
 
 def databases() -> list[str]:
-    """Return the databases in which this node's branches leave witnesses and barriers."""
+    """Return the aliases of the databases in which this node's branches record how they finished.
+
+    Those records (witness and barrier rows) have to be pruned.
+    """
     settings = conf.current()
     used = {entry.using for entry in registered().values()} | {settings.transactions.using}
     # Database stores host the queue and counter branches of transactions.

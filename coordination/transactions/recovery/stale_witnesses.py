@@ -1,14 +1,13 @@
 """Delete the witness and barrier rows in one database that no transaction refers to any more.
 
 A witness row proves how a branch finished, and a barrier row keeps a TCC or saga step from running
-twice. `pruner` deletes those of its own node's transactions. This module finds the rest: this
-node's branches of transactions that began on other nodes, and rows left by a sweeper that crashed
-halfway.
+twice. `pruner` deletes these rows for the transactions that this node began. This module deletes
+the rest: rows of transactions that other nodes began, and rows that a crashed sweeper left behind.
 
-A transaction's rows in the coordinator's database are durable before any of its witnesses, so a
-witness without them belongs to a pruned transaction. That is only true for nodes that are known to
-use this coordinator's database. Other nodes cannot be queried, so their witnesses stay for one
-retention period after they were first seen.
+The coordinator stores a transaction before any branch writes a witness row. If the coordinator's
+database does not have the transaction, it was therefore pruned, and its witness rows can go. That
+holds only if the node that began the transaction is known to use the same coordinator database. For
+any other node, the rows stay for one retention period after this module first saw them.
 """
 
 from __future__ import annotations

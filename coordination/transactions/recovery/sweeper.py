@@ -1,7 +1,8 @@
-"""The sweeper, which guarantees progress when messages, workers or callers are lost.
+"""The sweeper: a background loop that advances transactions after a lost message or a crash.
 
-Several sweepers may run at once. Each selects due transactions with SKIP LOCKED and leases them for
-a growing, jittered time. A sweeper that dies delays its transactions by one lease.
+Several sweepers may run at once. Each selects the due transactions with SKIP LOCKED and postpones
+their next sweep, so that other sweepers skip them. That delay grows with each sweep and has jitter.
+If a sweeper dies, another one takes over its transactions after the delay.
 """
 
 import logging

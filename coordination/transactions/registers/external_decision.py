@@ -15,10 +15,11 @@ from coordination.transactions.stores.backends import store
 def decide(
     gid: str, status: TransactionStatus, *, reason: str, by: str
 ) -> TransactionStatus | None:
-    """Propose the outcome `status.due` to the external register, copy the register's outcome into
-    the transaction's row, and return the new status.
+    """Decide the transaction in the external store that holds its outcome; return the new status.
 
-    Raises StoreUnavailable, OutcomeUnknown or RegisterForgotten.
+    `status.due` is the outcome to propose. The store keeps the first outcome that is proposed, and
+    that outcome is then copied into the transaction's row. Raises StoreUnavailable, OutcomeUnknown
+    or RegisterForgotten.
     """
     if status.due is None:
         return status

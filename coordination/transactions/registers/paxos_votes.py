@@ -1,7 +1,9 @@
-"""The vote registers of a Paxos commit, in the quorum of COORDINATION["CONSENSUS"].
+"""Store and read the branch votes of a Paxos commit, in the quorum of COORDINATION["CONSENSUS"].
 
-A yes vote skips the first phase of Paxos (it is the register's `opening` value), so it is chosen in
-one round trip once a majority accepts it. A process that cannot wait for a vote writes no instead.
+Each vote is a value that can be written only once (a register). A yes vote is the register's
+`opening` value, which may skip the first phase of Paxos. It is therefore stored in one round trip
+to a majority. A process that can wait no longer for a branch's vote proposes a no vote in its
+place.
 """
 
 from collections.abc import Iterable, Mapping, Sequence

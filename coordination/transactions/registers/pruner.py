@@ -1,6 +1,7 @@
-"""Delete old external outcome registers, a day at a time, once no transaction of that day remains.
+"""Delete old transaction outcomes from external stores (ZooKeeper, PostgreSQL, a Paxos quorum).
 
-Acceptors must belong to one project, because pruning would also delete another project's registers.
+Outcomes are grouped by day, and a day is deleted once no transaction of that day remains. Projects
+must not share Paxos acceptors, because this would delete the other project's outcomes too.
 """
 
 from datetime import UTC, datetime

@@ -1,4 +1,4 @@
-"""Read or decide an outcome using only the quorum, without the coordinator's rows."""
+"""Read or decide an outcome using only the Paxos quorum, without the coordinator's database."""
 
 from coordination.consensus.core.types import Register
 from coordination.consensus.stores.backends import registers_of
@@ -21,8 +21,9 @@ def read_outcome(gid: str, quorum: QuorumSpec) -> Outcome | None:
 def force_outcome(gid: str, quorum: QuorumSpec, *, precommitted: bool) -> Outcome:
     """Make the Paxos quorum decide the transaction, and return the outcome that it stores.
 
-    In a Paxos commit, propose no for every missing vote. Otherwise propose commit if the branch has
-    pre-committed, and abort if it has not. Raises the same errors as `read_outcome`.
+    In a Paxos commit, propose a no vote for every branch that has not voted. In other protocols,
+    propose commit if `precommitted` (in three-phase commit, a branch has recorded that all votes
+    were yes), and otherwise abort. Raises the same errors as `read_outcome`.
     """
     if quorum.branches:
         return paxos_votes.force_outcome(gid, quorum)

@@ -1,4 +1,4 @@
-"""Access to the coordinator's store, and the identity that this process records in it."""
+"""Access to the coordinator's tables (`store`), and this process's name in their history."""
 
 from functools import lru_cache
 
@@ -10,7 +10,7 @@ __all__ = ["identity", "store"]
 
 
 def store() -> CoordinatorStore:
-    """Return the coordinator's store for the current settings."""
+    """Return the object that reads and writes transactions in the coordinator's database."""
     settings = conf.current().transactions
     return _store(settings.using, settings.resend_after_ms)
 

@@ -137,10 +137,11 @@ class Branch(models.Model):
 
 
 class Witness(models.Model):
-    """Proof, in the participant's own database, of how a branch finished there.
+    """A row in the participant's own database that proves whether a branch committed or aborted.
 
-    Kind `W` is written in the branch's own transaction, so it is visible exactly when that work has
-    committed. Kind `A` is the tombstone of an abort, and blocks a late prepare.
+    A row of kind `W` is inserted in the same database transaction as the branch's work, so it is
+    visible exactly when that work has committed. A row of kind `A` (a tombstone) marks the branch
+    as aborted, and stops a late message from preparing it.
     """
 
     branch_gid = models.CharField(primary_key=True, max_length=80)
@@ -160,10 +161,10 @@ class Witness(models.Model):
 
 
 class Barrier(models.Model):
-    """Makes a TCC or saga step idempotent: a step whose `op` already has a row does not run.
+    """A row that records a TCC or saga step (`op`) of a branch, so that the step cannot run twice.
 
-    `reason` names the step that wrote the row. A cancel writes the "try" row to block a late
-    reserve.
+    `reason` names the step that inserted the row. It differs from `op` when a cancel inserts the
+    row of the reserve step ("try"), to stop a late reserve from running.
     """
 
     branch_gid = models.CharField(max_length=80)

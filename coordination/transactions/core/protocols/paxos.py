@@ -1,9 +1,10 @@
 """Paxos commit (Gray and Lamport, "Consensus on Transaction Commit", 2006).
 
-Each branch has a write-once register in the quorum, and those votes are the outcome: committed if
-all are yes, aborted if any is no. There is no coordinator to wait for. To abort, a process writes
-no into the registers that are still empty; an earlier vote wins. The coordinator's row only copies
-the registers.
+Each branch's vote is stored in a Paxos quorum, in a value that can be written only once (a
+register). The stored votes alone determine the outcome: committed if all are yes, aborted if any is
+no. No process therefore has to wait for a coordinator. To abort, a process proposes a no vote for
+each branch that has not voted; a vote that was stored first wins. The transaction's row in the
+coordinator's database is only a copy of the result.
 """
 
 from collections.abc import Iterable

@@ -1,8 +1,8 @@
 """Sagas: ordered steps that commit immediately and are undone by compensations.
 
-The order is a graph in which each branch lists its predecessors. With a pivot, the commit is
-decided as soon as the pivot has acted. Steps after the pivot (`Form.FORWARD`) run after the
-decision and are retried until they succeed. Without a pivot, the last vote decides.
+Each step lists the steps that must run before it. One step may be the pivot, the point of no
+return: the saga commits as soon as the pivot has committed. Steps after the pivot (`Form.FORWARD`)
+run after that decision and are retried until they succeed. Without a pivot, the last vote decides.
 
 Sources: Garcia-Molina & Salem, "Sagas" (1987); for the pivot, Mehrotra et al. (1992).
 """
@@ -46,10 +46,11 @@ def to_prepare(snapshot: TransactionSnapshot) -> tuple[BranchSnapshot, ...]:
 
 
 def to_finish(snapshot: TransactionSnapshot) -> tuple[BranchSnapshot, ...]:
-    """Return the steps to finish now.
+    """Return the steps of a decided saga that can be completed or compensated now.
 
-    After an abort, a step is due when all its successors have finished. After a commit, a step
-    after the pivot is due when its predecessors have finished, and all others are due at once.
+    After an abort, a step is due once all the steps that depend on it have finished. After a
+    commit, a step that follows the pivot (the deciding step) is due once its predecessors have
+    finished, and all other steps are due at once.
     """
     unfinished = (branch for branch in snapshot.branches if not branch.finished)
     return tuple(

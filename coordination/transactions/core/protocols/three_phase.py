@@ -1,10 +1,12 @@
-"""Three-phase commit (Skeen 1981), decided through the write-once register.
+"""Three-phase commit (Skeen 1981), with the outcome stored in a write-once value (the register).
 
-Between the votes and the outcome, each participant learns that all voted yes (the pre-commit) and
-records that in its own database. A participant that loses the coordinator then knows what to
-propose: commit if it has pre-committed, otherwise abort. In Skeen's protocol participants act on
-that directly, so a partition can make them disagree. Here the register picks the first proposal.
-For the same reason leaders need no epochs: several may act at once without conflict.
+Before the decision, each participant learns that all have voted yes, and records that in its own
+database (the pre-commit). A participant that cannot reach the coordinator then knows which outcome
+to propose: commit if it has pre-committed, otherwise abort.
+
+In Skeen's protocol, each participant applies its own conclusion, so a network partition can make
+participants disagree. Here they only propose it to the register, where the first proposal wins.
+Several processes can therefore recover a transaction at once, without numbered leader terms.
 """
 
 from coordination.transactions.core.protocols import two_phase

@@ -100,7 +100,10 @@ class PendingVote(NamedTuple):
 
 
 class CoordinatorStore:
-    """The transaction rows in one database alias. `by` is the actor to record in the history."""
+    """Reads and writes the coordinator's transaction and branch rows in one database.
+
+    A method's `by` argument names the process or operator to record in the transaction's history.
+    """
 
     def __init__(self, using: str, *, resend_after_ms: int) -> None:
         self.using = using
@@ -118,7 +121,10 @@ class CoordinatorStore:
         )
 
     def atomic_is_read_committed(self) -> bool:
-        """Return whether `atomic()` is READ COMMITTED here; may query a new connection once."""
+        """Return whether `atomic()` on this database uses the READ COMMITTED isolation level.
+
+        If that is not known yet, send one query to find out. Raises StoreUnavailable.
+        """
         if isolation.atomic_is_read_committed(self.using) is None:
             try:
                 self._query("SELECT 1")
@@ -237,10 +243,11 @@ class CoordinatorStore:
         force: bool = False,
         from_register: bool = False,
     ) -> TransactionStatus | None:
-        """Propose an outcome, and return the status with the outcome that actually holds, if any.
+        """Propose commit or abort, and return the transaction's status. An earlier outcome wins.
 
-        If the register is external, the status's `due` is the outcome to propose to that register.
-        Pass `from_register` to copy the outcome that the external register holds.
+        If another store holds the transaction's outcome (an external register), the status's `due`
+        is the outcome that the caller must propose there. The caller then calls this method again
+        with `from_register`, to copy that store's outcome into the transaction's row.
         """
         stored_reason, actor = _storable(reason), _storable(by)[:ACTOR_LENGTH_MAX]
         params = (gid, outcome, stored_reason, force, self.resend_after_ms, actor, from_register)

@@ -1,3 +1,4 @@
-"""What fenced and versioned models share: the state that an instance read, and rollback
-tracking.
+"""Code shared by `FencedModel` and `VersionedModel`.
+
+It remembers the row values that a model instance last read, and tracks rolled-back saves.
 """

@@ -37,7 +37,10 @@ _SQLITE_DIGITS = 15
 
 
 def take(values: Iterable[tuple[str, Any]]) -> Snapshot:
-    """Return a deep copy of the values, which later in-place changes do not affect."""
+    """Return a snapshot of (column name, value) pairs, as a dict.
+
+    The values are deep copies, so later in-place changes to the originals do not affect them.
+    """
     snapshot = {}
     for name, value in values:
         if type(value) in _IMMUTABLE:

@@ -1,8 +1,8 @@
 """Tracks which state of its row a model instance last read or wrote (its baseline).
 
-A write inside a transaction leaves an `Undo` on the instance, which restores the baseline after a
-rollback. It is applied lazily, when the instance is next used, so copies of the instance are
-restored too.
+A save inside a transaction also stores the previous baseline on the instance, as an `Undo`. If the
+transaction rolls back, that baseline is restored when the instance is next used. Restoring on use,
+rather than at the rollback, also covers copies of the instance.
 """
 
 from dataclasses import dataclass, field
@@ -25,9 +25,10 @@ VERSION = "version"
 
 
 class Undo(NamedTuple):
-    """The state to restore on a model instance if the database rolls back its save (`write`).
+    """The state of a model instance before a save, to restore if that save is rolled back.
 
-    If `version` or `snapshot` is None, that part of the instance's state is left unchanged.
+    `write` tracks whether the save was committed or rolled back. If `version` or `snapshot` is
+    None, that part of the instance's state is left unchanged.
     """
 
     write: WriteGroup

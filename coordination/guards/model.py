@@ -98,12 +98,11 @@ class GuardedModel(models.Model):
         return not self._state.adding and self._comes_from(using)
 
     def _lost_parent(self, parent: type[models.Model], using: str, guard: str) -> bool:
-        """Return whether an UPDATE of the table of `parent` that matched no row means a deleted
-        row.
+        """Return whether the parent row was deleted, given that an UPDATE of it matched no row.
 
-        This matters with multi-table inheritance: Django would otherwise insert the parent row
-        again, and then the child rows without checking the token or version. `guard` is the name of
-        that token or version field.
+        `parent` is a parent model in multi-table inheritance. Without this check, Django would
+        insert the parent row again, and then the child rows without checking the fencing token or
+        version. `guard` is the name of that token or version field.
         """
         return self._was_read(using) and issubclass(table_of(type(self), guard), parent)
 

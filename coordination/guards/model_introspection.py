@@ -48,7 +48,10 @@ def unguarded_managers(
     problem: str,
     id: str,  # noqa: A002 - as `checks.Error` calls it
 ) -> list[checks.CheckMessage]:
-    """Return a check error for each manager, including the base manager, that lacks `queryset`.
+    """Return a system check error for each of the model's managers that does not use `queryset`.
+
+    Such a manager would write without checking the fencing token or version. The base manager is
+    checked too.
 
     Args:
         model: the model to check.

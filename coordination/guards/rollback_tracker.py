@@ -1,8 +1,9 @@
 """Track whether the transaction around a write was committed or rolled back.
 
 Django has no rollback hook, and `on_commit()` is no substitute: it is not allowed in a participant
-or under manual transaction management, and it never runs in a `TestCase`. So the methods that end
-a transaction are wrapped on the connection's class, the first time a guarded row is written in one.
+or under manual transaction management, and it never runs in a `TestCase`. This module therefore
+wraps the methods that end a transaction, on the connection's class. It does so the first time a
+fenced or versioned row is written inside a transaction.
 """
 
 import os

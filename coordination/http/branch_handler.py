@@ -1,8 +1,9 @@
 """Prepare, commit or cancel a branch for a verified HTTP request, with the code that a worker runs.
 
-A caller can only address branches of its own transactions. A participant that is not registered
-here, or that the caller may not use, votes no. The cancel that follows then blocks the branch, so
-that another process that does know the participant can never prepare it.
+A caller can only address branches of its own transactions. If the participant is not registered in
+this process, or the caller may not use it, the response to a prepare is a no vote. The caller then
+sends a cancel, which marks the branch as aborted in the participants' databases. That stops another
+process, which does know the participant, from preparing the branch later.
 """
 
 import json

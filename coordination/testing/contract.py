@@ -411,10 +411,10 @@ class ParticipantContract:
         )
 
     def _runs_locally(self, branch: DrivenBranch) -> bool:
-        """Return whether the participant's steps run in this process, on a database alone.
+        """Return whether the participant runs in this process and writes only to a Django database.
 
-        Only such a step can be killed before its work is durable. A remote service, or a
-        participant that writes to an external store, does not qualify.
+        Only then can a test kill a step before its work is durable. The result is False for a
+        remote service, and for a participant that writes to an external store.
         """
         registered = registry.find(branch.work.participant)
         return bool(branch.work.using) and registered is not None and not registered.external_store

@@ -79,8 +79,9 @@ class Sandbox:
     ) -> list[Delivery]:
         """Run `handler` in this thread until no message is ready, and return the deliveries.
 
-        As in `Queue.run`, returning acks the message and raising is a failed attempt. The retry
-        follows without a pause. Messages that were published with a delay are not waited for.
+        As in `Queue.run`, the message is acked if the handler returns. If the handler raises, the
+        attempt fails and the message is ready for a retry at once. This call does not wait for
+        messages that were published with a delay.
 
         Args:
             queue: a queue or its name.

@@ -58,8 +58,9 @@ def direct_to(name: str) -> dict[str, Any]:
 def can_reach_workers() -> bool:
     """Return whether there is a Celery broker for the messages of distributed transactions.
 
-    Celery's default broker URL counts only if the project has its own Celery app and its settings
-    list participants or peers.
+    That is so if a broker is configured. Otherwise Celery's default broker (amqp://localhost) is
+    assumed to be in use only if the project has its own Celery app and also lists PARTICIPANTS or
+    PEERS in its settings.
     """
     settings = conf.current()
     has_workers = bool(settings.participants or settings.peers) and application.project_has_app()

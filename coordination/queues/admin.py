@@ -185,7 +185,10 @@ def _queue_ref(row: QueueRecord) -> QueueRef:
 
 
 def _selection(row: QueueRecord, action: str) -> Selection | None:
-    """Return the messages that a bulk action covers, or None without a dead-letter queue."""
+    """Return the messages that the admin's purge or redrive action covers for the queue `row`.
+
+    Return None for a redrive if the queue has no dead-letter queue.
+    """
     if action == "purge":
         return Selection(queue=_queue_ref(row))
     if not row.dead_letter:
@@ -195,7 +198,11 @@ def _selection(row: QueueRecord, action: str) -> Selection | None:
 
 
 def _preview_rows(rows: list[QueueToConfirm], action: str) -> Iterable[QueueToConfirm]:
-    """Count each queue's messages in its store. Wait for an unreachable store only once."""
+    """Yield each row of the confirmation page with the count of messages that `action` affects.
+
+    Once a store has failed to respond, its other queues get the same error without another request,
+    so that the page waits for only one timeout per store.
+    """
     unreachable: dict[str, str] = {}
     for row in rows:
         store, selection = row.record.store, _selection(row.record, action)
@@ -256,9 +263,9 @@ def _purge_dead_letters(request: HttpRequest, row: QueueRecord, reason: str) -> 
 def _run_bulk(
     request: HttpRequest, row: QueueRecord, reason: str, action: str, *, done: Text
 ) -> ActionResult:
-    """Apply `action` to the messages that the confirmation page counted.
+    """Purge or redrive the messages that the confirmation page showed for the queue `row`.
 
-    `done` is the message for a completed operation, with the placeholder `count`.
+    `done` is the success text for the operator, with the placeholder `count`.
     """
     selection = _selection(row, action)
     if selection is None:

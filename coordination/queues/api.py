@@ -177,8 +177,8 @@ class Queue:
 
         Each message is leased to the caller for the queue's visibility timeout, and must be acked,
         nacked or rejected in that time. Repeating the call with the same `op_id` returns the same
-        messages and renews their leases. If one of them has meanwhile gone to another consumer, its
-        `Delivery` has `lost` set.
+        messages and renews their leases. If another consumer has meanwhile reserved one of the
+        messages, its `Delivery.lost` is True.
         """
         wait_s = options.to_wait_s(wait)
         if wait_s != 0:
@@ -237,8 +237,9 @@ class Queue:
     def nack(
         self, deliveries: Receipts, *, delay: Seconds | None = None, error: object = ""
     ) -> None:
-        """Report failed attempts; see `Delivery.nack`. Raises StaleReceipt, which lists the
-        receipts that are no longer valid.
+        """Report that processing these messages failed, so that they are retried or dead-lettered.
+
+        See `Delivery.nack`. Raises StaleReceipt, which lists the receipts that are no longer valid.
         """
         items = _as_list(deliveries)
         failed = acknowledgements.for_nack(
@@ -256,9 +257,10 @@ class Queue:
         )
 
     def extend(self, deliveries: Receipts, *, seconds: Seconds | None = None) -> None:
-        """Extend leases to `seconds` from now (default: the visibility timeout).
+        """Extend the leases of these messages to `seconds` from now.
 
-        Raises StaleReceipt, listing the stale receipts.
+        `seconds` defaults to the visibility timeout. Raises StaleReceipt, which lists the receipts
+        that are no longer valid.
         """
         self.require(Capability.EXTEND)
         lease_ms = self.declared.visibility_ms
@@ -504,8 +506,10 @@ class Queue:
         await aio.in_thread(lambda: self.extend(deliveries, seconds=seconds), store=self.store)
 
     def _settle(self, items: Sequence[Delivery | str], batch: Sequence[Settlement]) -> None:
-        """Send acks, nacks or rejections to the store, and set `settled` on the deliveries that it
-        accepted. Raises StaleReceipt for the others.
+        """Send the acks, nacks or rejections in `batch` to the store.
+
+        Set `settled` on each `Delivery` in `items` whose receipt the store accepted. Raises
+        StaleReceipt if any receipt is no longer valid.
         """
         stale = acknowledgements.try_settle(self.store, self.declared, batch)
         for each in items:
@@ -744,10 +748,10 @@ class Delivery:
 
 
 def decode_body(body: str | bytes) -> Any:
-    """Decode a JSON body. Return a body that is not JSON unchanged.
+    """Decode a JSON message body. Return the body unchanged if it is not JSON.
 
-    The fast path relies on Concord writing JSON without surrounding whitespace. Other publishers
-    may send anything.
+    `raw_decode` is tried first, because it is faster and handles the JSON that Concord writes,
+    which has no surrounding whitespace. Other publishers' bodies fall back to `json.loads`.
     """
     if isinstance(body, bytes):
         return body

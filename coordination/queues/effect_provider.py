@@ -1,5 +1,7 @@
-"""Lets queues take part in transactions: stages `tx.publish()` calls, and lists and releases the
-queue capacity that prepared branches have reserved (holds).
+"""Lets distributed transactions publish to queues with `tx.publish()`.
+
+It also lists and releases holds: queue capacity that a prepared transaction has reserved for the
+messages it will publish on commit.
 """
 
 from collections.abc import Iterable, Mapping
@@ -49,13 +51,17 @@ class QueueEffects:
         return message_id(effects.gid, queue=target.name, store=alias, number=number)
 
     def list_holds(self, store: str) -> Iterable[tuple[str, str, int]]:
-        """Return (queue name, branch gid, amount) for each capacity reservation in a store."""
+        """Return the queue capacity that prepared transactions have reserved in a store.
+
+        Each item is (queue name, id of the transaction branch, number of messages).
+        """
         holds = queue_holds(store)
         return [] if holds is None else holds.kept()
 
     def release_hold(self, store: str, name: str, branch: str) -> bool:
-        """Release a branch's reserved capacity. Return False if its messages were already
-        published.
+        """Release the capacity that a transaction branch has reserved in the queue `name`.
+
+        Return False if the branch's messages were already published.
         """
         holds = queue_holds(store)
         assert holds is not None
@@ -64,7 +70,7 @@ class QueueEffects:
 
 
 def _declared_options(target: Queue) -> dict[str, Any]:
-    """Return the options that the queue was created with, as `queue()` accepts them."""
+    """Return the options that the caller passed for `target`, as keyword arguments of `queue()`."""
     options = target.given
     if "visibility_ms" in options:
         options["visibility"] = options.pop("visibility_ms") / 1000

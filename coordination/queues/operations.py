@@ -1,9 +1,9 @@
-"""Operator actions on queues. They use the public API, and the store records each of them.
+"""Operator actions on queues. Each uses the public queue API, and the store records it as an event.
 
 A bulk operation affects at most as many messages as the operator was shown, and none that were
-published later: its first step runs before `start_bulk` returns and limits the operation to the
-messages present then. The remaining steps (see `bulk/runner.py`) run even if the requesting process
-dies.
+published later. To ensure this, its first step runs before `start_bulk` returns, and limits the
+operation to the messages in the queue at that time. The remaining steps (see `bulk/runner.py`) run
+even if the requesting process dies.
 """
 
 import logging
@@ -88,11 +88,11 @@ def capabilities(ref: QueueRef) -> frozenset[Capability]:
 
 
 def find_message(ref: QueueRef, message: str) -> PeekedMessage | None:
-    """Find a message by id and return it with its body, or return None. Only the first 1,000 ready,
-    delayed and in-flight messages each are searched.
+    """Return the message with this id, including its body, or None if it is not found.
 
-    Raises NotSupportedByStore if the store cannot peek, and StoreUnavailable or OutcomeUnknown if
-    it does not respond.
+    Only the first 1,000 messages in each state (ready, delayed, in flight) are searched. Raises
+    NotSupportedByStore if the store cannot peek, and StoreUnavailable or OutcomeUnknown if the
+    store does not respond.
     """
     for state in MessageState:
         for peeked in ref.queue.peek(BATCH_MAX, state=state):

@@ -1,8 +1,9 @@
-"""The built-in participant `concord.queue.publish`, which implements `tx.publish()`.
+"""Implements `tx.publish()` as the built-in transaction participant `concord.queue.publish`.
 
-On PostgreSQL the messages are part of the prepared branch. On other stores, prepare reserves
-capacity (a hold), so that neither `max_length` nor a pause can block the commit. Commit publishes
-the messages, and abort releases the hold.
+On PostgreSQL, the messages are inserted in a prepared database transaction, which commits or rolls
+back with the distributed transaction. On other stores, the prepare phase reserves queue capacity (a
+"hold"), so that neither `max_length` nor a pause can block the commit. Commit then publishes the
+messages, and abort releases the capacity.
 """
 
 import hashlib
@@ -43,11 +44,11 @@ OPTIONS = ("queue", "messages", "using", "declared")
 
 
 def route(args: Mapping[str, Any]) -> ParticipantRoute:
-    """Validate the messages as `publish` does, and return the database and mode (XA or TCC) that
-    the transaction branch will use. Does no I/O.
+    """Validate a `tx.publish()` call, and return the database and mode for its transaction branch.
 
-    In `args`, `messages` is a list of dicts with `body` and the options of `publish`, and
-    `declared` holds the options of `queue`.
+    The mode is XA (a prepared database transaction) on PostgreSQL, and TCC (try, confirm, cancel)
+    on other stores. In `args`, `messages` is a list of dicts with `body` and the options of
+    `publish`, and `declared` holds the options of `queue()`. Does no I/O.
 
     Raises InvalidName, InvalidArgument or NotSupportedByStore.
     """
@@ -136,8 +137,9 @@ def cancel(
 def on_finished(
     ctx: Context, queue: str, store: str, declared: dict[str, Any], messages: list[dict[str, Any]]
 ) -> None:
-    """Let the store discard its record of the capacity reservation, because the branch's outcome is
-    now saved in the database.
+    """Let the store discard its record of the queue capacity that this transaction branch reserved.
+
+    The record is no longer needed, because the branch's outcome is now saved in the database.
     """
     _holds(store).forget(_initial_declaration(queue, declared), branch=ctx.branch)
 
@@ -206,8 +208,10 @@ def _initial_declaration(name: str, given: Mapping[str, Any]) -> Declaration:
 def _publish_in_branch(
     ctx: Context, store: str, declaration: Declaration, batch: Sequence[OutgoingMessage]
 ) -> None:
-    """Publish inside the branch's PostgreSQL transaction. A retry cannot publish twice, because
-    that transaction also inserts the branch's witness row.
+    """Publish the messages inside the PostgreSQL transaction of a transaction branch.
+
+    A retry cannot publish twice, because the same database transaction inserts the branch's witness
+    row: a unique row that shows that the branch has committed.
     """
     try:
         published_in_tests.publish(

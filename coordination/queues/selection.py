@@ -1,8 +1,8 @@
 """Select messages for an operator's action, export them, and redrive, move or purge them.
 
-A `Selection` is fixed before the operator confirms: it is either a list of ids, or ends at the
-queue's last sequence number at that time. An export and an action with the same selection therefore
-cover the same messages, and neither includes one that arrived later.
+The messages of a `Selection` are fixed before the operator confirms: either by a list of ids, or by
+the sequence number of the queue's newest message at that time. An export and an action with the
+same selection therefore cover the same messages, and neither includes a message that arrived later.
 """
 
 import hashlib
@@ -59,7 +59,10 @@ class Selection:
     """
 
     def includes(self, message: PeekedMessage) -> bool:
-        """Return whether a message of the queue, up to `last_seq`, belongs to the selection."""
+        """Return whether a message matches the selection's ids, source and dead-letter filters.
+
+        `last_seq` is not checked here, so the caller must pass only messages up to that number.
+        """
         if self.ids:
             return message.id in self.ids
         if self.source:
@@ -95,7 +98,11 @@ class PickOutcome(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SelectionResult:
-    """The result of `apply`: either bulk operations, or an outcome for each message."""
+    """The result of redriving, moving or purging a selection with `apply`.
+
+    It holds the bulk operations that were started or, if the messages were handled one by one, the
+    outcome for each message.
+    """
 
     bulk: tuple[QueueSweep, ...] = ()
     outcomes: tuple[tuple[str, PickOutcome], ...] = ()
@@ -111,7 +118,7 @@ class SelectionResult:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Survey:
-    """What the queue of a selection holds."""
+    """The result of scanning a queue: its selected messages, and whether it has any others."""
 
     seqs: Sequence[int]
     """The sequence numbers of the selected messages in every state, in ascending order."""
@@ -122,10 +129,11 @@ class _Survey:
 
 
 def preview(selection: Selection, verb: BulkAction) -> SelectionPreview:
-    """Fix the end of a selection, and count its messages.
+    """Count the messages that the action `verb` would affect, for the operator to confirm.
 
-    Raises InvalidArgument or NotSupportedByStore if the action is not possible, and
-    StoreUnavailable or OutcomeUnknown if the store does not respond.
+    If the store numbers its messages, the selection in the result has `last_seq` set, which
+    excludes messages that arrive later. Raises InvalidArgument or NotSupportedByStore if the action
+    is not possible, and StoreUnavailable or OutcomeUnknown if the store does not respond.
     """
     _require_support(selection, verb)
     queue = selection.queue.queue
@@ -162,8 +170,8 @@ def preview(selection: Selection, verb: BulkAction) -> SelectionPreview:
 def export(selection: Selection) -> Iterator[ScannedMessage]:
     """Yield the selected messages with their bodies, in no particular order, and change nothing.
 
-    Messages in flight are included, because a purge deletes one that returns to the queue first.
-    Raises the same errors as `preview`.
+    Messages in flight are included, because they may return to the queue and then be deleted by a
+    purge of the same selection. Raises the same errors as `preview`.
     """
     queue = selection.queue.queue
     queue.require(Capability.PEEK)
@@ -184,9 +192,9 @@ def apply(
 ) -> SelectionResult:
     """Redrive, move or purge at most `at_most` messages of a selection that `preview` returned.
 
-    A selection that covers the whole queue becomes a bulk operation; see `operations.start_bulk`,
-    also for the errors. Other messages are handled one by one, until the first error.
-    Raises InvalidArgument if the selection has gained a message since the preview.
+    A selection that covers the whole queue runs as a bulk operation, and raises the errors of
+    `operations.start_bulk`. Otherwise the messages are handled one by one, until the first error.
+    Raises InvalidArgument if the selection now includes a message that the preview did not count.
     """
     require_actor(actor)
     require_reason(reason)
@@ -260,13 +268,19 @@ def _survey(selection: Selection) -> _Survey:
 
 
 def _encode_seqs(seqs: Sequence[int]) -> str:
-    """Return ascending numbers as short text: their differences compress well."""
+    """Encode ascending sequence numbers as a short signed string for the confirmation form.
+
+    The string holds the differences between consecutive numbers, which compress well.
+    """
     gaps = [after - before for before, after in pairwise([0, *seqs])]
     return signing.dumps(gaps, salt=_PREVIEW_SALT, compress=True)
 
 
 def _require_previewed(selection: Selection, survey: _Survey) -> None:
-    """Raise InvalidArgument if the survey has a message that the preview did not find."""
+    """Raise InvalidArgument if the selection now includes a message that `preview` did not count.
+
+    `survey` is the result of scanning the queue again after the operator confirmed.
+    """
     try:
         previewed = set(accumulate(signing.loads(selection.previewed, salt=_PREVIEW_SALT)))
     except signing.BadSignature:
@@ -301,8 +315,11 @@ def _count_by_source(selection: Selection, survey: _Survey) -> dict[str, int]:
 
 
 def _require_only_selected(selection: Selection, verb: BulkAction) -> None:
-    """Raise InvalidArgument unless the declarations show that a queue, whose messages cannot be
-    read, holds only the selected dead letters. In a redrive, the store itself checks each message.
+    """Raise InvalidArgument if a purge or move of dead letters could affect unselected messages.
+
+    Used when the queue cannot be scanned, so that the action would cover the whole queue. That is
+    allowed only for a ".dlq" queue and, if the selection names a source queue, only if no other
+    queue dead-letters into it. A redrive is always allowed, because the store checks each message.
     """
     name = selection.queue.name
     if verb is BulkAction.REDRIVE or not selection.dead_letters:
@@ -312,16 +329,16 @@ def _require_only_selected(selection: Selection, verb: BulkAction) -> None:
     ):
         return
     raise InvalidArgument(
-        f"Queue {name!r} may hold other messages besides these dead letters, and they cannot be "
-        f"told apart on this store or beyond {SCAN_MAX:,} messages. Open {name!r} to act on all "
-        "of its messages."
+        f"Queue {name!r} may hold other messages besides the selected dead letters. They cannot be "
+        "filtered out, because the store cannot list messages or the queue has more than "
+        f"{SCAN_MAX:,}. Open {name!r} to act on all of its messages."
     )
 
 
 def _redrive_by_source(
     selection: Selection, survey: _Survey | None, request: BulkRequest, *, actor: str, reason: str
 ) -> SelectionResult:
-    """Start one redrive for each queue in which selected dead letters failed."""
+    """Start one bulk redrive for each queue that the selected dead letters came from."""
     if survey is None:
         counts = dict.fromkeys(_sources(selection), request.at_most)
     else:
@@ -351,7 +368,7 @@ def _redrive_by_source(
 def _pick_each(
     selection: Selection, request: BulkRequest, *, actor: str, reason: str
 ) -> SelectionResult:
-    """Apply the request to each of the selection's ids, until the first error."""
+    """Purge, move or redrive the messages in `selection.ids` one by one, until the first error."""
     holder = selection.queue
     sources = _sources(selection) if request.verb is BulkAction.REDRIVE else []
 

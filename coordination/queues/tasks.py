@@ -76,7 +76,11 @@ def nack_messages(
 
 
 def _reject_unknown_options(unknown: Mapping[str, Any], options: Sequence[str]) -> None:
-    """Raise InvalidArgument for unknown options. A TypeError would not produce a JSON response."""
+    """Raise InvalidArgument if a task was called with unknown keyword arguments.
+
+    The task returns InvalidArgument to its caller as a JSON error, which it would not do for
+    Python's own TypeError.
+    """
     for option in unknown:
         raise InvalidArgument(unknown_message("option", option, options))
 

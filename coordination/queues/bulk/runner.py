@@ -1,11 +1,13 @@
-"""Runs the bulk operations (move, redrive, purge) saved as `QueueSweep` rows, step by step, in the
-requesting process or in any sweeper.
+"""Runs the bulk operations (move, redrive, purge) saved as `QueueSweep` rows, step by step.
 
-The operation's row is locked during a step, so two processes never run the same step at once. Each
-step has its own op id. After a crash, the next process repeats the step and gets its first result.
-If that result has expired, the step runs again, but only on messages that were in the queue when
-the operation began. RabbitMQ cannot tell which messages those are, so there a step with an unknown
-outcome stops the operation, and the row shows its progress.
+The steps run in the process that requested the operation, or in any `concord sweep` process. The
+operation's row is locked during a step, so two processes never run the same step at once.
+
+Each step has its own op id (idempotency key). After a crash, the next process sends the step again,
+and the store returns the result that it saved the first time. If that result has expired, the step
+runs again, but only on messages that were in the queue when the operation began. RabbitMQ cannot
+identify those messages, so on RabbitMQ a step with an unknown outcome stops the operation. The row
+then shows how far the operation got.
 """
 
 import logging
@@ -72,10 +74,11 @@ def advance(op: str, *, within_s: float) -> CoordinationError | None:
 
 
 def advance_all() -> int:
-    """Run the next step of up to 100 bulk operations that are due, and return how many succeeded.
+    """Run the next step of up to 100 due bulk operations, and return how many steps succeeded.
 
-    An operation's first step is never run here, because it would include messages published after
-    the operator confirmed. Operations whose process died during a step are marked as stopped.
+    An operation's first step is never run here. That step fixes which messages are affected, so
+    running it late would include messages published after the operator confirmed. Operations whose
+    process died during a step that cannot be repeated are marked as stopped.
     """
     using = _using()
     due = QueueSweep.objects.using(using).filter(
@@ -201,8 +204,9 @@ def _record_failure(row: QueueSweep, error: CoordinationError, *, repeatable: bo
 
 
 def _stop_abandoned(using: str) -> None:
-    """Stop the operations whose process died during a step. Locked rows are skipped, because their
-    process is still running the step.
+    """Mark bulk operations as stopped if their process died during a step that cannot be repeated.
+
+    A locked row is skipped, because the lock shows that its process is still running the step.
     """
     abandoned = QueueSweep.objects.using(using).filter(
         state=BulkState.RUNNING, stepping=True, stepped_at__lt=_now(-ABANDONED_AFTER)

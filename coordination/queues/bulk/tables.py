@@ -33,7 +33,10 @@ class BulkState(StrEnum):
 
 
 class QueueSweep(models.Model):
-    """A bulk operation that an operator requested. The row is kept afterwards as history."""
+    """A bulk move, redrive or purge that an operator requested, and its progress.
+
+    The row is kept as history after the operation ends.
+    """
 
     # An idempotency key that the requester chooses.
     op = models.TextField(primary_key=True)

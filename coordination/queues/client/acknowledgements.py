@@ -1,4 +1,8 @@
-"""Settles messages (ack, nack, reject or release) and reports stale receipts individually."""
+"""Sends acks, nacks, rejections, releases and lease extensions to a queue's store.
+
+The store checks each message's receipt separately, so an error lists exactly the receipts that are
+no longer valid.
+"""
 
 from collections.abc import Sequence
 from random import random
@@ -37,15 +41,16 @@ def check_receipt(receipt: str) -> str:
 
 
 def for_ack(receipts: Sequence[str]) -> list[Settlement]:
-    """Build an ack (a `Settlement`) for each receipt."""
+    """Return one `Settlement` per receipt, which instructs the store to ack that message."""
     return [Settlement(receipt, SettleAction.ACK) for receipt in receipts]
 
 
 def for_nack(
     declared: Declaration, receipts: Sequence[str], *, delay: Any, error: object
 ) -> list[Settlement]:
-    """Build a `Settlement` for each failed delivery: a retry, or a move to the dead-letter queue if
-    the message has no attempts left.
+    """Return the instructions (`Settlement`) for the store to nack these messages.
+
+    Each message is retried, or is moved to the dead-letter queue if it has no attempts left.
     """
     settings = conf.current().queues
     delay_ms = None if delay is None else to_delay_ms(delay)
@@ -66,8 +71,9 @@ def for_nack(
 def for_reject(
     declared: Declaration, receipts: Sequence[str], *, error: object
 ) -> list[Settlement]:
-    """Build a `Settlement` for each receipt that dead-letters its message without further
-    attempts.
+    """Return the instructions (`Settlement`) for the store to dead-letter these messages.
+
+    If the queue has no dead-letter queue, the messages are retried after the maximum backoff.
     """
     cap_ms = conf.current().queues.backoff_max_ms
     return [

@@ -42,7 +42,11 @@ class _AsyncReservation:
         self._unclaimed: list[ReservedBatch] = []
 
     async def call_once(self, *, keep_waiting: bool) -> tuple[ReservedBatch, float]:
-        """Try once to reserve messages, in a thread. Return the result of `reserve_once`."""
+        """Try once to reserve messages, in a thread.
+
+        Return the reserved batch, and the seconds until the queue should be polled again. With
+        `keep_waiting`, the store also registers the caller to be notified of the next message.
+        """
         result = await in_thread(partial(self._call, keep_waiting=keep_waiting), store=self._store)
         self._unclaimed.clear()
         return result

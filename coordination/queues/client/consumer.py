@@ -1,8 +1,8 @@
 """The consumers behind `Queue.run()` and `Queue.consume()`.
 
-`run()` reserves only as many messages as it can start at once, because an attempt is counted on
-reservation. A suspect message (one whose previous lease expired) runs alone, so that if it crashes
-the process, no other message loses an attempt.
+`run()` reserves only as many messages as it can start at once, because reserving a message uses up
+one of its attempts. A message whose previous lease expired (a "suspect") may have crashed its
+consumer. It runs alone, so that another crash does not cost other messages an attempt.
 """
 
 from __future__ import annotations
@@ -208,8 +208,10 @@ class QueueConsumer(Generic[M]):
                 self._changed.notify_all()
 
     def _run_handler(self, delivery: M) -> Settlement | None:
-        """Run the handler. Return an ack to send if it succeeded, a nack if it raised, or None if
-        the handler already acked, nacked or rejected the message.
+        """Run the handler on a message, and return the ack or nack to send to the store.
+
+        The result is an ack if the handler returned, a nack if the handler raised, and None if the
+        handler itself already acked, nacked or rejected the message.
         """
         hit("queue.body.before")
         try:

@@ -17,10 +17,11 @@ T = TypeVar("T")
 
 
 def call_handler(function: Callable[[], T], *, what: str) -> T:
-    """Call `function` and return its result.
+    """Call the message handler `function`, clean up after it, and return its result.
 
-    Raises whatever the function raises, and InvalidArgument if it left work unfinished, such as an
-    open transaction. A forked child process that returns from the function exits here.
+    Raises whatever the handler raises, and InvalidArgument if the handler left work unfinished,
+    such as an open transaction. If the handler forks, the child process exits as soon as it leaves
+    the handler. `what` names the handler in error messages.
     """
     parent_pid = os.getpid()
     try:

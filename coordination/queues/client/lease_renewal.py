@@ -82,7 +82,7 @@ class MessageLeaseRenewer:
 
 
 def renew(queue: QueueHandle, deliveries: Sequence[LeasedMessage]) -> None:
-    """Renew the leases of `deliveries`, and mark those with stale receipts as `lost`."""
+    """Renew the leases of `deliveries`. Set `lost` on each whose receipt is no longer valid."""
     lease_ms = queue.declared.visibility_ms
     requested_at = clock.monotonic()
     stale: tuple[str, ...] = ()
@@ -99,10 +99,10 @@ def renew(queue: QueueHandle, deliveries: Sequence[LeasedMessage]) -> None:
 
 
 def confirm_leases(queue: QueueHandle, deliveries: Sequence[M]) -> list[M]:
-    """Renew the leases of messages that a retried `reserve` call returned, and return the
-    deliveries that this consumer still holds.
+    """Renew the leases of messages that a retried `reserve` call returned.
 
-    The leases started with the original call, so their remaining time is unknown.
+    Renewal is needed because the leases started with the original call, so their remaining time is
+    unknown. Return the deliveries whose lease is not known to be lost.
     """
     if not deliveries or Capability.EXTEND not in queue.store.capabilities:
         return list(deliveries)

@@ -1,4 +1,8 @@
-"""Op ids identify store calls. A store answers a repeated op id with its first result."""
+"""Builds op ids: the idempotency keys of store calls.
+
+If a store receives the same op id again, it returns the saved result of the first call instead of
+repeating the operation.
+"""
 
 import hashlib
 import secrets
@@ -17,12 +21,12 @@ def new() -> str:
 def derive(
     operation: str, op_id: object, *, queue: str, store: str, receipts: Sequence[str] = ()
 ) -> str:
-    """Hash the caller's idempotency key `op_id` into the id that is sent to the store. Raises
-    InvalidArgument if `op_id` is invalid.
+    """Hash the caller's idempotency key `op_id` into the op id that is sent to the store.
 
-    The hash includes the queue name, because message ids derive from it, and messages of two queues
-    can meet in an outbox or a dead-letter queue. It also includes `receipts`, so that acking other
-    messages with the same `op_id` counts as a different call.
+    Message ids are derived from the hash. The hash includes the queue name, so that message ids
+    from two queues cannot collide in a shared outbox or dead-letter queue. It also includes
+    `receipts`, so that acking other messages with the same `op_id` counts as a different call.
+    Raises InvalidArgument if `op_id` is invalid.
     """
     key = op_id if isinstance(op_id, str) else name_text(op_id)
     if not key:

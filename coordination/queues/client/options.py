@@ -32,7 +32,7 @@ COUNT_MAX = 2**31 - 1
 
 
 def without_omitted(**options: object) -> dict[str, Any]:
-    """Return the options that the caller passed."""
+    """Return the keyword arguments, without those whose value is the `OMITTED` sentinel."""
     return {name: value for name, value in options.items() if value is not OMITTED}
 
 

@@ -30,8 +30,8 @@ def reserve(
 ) -> ReservedBatch:
     """Reserve up to `count` messages, waiting up to `wait_s` (None: forever) for the first.
 
-    Retrying with the same `op` recovers messages whose reply was lost. Raises StoreUnavailable or
-    OutcomeUnknown.
+    If the store's reply is lost, a retry with the same op id `op` returns the messages that the
+    first call reserved. Raises StoreUnavailable or OutcomeUnknown.
     """
     batch, poll_after_s = reserve_once(
         store, declared, op=op, count=count, keep_waiting=wait_s != 0
@@ -64,7 +64,7 @@ def reserve_once(
 ) -> tuple[ReservedBatch, float]:
     """Reserve up to `count` messages without waiting for any to arrive.
 
-    Return the batch, and the seconds after which polling an empty queue again is worthwhile. With
+    Return the batch and, in case it is empty, the seconds until the caller should poll again. With
     `keep_waiting`, the store also registers the caller to be notified of the next message.
     """
 

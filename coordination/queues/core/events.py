@@ -1,8 +1,8 @@
 """The events that queue stores record, and their names in the event table.
 
-Each store call emits one event with the ids of all affected messages. The event table needs a
-version number per object, but only Redis numbers the events of a queue. Each event is therefore
-stored as its own object with version 1, named ``<store> <queue> <time.number>``.
+Each store call emits one event with the ids of all affected messages. The event table identifies an
+event by an object name and a version number, but only Redis numbers the events of a queue. Each
+event therefore gets a unique object name, ``<store> <queue> <time.number>``, and version 1.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""The message counts of a queue, which the auditor compares with the queue's totals.
+"""The message counts with which the auditor detects lost messages.
 
-A store reads both in one atomic step. The totals are counters that every operation increments,
-whereas the counts come from the stored messages themselves. A message that was deleted or inserted
-behind the store's back therefore shows up as a difference.
+A store reads two things in one atomic step: how many messages a queue contains, and the queue's
+totals (counters of messages published, acked and so on). Every queue operation updates the totals,
+so the two disagree if a message was deleted or inserted in any other way.
 """
 
 from __future__ import annotations

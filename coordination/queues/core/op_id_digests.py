@@ -40,10 +40,11 @@ def result_suffix(digest: str) -> str:
 
 
 def check_result(saved: str, digest: str, *, queue: str, store: str) -> str:
-    """Strip the digest from the result that the store saved for an op id, and return the rest.
+    """Return a publish call's saved result without the digest (message hash) appended to it.
 
     Raises InvalidArgument if the saved digest differs from `digest`, which means that the op id was
-    reused for different messages. The reply to the first call may have no digest.
+    reused for different messages. The check is skipped if either digest is empty, as it may be in
+    the store's reply to the first call.
     """
     result, _, saved_digest = saved.partition("\n")
     if saved_digest and digest and saved_digest != digest:

@@ -1,7 +1,7 @@
 """The retry and dead-letter rules that all stores share.
 
-The Lua scripts and SQL functions implement `after_lease_expiry` themselves. Everything else is
-decided here, in the consumer's process, from the attempt number in the receipt.
+The consumer's process applies these rules, using the attempt number in the message's receipt. The
+exception is `after_lease_expiry`, which the Lua scripts and SQL functions implement themselves.
 """
 
 import re

@@ -131,7 +131,7 @@ class ReservedMessage(NamedTuple):
 
 
 class ReserveResult(NamedTuple):
-    """The result of a store's `reserve`."""
+    """The messages that a store's `reserve` call leased, and when to poll the queue again."""
 
     messages: list[ReservedMessage]
     poll_after_ms: int

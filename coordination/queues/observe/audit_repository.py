@@ -94,8 +94,10 @@ WHERE key = %s AND state IN ('waiting', 'in_flight') ORDER BY id LIMIT %s
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueueAuditPosition:
-    """The position in the event feed where an audit pass starts, and the backlog of events that
-    have not reached the feed yet.
+    """The starting point of an audit pass.
+
+    It holds the auditor's position in the event feed (the numbered sequence of all events), and the
+    backlog of events that have not been added to the feed yet.
     """
 
     after: int
@@ -194,10 +196,10 @@ class QueueAuditRepository:
     def load_message_states(
         self, states: Mapping[str, QueueAuditState], messages: Sequence[tuple[str, str]]
     ) -> None:
-        """Load the auditor's saved state for each of `messages` into its queue's entry in `states`.
+        """Load the auditor's saved state of each message into `states[queue key].messages`.
 
-        `messages` are (queue key, message id) pairs. State that was saved before the queue last
-        lost events is skipped.
+        `messages` are (queue key, message id) pairs. If some of a queue's events were lost, state
+        that was saved before the loss may be wrong and is not loaded.
         """
         if not messages:
             return

@@ -1,10 +1,12 @@
-"""The queue auditor checks that no message is lost or delivered after its ack. It counts each
-queue's messages, checks each event once, and saves the result as a `Verdict`.
+"""The queue auditor checks that no message is lost, or delivered after its ack.
 
-Any number of auditors may run, because each pass is one transaction that first advances the shared
-cursor. The verdict is HOLDS only if there is evidence for it. It is UNPROVEN if a store cannot be
-read or counted, if events were lost, if no message was ever published, or if the verdict is too
-old.
+It counts each queue's messages, checks each event once, and saves the result as a `Verdict` row.
+Any number of auditors may run: a pass is saved in one transaction that first advances their shared
+position in the event feed, so only one auditor saves each batch.
+
+The verdict is HOLDS (the guarantee is met) only if there is evidence for it. It is UNPROVEN if a
+store cannot be read or counted, if events were lost, if no message was ever published, or if the
+verdict is too old.
 """
 
 from __future__ import annotations
@@ -97,9 +99,9 @@ class QueueAuditor:
         """
 
     def step(self) -> int:
-        """Audit the next batch of events, and count the queues that are due. Return how far the
-        position in the event feed advanced, or 0 if the auditor has caught up.
+        """Audit the next batch of events, and count the messages of the queues that are due.
 
+        Return how far the position in the event feed advanced, or 0 if the auditor has caught up.
         Raises CursorMoved if another auditor saved this batch first, and the errors of
         `database.run`.
         """
@@ -146,7 +148,7 @@ class QueueAuditor:
     # Counting.
 
     def _due(self, store: _StoreCountProgress) -> list[str]:
-        """Return the queues of a store that are due to be counted."""
+        """Return the names of a store's queues whose messages are due to be counted again."""
         try:
             names = store.counter.names()
         except CoordinationError as error:
@@ -166,8 +168,10 @@ class QueueAuditor:
         *,
         caught_up: bool,
     ) -> None:
-        """Count the messages stored in one queue, and check that the number equals messages in
-        minus messages out.
+        """Count a queue's messages, and check the count against the queue's totals.
+
+        The count must equal the number of messages that ever entered the queue minus the number
+        that left it. Violations are added to `audit`.
         """
         if store.error:
             return
@@ -196,8 +200,10 @@ class QueueAuditor:
     def _events_overdue(
         self, queue_state: QueueAuditState, message_counts: QueueCounts, caught_up: bool
     ) -> bool:
-        """Return whether some of the queue's events must be considered lost: the store's event
-        counter has been ahead of the auditor for `EVENTS_OVERDUE_S`, with no events left to read.
+        """Return whether some of the queue's events must be considered lost.
+
+        Events count as lost if the auditor has nothing left to read (`caught_up`), and yet for
+        `EVENTS_OVERDUE_S` seconds the store has reported more events than the auditor has checked.
         """
         return bool(
             caught_up
@@ -237,8 +243,10 @@ class QueueAuditor:
         return [] if late else None
 
     def _has_persisted(self, what: str, state: int, seconds: float) -> bool:
-        """Return whether the discrepancy named `what` has had the same value `state` for at least
-        `seconds`, and so is not just a delay.
+        """Return whether a mismatch has stayed unchanged for at least `seconds`.
+
+        `what` names the mismatch, and `state` is its current value. A shorter mismatch may only
+        mean that events are arriving late.
         """
         now = clock.monotonic()
         known, since = self._since.get(what, (None, now))

@@ -1,10 +1,10 @@
-"""Checks the invariants of queues: no message is lost, and none is delivered, acked or nacked after
-its ack.
+"""Checks that no queue message is lost, or is delivered, acked or nacked after its ack.
 
-Lost messages are detected by counting (`message_counts.py`), and everything else from the store's
-events, in the store's order. The checker keeps its own state, independent of the stores and the
-dashboard's tables, so that it can detect their mistakes. After a gap in the events it discards its
-per-message state instead of reporting false violations. This module does no I/O.
+Lost messages are detected by counting (`message_counts.py`). The other violations are detected by
+reading the store's events in order. The checker keeps its own state, independent of the stores and
+the dashboard's tables, so that it can detect their mistakes. If events are missing, the checker
+discards its per-message state, which could otherwise cause false violations. This module does no
+I/O.
 """
 
 from __future__ import annotations
@@ -54,9 +54,10 @@ class QueueCheckCounts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MessageAuditState:
-    """The checker's state for one message: the call that reserved it, or that it was acked.
+    """What the invariant checker knows about one message: its current lease, or that it was acked.
 
-    The field names are saved in the database. `taker` is the op id of the `reserve` call.
+    `taker` is the op id of the `reserve` call that leased the message. The field names are saved in
+    the database.
     """
 
     acked: bool
@@ -68,8 +69,9 @@ class MessageAuditState:
 
 @dataclass(slots=True)
 class QueueAuditState:
-    """The checker's state for one queue. All fields but `key` and `messages` are saved as JSON
-    under their names.
+    """What the invariant checker knows about one queue.
+
+    Every field except `key` and `messages` is saved as JSON, with the field name as its key.
     """
 
     key: str

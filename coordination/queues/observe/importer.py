@@ -1,7 +1,8 @@
 """Copies queue events from Redis and SQLite stores into the database's event table.
 
-Under full load a store may trim events before they are read. The next event of that shard then gets
-a new stream generation (stored as `era`), which tells the auditor that there is a gap.
+Under heavy load a store may delete old events before the importer has read them. The importer then
+increments a counter (the stream generation, stored as `era`) on the events that follow in that
+event stream, so that the auditor knows that events are missing.
 """
 
 from __future__ import annotations
@@ -24,8 +25,10 @@ ORDER BY place ON CONFLICT (object, name, version) DO NOTHING
 
 
 class QueueImporter(EventImporter[QueueChange]):
-    """Copies queue events from the stores to the event table. If events were lost, it records the
-    gap but does not reload the queues' state.
+    """Copies queue events from the stores to the event table.
+
+    If a store deleted events before they were copied, the importer only records that events are
+    missing. It does not reload the queues' state from the store.
     """
 
     object_type = OBJECT

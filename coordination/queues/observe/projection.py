@@ -1,7 +1,8 @@
 """Computes how a queue event changes the dashboard's queue and message tables. Does no I/O.
 
-The events of a message arrive in causal order, with ascending ids. The effect of an event never
-depends on earlier state, so a message's history may start anywhere and have gaps.
+The events of a message arrive in the order in which they happened, with ascending ids. The change
+that an event makes never depends on earlier events, so it can be applied even if some of the
+message's events are missing.
 """
 
 from __future__ import annotations
@@ -103,8 +104,9 @@ def summarize(event: StoreEvent, seq: int) -> QueueEventSummary:
 def fold(
     histories: dict[tuple[str, str], MessageHistory], event: StoreEvent, event_id: int
 ) -> None:
-    """Add the changes that an event makes to each of its messages to `histories`, which is keyed by
-    queue key and message id.
+    """Add the event's changes to the `MessageHistory` of each message that the event names.
+
+    `histories` is keyed by (queue key, message id), and is updated in place.
     """
     change = _CHANGES.get(event.kind)
     if change is None:

@@ -62,7 +62,7 @@ class QueuePruner:
     """Prunes queue events and audit state in the database alias `using`."""
 
     def __init__(self, using: str) -> None:
-        """Use COORDINATION["HISTORY"] as the retention period."""
+        """Create a pruner for the database `using`, with COORDINATION["HISTORY"] as retention."""
         self._using, self._days = using, conf.current().history_days
 
     def step(self) -> int:

@@ -1,9 +1,12 @@
-"""The read models of queues: one row per queue, per time bucket, and per message.
+"""The monitoring tables of queues: one row per queue, per time interval, and per message.
 
-`concord observe` writes them, and an operator's action adds a sample. No decision is based on them.
-Data derived from events (message records, `events`, `event_at`) can be deleted and rebuilt. Sampled
-data (the columns dated by `sampled_at`, and the buckets) starts again with the next sample. Times
-come from the queue's store, except for `seen_at`.
+`concord observe` writes these tables, and an operator's action refreshes a queue's statistics. No
+queue operation bases a decision on them.
+
+Data derived from events (message records, `events`, `event_at`) can be deleted and rebuilt from the
+events. Data polled from the store (the columns dated by `sampled_at`, and the `QueueBucket` rows)
+cannot be rebuilt, and starts again with the next poll. All times are on the clock of the queue's
+store, except for `seen_at`.
 """
 
 from __future__ import annotations
@@ -153,10 +156,10 @@ class QueueBucket(models.Model):
 
 
 class MessageRecord(models.Model):
-    """The observed history of a message in one queue. The body stays in the store.
+    """The history of one message in one queue, built from events. The body is not copied here.
 
-    Only the first messages of a large call get a record (`projection.HISTORIES_PER_CALL`), and a
-    history has gaps where events were lost.
+    When one call publishes many messages, only the first `projection.HISTORIES_PER_CALL` get a
+    record. A history is incomplete if some of its events were lost.
     """
 
     key = models.TextField()

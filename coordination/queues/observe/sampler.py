@@ -1,9 +1,10 @@
-"""Samples the depth, age and totals of each queue, and saves them with rates per time bucket.
+"""Polls each queue's depth, oldest message age and totals, and saves them for the dashboard.
 
-Any number of samplers may run, because a sample older than the saved one is ignored. The increase
-of the totals since the previous sample is added to the current bucket, so rates are exact even if
-events were lost. After a long break in sampling the increase is dropped, because its timing is
-unknown.
+The totals are cumulative counters (published, acked and so on). Their increase since the previous
+sample is added to the row of the current time interval (`QueueBucket`), so rates are exact even if
+events were lost. After a long break in sampling the increase is dropped, because it is unknown in
+which interval it happened. Any number of samplers may run, because a sample older than the saved
+one is ignored.
 """
 
 from __future__ import annotations
@@ -123,7 +124,7 @@ ON CONFLICT (key, start) DO UPDATE SET
 
 @dataclass
 class _SampledStore:
-    """One sampler's state for one store."""
+    """The polling schedule, cached queue options and retry backoff of one sampled store."""
 
     alias: str
     schedule: PollSchedule = field(default_factory=PollSchedule)
@@ -170,10 +171,11 @@ class QueueSampler:
 
 
 def resample(using: str, alias: str, names: Collection[str]) -> None:
-    """Update the existing records of these queues, of their dead-letter queues, and of the queues
-    that dead-letter into them, without waiting for the observer.
+    """Refresh the saved statistics (`QueueRecord`) of the queues `names` from their store now.
 
-    This keeps the records from contradicting an operator's action. A failure is only logged.
+    Called after an operator's action, so that the result shows before `concord observe` next polls.
+    The queues' dead-letter queues, and the queues that dead-letter into any of these, are refreshed
+    too. Only existing records are updated, and only on PostgreSQL. A failure is only logged.
     """
     if connections[using].vendor != "postgresql":
         return

@@ -51,8 +51,8 @@ def unreadable_stores(
     """Return the stores that the auditor cannot check, as a mapping from alias to reason.
 
     Args:
-        imported: the stores whose events arrive through the importer.
-        stores: for each of them, the events left and the seconds since it was last read.
+        imported: aliases of the stores whose events the importer copies to the database.
+        stores: for each such alias, (events left to import, seconds since the last import).
         uncountable: for each store whose queues could not be counted, the reason.
     """
     reasons = {}

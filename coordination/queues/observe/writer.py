@@ -21,7 +21,8 @@ MESSAGE_RECORDS_MAX: Final = 500_000
 BUCKET_RETENTION_HOURS: Final = 6
 PRUNE_BATCH_SIZE: Final = 5_000
 
-# Incrementing is safe, because only the observer that advanced the cursor applies these events.
+# Incrementing cannot count an event twice, because only the observer that advanced the cursor
+# applies it.
 SAVE_QUEUES: Final = """
 INSERT INTO concord_queue_record AS r
     (key, store, name, feed_seq, event_at, events, retried, refused)
@@ -168,7 +169,7 @@ class QueueProjection:
         return {}
 
     def version(self, _record: QueueEventSummary) -> int:
-        """Return 1, because each queue event is stored as a separate object with version 1."""
+        """Return 1: the event table stores each queue event under its own name, with version 1."""
         return 1
 
     def apply(

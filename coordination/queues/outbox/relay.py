@@ -1,8 +1,8 @@
-"""Relays outbox rows to their queues, retrying until the store confirms them.
+"""Publishes outbox rows to their queues, retrying until the store confirms them.
 
-A publication (the messages of one `publish` or `publish_many` call) is relayed with its original op
-id. It is therefore published once, even if a relay is killed before deleting the rows or two relays
-run at the same time.
+The messages of one `publish` or `publish_many` call are sent with that call's op id (idempotency
+key). The store therefore publishes them only once, even if a relay process is killed before it
+deletes the rows, or if two relays run at the same time.
 """
 
 import logging
@@ -67,9 +67,9 @@ def relay(using: str, op: str | None = None) -> int:
 def _relay_groups(using: str, groups: Iterable[tuple[str, str, str]]) -> int:
     """Publish the due outbox messages of these message groups in order, and return their number.
 
-    Each group is a (store, queue, group name) tuple. Messages that other transactions wrote later
-    are included: the relay after such a transaction's commit skips a group while an earlier message
-    of the group is locked.
+    Each group is a (store, queue, group name) tuple. This includes messages that other transactions
+    wrote later. Those transactions may have skipped their own messages on commit, because an
+    earlier message of the group was locked.
     """
     in_groups = Q()
     for store, queue, group in groups:
@@ -99,7 +99,7 @@ def relay_all() -> int:
                 with statement_deadline(using):
                     relayed += relay(using)
         except (DatabaseError, InterfaceError) as error:
-            logger.warning("outbox of %s: %s", using, str(error).strip())
+            logger.warning("could not relay the outbox of %s: %s", using, str(error).strip())
     return relayed
 
 
@@ -157,10 +157,10 @@ def _due(using: str) -> QuerySet[OutboxMessage]:
 
 
 def _due_and_reachable(using: str) -> QuerySet[OutboxMessage]:
-    """Return the first outbox row of each due publish call, skipping unresponsive stores.
+    """Return the first outbox row of each due publish call whose store is not known to be down.
 
-    Unlike `_due`, this excludes stores that recently failed to respond, because the caller's
-    `on_commit` hook must not wait for them. The sweeper relays those messages instead.
+    The caller's `on_commit` hook uses this instead of `_due`, so that it does not wait for a store
+    that recently failed to respond. `concord sweep` publishes the skipped messages later.
     """
     unreachable = Q()
     for error in (StoreUnavailable, OutcomeUnknown):
@@ -172,15 +172,17 @@ def _due_and_reachable(using: str) -> QuerySet[OutboxMessage]:
 
 
 def _before(rows: QuerySet[OutboxMessage], first: int | Coalesce) -> QuerySet[OutboxMessage]:
-    """Filter `rows` to the publish calls that came before the call whose first row has the id
-    `first`.
+    """Return the outbox `rows` of all publish calls that precede a given call.
+
+    `first` is the id of that call's first row.
     """
     return rows.alias(stands=_position("first", "id")).filter(stands__lt=first)
 
 
 def _position(first: str | OuterRef, id_: str | OuterRef) -> Coalesce:
-    """Return the expression that orders outbox rows by publish call: the id of the call's first
-    row.
+    """Return a database expression for the id of the first outbox row of a row's publish call.
+
+    All rows of one call share this value, so it sorts the outbox by call.
     """
     return Coalesce(first, id_, output_field=BigIntegerField())
 
@@ -220,11 +222,11 @@ def _publish(rows: Sequence[OutboxMessage]) -> None:
 
 
 def _postpone(first: OutboxMessage, error: Exception, *, using: str) -> set[tuple[str, str]]:
-    """Schedule a later retry for messages that could not be published, and for other outbox
-    messages that would fail for the same reason.
+    """Schedule a later retry for the publish call whose first outbox row is `first`.
 
-    This lets the rest of the outbox proceed. Return a set with the (store, queue) pair that is
-    currently unusable, if any. The queue is ALL_QUEUES if the whole store is unusable.
+    Other outbox messages that would fail with the same `error` are postponed too, so that they do
+    not hold up the rest. Return `{(store, queue)}` if the error makes a queue unusable, `{(store,
+    ALL_QUEUES)}` if it makes the whole store unusable, and an empty set otherwise.
     """
     wait_ms = pause_ms(first.attempts + 1, base_ms=BACKOFF_MS, cap_ms=BACKOFF_MS_MAX)
     logger.warning(

@@ -20,7 +20,7 @@ class OutboxMessage(models.Model):
 
     # Ascending in publishing order within a transaction.
     id = models.BigAutoField(primary_key=True)
-    # The op id of the publication, which makes relaying it idempotent.
+    # The op id of the publish call, which makes relaying it idempotent.
     op = ExactTextField(max_length=255)
     # The message's index in the publication, and the publication's size.
     number = models.IntegerField(default=0)

@@ -1,7 +1,7 @@
-"""A per-process cache of queue declarations.
+"""A per-process cache of each queue's options as saved in its store (its `Declaration`).
 
-An entry is fetched on first use, again when a caller's options differ from it, and periodically,
-because another process may have redeclared the queue.
+An entry is fetched on first use, and again when a caller passes different options. It is also
+refreshed periodically, because another process may have changed the options.
 """
 
 import logging
@@ -36,7 +36,7 @@ Given = frozenset[tuple[str, Any]]
 
 @dataclass
 class _CachedDeclaration:
-    """A cached declaration."""
+    """A queue's cached options (`Declaration`), and when they were fetched from the store."""
 
     declaration: Declaration
     fetched_at: float = field(default_factory=clock.monotonic)
@@ -122,6 +122,9 @@ def _fetch(store: QueueStore, declaration: Declaration) -> Declaration:
     except InvalidArgument:
         current = store.declare(declaration.name, {}, deadline_ms=REFRESH_DEADLINE_MS)
         logger.warning(
-            "queue %s on %s is redeclared: %s", current.name, store.alias, to_fields(current)
+            "the options of queue %s on %s have changed to %s",
+            current.name,
+            store.alias,
+            to_fields(current),
         )
         return current

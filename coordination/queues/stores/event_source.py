@@ -1,7 +1,8 @@
-"""The types for reading events that a store keeps outside the database's event table.
+"""The types for reading queue events that a store keeps outside the database's event table.
 
-Unlike locks, queues are not resynchronised after events are lost. Their state is sampled every
-second anyway, and the history of individual messages cannot be reconstructed.
+If events are lost, the state of locks is reloaded from the store, but the state of queues is not.
+Queue statistics are polled every second anyway, and the history of individual messages cannot be
+reconstructed.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Keeps queue messages in order after `manage.py loaddata`. Importing it connects the receiver."""
+"""Keeps queue messages in order after `manage.py loaddata`.
+
+Importing this module connects the signal receiver that advances the message sequence number.
+"""
 
 from typing import Any
 

@@ -35,16 +35,18 @@ class StaleSnapshot(NotSupportedByStore):
 
 
 class QueueStore(Protocol):
-    """The queues of one store alias.
+    """The queue operations that every store backend implements, for one store alias.
 
-    A method that fails raises StoreUnavailable (not applied) or OutcomeUnknown within the deadline.
-    After OutcomeUnknown, the caller retries with the same `op` and gets the first result. Results
-    are saved for `result_ttl_ms`, or for RESULT_TTL_MS where a method has no such parameter. An
-    `op` contains no space, dot or newline.
+    A method that fails raises StoreUnavailable (nothing was changed) or OutcomeUnknown within the
+    deadline. `op` is the call's idempotency key, and contains no space, dot or newline. After
+    OutcomeUnknown, the caller retries with the same `op` and gets the result of the first call.
+    Results are saved for `result_ttl_ms`, or for RESULT_TTL_MS where a method has no such
+    parameter.
 
-    The API rejects anything missing from `capabilities` before it calls the store. A store that has
-    lost a queue's declaration, for example in a flush, recreates it from the one passed in. Every
-    change records an event with the affected message ids in the same atomic step.
+    The public API rejects a feature that is missing from `capabilities` before it calls the store.
+    A store that has lost a queue's options, for example in a flush, recreates them from the
+    `Declaration` passed to the method. Every change records an event with the affected message ids
+    in the same atomic step.
     """
 
     alias: str
@@ -97,12 +99,13 @@ class QueueStore(Protocol):
         result_ttl_ms: int,
         deadline_ms: int | None = None,
     ) -> ReserveResult:
-        """Lease up to `count` messages for the visibility timeout, by priority and then in order.
+        """Lease up to `count` messages for the visibility timeout, by priority and then by age.
 
-        The attempt is counted here, before any handler starts. A message whose previous lease
-        expired is returned alone. If there is no message and `waiter_ttl_ms` is not 0, a message
-        published within that time signals `wakeup(op)`. A retry with the same `op` returns the same
-        messages, except those acked, nacked or released since.
+        This call counts the delivery attempt, before any handler starts. A message whose previous
+        lease expired is returned alone, because it may have crashed its consumer. If there is no
+        message, the caller is notified through `wakeup` of one published within `waiter_ttl_ms` (0:
+        never). A retry with the same `op` returns the same messages, except those acked, nacked or
+        released since.
         """
 
     def cancel_wait(self, queue: Declaration, *, op: str) -> None:
@@ -146,21 +149,27 @@ class QueueStore(Protocol):
         """Return the first messages in `state`, in delivery order."""
 
     def last_seq(self, queue: Declaration) -> int:
-        """Return a sequence number that no message now in the queue exceeds, and that every later
-        one does.
+        """Return a sequence number that separates the queue's current messages from later ones.
+
+        Every message now in the queue has this number or a lower one. Later messages get higher
+        ones.
         """
 
     def scan(
         self, queue: Declaration, *, last_seq: int, cursor: str | None, bodies: bool
     ) -> ScanPage:
-        """Return one page of the messages up to `last_seq`, in any state, without reserving them.
+        """Return a page of messages in any state, and the next page's cursor (None after the last).
 
-        A message that stays in the queue is on at least one page. Without `bodies`, the bodies and
-        headers are left empty.
+        Only messages with a sequence number up to `last_seq` are included, and none is reserved. A
+        message that stays in the queue during the whole scan appears on at least one page. Without
+        `bodies`, the bodies and headers are left empty.
         """
 
     def first_cursor(self, last_seq: int) -> str:
-        """Return a cursor that starts a move or purge of the messages up to `last_seq`."""
+        """Return the cursor for the first step of a bulk move or purge.
+
+        The cursor limits the operation to messages with a sequence number up to `last_seq`.
+        """
 
     def move(
         self,
@@ -228,11 +237,12 @@ class QueueStore(Protocol):
 
 
 class QueueHolds(Protocol):
-    """Holds: capacity reserved for the messages of a prepared transaction branch.
+    """Reserves queue capacity for the messages that a prepared transaction will publish on commit.
 
-    Every method is idempotent when repeated with the same messages, and raises StoreUnavailable or
-    OutcomeUnknown. A hold counts towards the queue's `max_length`. Consumers cannot see it, and a
-    purge, pause or redeclaration does not affect it.
+    Such a reservation is called a hold. It counts towards the queue's `max_length`. Consumers
+    cannot see it, and a purge, pause or redeclaration does not affect it. Every method is
+    idempotent when repeated with the same messages, and can raise StoreUnavailable or
+    OutcomeUnknown.
     """
 
     def hold(

@@ -42,7 +42,7 @@ def publish(
     """
     isolated = per_test_namespace.current is not None
     if isolated:
-        # The stored result of the op id is the proof that the call was not rolled back.
+        # Keep the op id's saved result longer: it shows the test that the call was not rolled back.
         result_ttl_ms = max(result_ttl_ms, conf.current().op_id_ttl_ms)
     results = store.publish(
         queue, batch, op=op, result_ttl_ms=result_ttl_ms, digest=digest, deadline_ms=deadline_ms

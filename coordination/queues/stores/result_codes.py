@@ -1,4 +1,4 @@
-"""Convert the result strings that all stores share into return values and exceptions."""
+"""Converts the result strings of store operations, such as "full", to values and exceptions."""
 
 import json
 from collections.abc import Sequence
@@ -54,7 +54,10 @@ def queue_paused(queue: Declaration, *, store: str) -> QueuePaused:
 
 
 def parse_step_result(result: str, *, to: Declaration, store: str) -> BulkStepResult:
-    """Parse the result of one step of a move, redrive or purge. Raises QueueFull."""
+    """Parse a store's "<count> <cursor>" result for one step of a move, redrive or purge.
+
+    Raises QueueFull if the result is "full": the target queue `to` has no capacity left.
+    """
     if result == "full":
         raise queue_full(to, store=store)
     done, _, cursor = result.partition(" ")

@@ -87,9 +87,10 @@ Reading all counts in one statement keeps them consistent with each other.
 
 
 def encode_batch(batch: Sequence[OutgoingMessage]) -> tuple[str, ...]:
-    """Encode a batch for `concord_queue_publish`: one text per field, with a line per message.
+    """Encode messages as the arguments of the SQL function `concord_queue_publish`.
 
-    A field is '' if every message has its default value.
+    Return one string per field (id, headers, body and so on), with one line per message. The string
+    is empty if every message has that field's default value.
     """
 
     def lines(values: list[str], default: str) -> str:
@@ -109,7 +110,7 @@ def encode_batch(batch: Sequence[OutgoingMessage]) -> tuple[str, ...]:
 
 
 def decode_reserved(lines: str | None, op: str) -> list[ReservedMessage]:
-    """Decode the lines that `concord_queue_reserve` returns."""
+    """Decode the text that the SQL function `concord_queue_reserve` returns into messages."""
     if lines is None:
         return []
     split = lines.split("\n")
@@ -218,7 +219,10 @@ def decode_peeked(row: Sequence[Any], state: MessageState) -> PeekedMessage:
 
 
 def scan_columns(*, bodies: bool) -> str:
-    """Return the select list that `decode_scanned` reads."""
+    """Return the SQL column list for scanning a queue's messages, which `decode_scanned` decodes.
+
+    Without `bodies`, empty placeholders replace the headers and the body.
+    """
     peeked = PEEK_COLUMNS if bodies else PEEK_COLUMNS.replace("m.headers, m.body", "'{}', 'null'")
     return f"m.seq, m.stage, {peeked}"
 
@@ -235,7 +239,10 @@ def decode_scanned(rows: Sequence[Sequence[Any]]) -> ScanPage:
 
 
 def decode_stats(row: Sequence[Any], queue: Declaration, *, store: str) -> QueueStats:
-    """Decode a row of the current time, the queue's own columns and `COUNT_COLUMNS`."""
+    """Convert the result row of a queue's statistics query to `QueueStats`.
+
+    The row holds the current time, the queue's options and pause flags, and `COUNT_COLUMNS`.
+    """
     now, declaration, publishing, consuming, *rest = row
     ready, grouped, delayed, in_flight, dead = (int(each) for each in rest[:5])
     ages = [int(now) - int(at) for at in rest[5:16] if at is not None]

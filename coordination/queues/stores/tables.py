@@ -108,9 +108,10 @@ class QueueMessage(models.Model):
 
 
 class QueueTally(models.Model):
-    """An increment to a queue's totals. Calls insert separate rows, so that they never block.
+    """An increment to a queue's totals (messages published, acked and so on).
 
-    The totals are the sum of the rows, which are merged periodically.
+    Each call inserts a new row instead of updating a shared one, so that calls never wait for each
+    other. The totals are the sum of the rows, which are merged periodically.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -135,7 +136,10 @@ class QueueTally(models.Model):
 
 
 class QueueAnswer(models.Model):
-    """The saved result (`said`) of an op id, which is returned when the call is retried."""
+    """The saved result of a queue operation, returned again to a retry with the same op id.
+
+    The column `said` holds the result.
+    """
 
     pk = models.CompositePrimaryKey("queue_id", "op")
     queue_id = models.BigIntegerField()

@@ -1,9 +1,9 @@
 """The PostgreSQL queue store. Each operation is one SQL function that also records its event.
 
-Every operation except `publish` runs on the store's own connections, outside the caller's
-transaction: a rollback would undo a counted attempt, or release a message that is being processed.
 Publishing inside `atomic()` on the store's database uses Django's connection and joins that
-transaction. Leases and delays use the server's clock. The locking is described in
+transaction. Every other operation runs on the store's own connections. In the caller's transaction,
+a rollback would undo the counting of a delivery attempt, or release a message that is still being
+processed. Leases and delays use the server's clock. The locking is described in
 `migrations/sql/0009_queues.sql`.
 """
 
@@ -271,13 +271,19 @@ class PostgreSQLQueues:
     def scan(
         self, queue: Declaration, *, last_seq: int, cursor: str | None, bodies: bool
     ) -> ScanPage:
-        """Return one page of the messages up to `last_seq`, without reserving them."""
+        """Return a page of messages and the next page's cursor, without reserving the messages.
+
+        Only messages with a sequence number up to `last_seq` are included.
+        """
         sql = SCAN.format(sql_codec.scan_columns(bodies=bodies))
         rows = self._run(sql, queue.name, int(cursor or 0), last_seq, SCAN_PAGE_SIZE)
         return sql_codec.decode_scanned(rows)
 
     def first_cursor(self, last_seq: int) -> str:
-        """Return a cursor that starts a move or purge of the messages up to `last_seq`."""
+        """Return the cursor for the first step of a bulk move or purge.
+
+        The cursor limits the operation to messages with a sequence number up to `last_seq`.
+        """
         return str(last_seq)
 
     def move(
@@ -391,9 +397,7 @@ class PostgreSQLQueues:
     # Calling the SQL functions
 
     def _wait_ms(self, deadline_ms: int | None) -> int:
-        """Return how long PostgreSQL may wait for locks in a call: `WAIT_SHARE` of its deadline, in
-        ms.
-        """
+        """Return a call's lock timeout in ms: the fraction `WAIT_SHARE` of its deadline."""
         return max(1, int((deadline_ms or self.deadline_ms) * WAIT_SHARE))
 
     def _with_redeclare(self, call: Any, *queues: Declaration) -> str:
@@ -430,9 +434,10 @@ class PostgreSQLQueues:
         return self._pool.run(sql, params, deadline_ms=deadline_ms)
 
     def _publish_in_transaction(self, name: str, op: str, *args: Value, repeatable: bool) -> str:
-        """Publish inside the caller's open transaction.
+        """Publish inside the caller's open transaction, and return the SQL function's result text.
 
-        `repeatable` is true if the caller passed an op id, which an earlier call may have used.
+        `repeatable` is true if the caller supplied the op id, so that an earlier call may already
+        have published with that id.
         """
         connection = connections[self._using]
         # In a transaction that is marked for rollback, the write would be lost silently.

@@ -1,9 +1,13 @@
-"""Holds for RabbitMQ queues. They are saved in Redis, because RabbitMQ cannot reserve capacity.
+"""Tracks the messages that prepared transactions will publish to RabbitMQ queues ("holds").
 
-Prepare checks that the queue exists and records the hold. Commit publishes until the broker
-confirms (users cannot declare a `max_length` that would block it), and then records that. After a
-crash in between, the messages are published again with the same ids. The delivery state remembers
-completed messages for as long as that can happen, so the duplicates are dropped.
+Holds are saved in Redis, because RabbitMQ cannot reserve capacity. Prepare checks that the queue
+exists and records the hold. Commit publishes until the broker confirms, and then records that the
+messages were published. A `max_length` cannot block the commit, because RabbitMQ stores do not
+accept that option.
+
+If the process crashes between publishing and recording, the messages are published again with the
+same ids. Consumers drop these duplicates, because `DeliveryState` remembers completed messages for
+as long as the transaction may publish them again.
 """
 
 from collections.abc import Callable, Sequence
@@ -70,14 +74,17 @@ class RabbitMQQueueHolds:
     def cancel(
         self, queue: Declaration, batch: Sequence[OutgoingMessage], *, branch: str
     ) -> HoldState:
-        """Discard the branch's pending messages, and reject any `hold` call for it that arrives
-        later.
+        """Discard the messages that an aborted transaction branch would have published.
+
+        A delayed `hold` (prepare) call for the same branch is rejected from now on.
         """
         return self._call("cancel", queue, branch, conf.current().op_id_ttl_ms, batch)
 
     def forget(self, queue: Declaration, *, branch: str) -> None:
-        """Set a TTL on the key that records the branch's outcome. The key is not deleted at once,
-        so that a delayed `hold` call still finds it.
+        """Set a TTL on the key that records whether a transaction branch committed or aborted.
+
+        The key is not deleted at once, so that a delayed `hold` (prepare) call still sees that the
+        branch has finished.
         """
         finished_key = self._keys(queue, branch)[1]
         expire_key(self._redis, finished_key, conf.current().op_id_ttl_ms)

@@ -1,8 +1,8 @@
 """The messages of one queue that RabbitMQ has delivered to this process: prefetched or leased.
 
-RabbitMQ sends as many messages as the prefetch limit allows, so the limit is raised only on demand,
-and unwanted messages are requeued. RabbitMQ has no leases. They are tracked here on the monotonic
-clock, and all of them end when the process does.
+RabbitMQ sends as many messages as the prefetch limit allows, so the limit is raised only when a
+consumer asks for more, and unused messages are requeued. RabbitMQ has no leases, so this module
+tracks them on the monotonic clock. They all end when the process exits.
 """
 
 from __future__ import annotations
@@ -76,9 +76,9 @@ class Inbox:
     ) -> list[UnackedMessage]:
         """Remove and return up to `count` messages from this process's prefetch buffer.
 
-        If there are none, the consumer with the op id `op` is notified of a message that arrives
-        within `waiter_ttl_s`. A retried call gets the messages that `claim` set aside for `op`.
-        Raises StoreUnavailable.
+        `op` is the op id of the `reserve` call. If the buffer is empty, that caller is notified of
+        a message that arrives within `waiter_ttl_s`. If an earlier call with the same `op` timed
+        out, return the messages that `claim` set aside for the retry. Raises StoreUnavailable.
         """
         with self._mutex:
             self._reserved_at = clock.monotonic()
@@ -125,8 +125,10 @@ class Inbox:
         return batch, duplicates
 
     def claim(self, op: str, unacked: Sequence[UnackedMessage]) -> None:
-        """Set messages aside for a retry of the `reserve` call `op`, which timed out and may
-        already have counted an attempt for them.
+        """Set messages aside, so that a retry of the `reserve` call `op` gets the same ones.
+
+        Used when the call timed out, because it may already have counted a delivery attempt for
+        them.
         """
         with self._mutex:
             self._claimed[op] = (clock.monotonic() + IDLE_S, self._on_current_channel(unacked))
@@ -139,10 +141,10 @@ class Inbox:
         self._notify(waiter)
 
     def _on_current_channel(self, unacked: Sequence[UnackedMessage]) -> list[UnackedMessage]:
-        """Return the messages that came on the current channel. The caller holds the mutex.
+        """Return the messages in `unacked` that were delivered on the current AMQP channel.
 
         The broker redelivers the messages of a lost channel. Keeping the old copies would make the
-        redeliveries look like duplicates.
+        redeliveries look like duplicates. The caller must hold `_mutex`.
         """
         return [each for each in unacked if each.channel is self._channel]
 
@@ -168,8 +170,9 @@ class Inbox:
             self._store.call_at((self, "lapse"), ends, self._expire_leases)
 
     def withhold(self, unacked: UnackedMessage, until: float) -> None:
-        """Keep a redelivered message unacked and unprocessed until `until`, because another
-        consumer still has its lease.
+        """Keep a redelivered message unacked, without giving it to a handler, until `until`.
+
+        Used when another consumer's lease on the message has not expired yet.
         """
         self.hold(_withheld_key(unacked.id), unacked, until)
 
@@ -180,8 +183,10 @@ class Inbox:
                 self._leased[receipt] = (until, self._leased[receipt][1])
 
     def pop_leased(self, receipt: str, id_: str) -> UnackedMessage | None:
-        """Remove and return the unacked message for `receipt`, or the redelivered copy of message
-        `id_` that `withhold` set aside. Return None if this process has neither.
+        """Stop tracking a leased message and return it, or return None if this process lacks it.
+
+        The message is looked up by `receipt`. Failing that, return the copy with the id `id_` that
+        RabbitMQ redelivered during the lease and that `withhold` set aside.
         """
         with self._mutex:
             entry = self._leased.pop(receipt, None) or self._leased.pop(_withheld_key(id_), None)
@@ -241,8 +246,10 @@ class Inbox:
         return topology.run_on_consumer(self._store, self.queue, steps, needs_queue=True)
 
     def _stable_counts(self, channel: Channel) -> Steps[tuple[int, int]]:
-        """Return the ready and leased counts. Recount if a message arrived meanwhile, because both
-        the broker and this process may have counted it.
+        """Return the number of ready messages and the number that this process has leased.
+
+        Count again if a message is delivered during the count, because it may have been counted
+        twice: once by the broker and once in this process.
         """
         for _ in range(RECOUNTS_MAX):
             arrived = self._arrivals
@@ -269,8 +276,9 @@ class Inbox:
         return channel
 
     def wait_for_requeue(self) -> None:
-        """Sleep until RabbitMQ's count should include the messages that this process last
-        requeued.
+        """Sleep until RabbitMQ's message count should include recently requeued messages.
+
+        The broker's count lags behind a requeue, so this waits up to `REQUEUE_VISIBLE_S`.
         """
         left_s = self._requeued_at + REQUEUE_VISIBLE_S - clock.monotonic()
         if left_s > 0:

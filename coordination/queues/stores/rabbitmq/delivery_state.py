@@ -1,9 +1,10 @@
 """The state that RabbitMQ cannot keep: each message's attempts, last error and completion.
 
-It is stored by message id in the project's DEFAULT store, together with the queue declarations.
-RabbitMQ's own delivery count includes deliveries that never started and is lost when a message is
-republished, and its acks have no reply. Here, each attempt is counted before the handler runs, and
-an ack is remembered even if RabbitMQ never received it, so that the redelivery is dropped.
+This state is saved by message id in the project's DEFAULT store, together with the queues' options.
+RabbitMQ's own delivery count is unusable: it includes deliveries whose handler never started, and
+it resets when a message is republished. RabbitMQ also never confirms an ack. Concord therefore
+counts each attempt here before the handler runs, and records each ack here. If RabbitMQ misses the
+ack and redelivers the message, the consumer drops it.
 """
 
 from __future__ import annotations
@@ -153,8 +154,10 @@ class DeliveryState(Protocol):
     def first_digest(
         self, queue: str, op: str, content: str, result_ttl_ms: int, *, deadline_ms: int | None
     ) -> str:
-        """Save `content`, the digest of a published batch, unless `op` already has one. Return the
-        saved digest, so that the caller can detect a reused op id.
+        """Save `content`, the hash of a published batch, for the op id `op` unless one is saved.
+
+        Return the saved hash. If it differs from `content`, the op id was reused for other
+        messages.
         """
 
     def start_attempts(
@@ -169,10 +172,10 @@ class DeliveryState(Protocol):
     ) -> list[AttemptStart]:
         """Count a delivery attempt for each message, and lease the message for `lease_ms`.
 
-        Return one decision per message examined, which may be fewer than were passed: a message
-        whose previous lease expired must be processed alone, so the call stops at such a message.
-        If that message has already had `max_attempts` attempts, the decision is to dead-letter it.
-        With `max_attempts` 0, it is never dead-lettered.
+        Return one decision (`AttemptStart`) per message examined. The call stops early at a message
+        whose previous lease expired, because that message may have crashed its consumer and must be
+        processed alone. If that message has already had `max_attempts` attempts (0: no limit), the
+        decision is to dead-letter it.
         """
 
     def extend(

@@ -50,11 +50,11 @@ def fresh_copy(message: AmqpDelivery, id_: str, *, to: str) -> AmqpMessage:
 
 
 def exact_copy(message: AmqpDelivery, id_: str, *, to: str, copy: str | None = None) -> AmqpMessage:
-    """Build a copy of a message for republishing. It keeps Concord's dead-letter headers and drops
-    the headers that the broker added.
+    """Build a copy of a message for republishing, without the headers that the broker added.
 
-    `copy` is the value of the `concord-copy` header, which tells copies of one message apart. With
-    None, the copy replaces the original and keeps the original's value.
+    Concord's dead-letter headers are kept. `copy` is the new value of the `concord-copy` header,
+    which distinguishes copies of one message. Pass None to keep the current value, for a copy that
+    takes the place of the original.
     """
     plain = fresh_copy(message, id_, to=to)
     extra = {COPY: copy_id_of(message) if copy is None else copy}

@@ -135,8 +135,9 @@ class ConfirmingPublisher:
         self._store.run(steps, role=ConnectionRole.PUBLISH)
 
     def unbind_dead(self, queue: Declaration) -> None:
-        """Remove the binding through which RabbitMQ itself dead-letters messages of `queue`. Called
-        with the old options when the queue's dead-letter queue changes.
+        """Remove the binding through which RabbitMQ moves dead letters to `queue.dead_letter`.
+
+        Called when a queue is given another dead-letter queue. `queue` holds the previous options.
         """
         former, alias = queue.dead_letter, self._store.alias
         assert former is not None
@@ -214,7 +215,8 @@ class ConfirmingPublisher:
         def retire_channels() -> None:
             """Stop using the AMQP channels on which this call published.
 
-            An unresponsive queue blocks all later messages on the same channel.
+            The target queue may be unresponsive, and would then block every later message on those
+            channels.
             """
             for channel in used:
                 channel.retire()
@@ -298,8 +300,10 @@ class ConfirmingPublisher:
         )
 
     def _has_messages(self, queue: Declaration) -> bool:
-        """Return whether the broker reports messages in the queue. A quorum queue that has lost its
-        leader reports none.
+        """Return whether the broker reports at least one message in the queue.
+
+        After a rejected publish, this distinguishes a full queue from one that is down: a quorum
+        queue without a leader reports no messages. Return False if the broker does not respond.
         """
 
         def steps(connection: RabbitMQConnection) -> Steps[bool]:

@@ -1,7 +1,8 @@
 """Republishes a delivered RabbitMQ message for a delayed retry, or as a dead letter.
 
-The original is acked once the copy is confirmed. The outcome is already in the delivery state, so
-any step that fails here is repeated when the message is redelivered.
+The original is acked once the broker confirms the copy. The decision to retry or dead-letter is
+already saved in `DeliveryState`. If a step fails here, RabbitMQ redelivers the original, and the
+consumer that receives it repeats the step.
 """
 
 from __future__ import annotations
@@ -94,8 +95,9 @@ class Redelivery:
         delay_ms: int,
         deadline_ms: int | None,
     ) -> None:
-        """Publish a copy of a message that returns to the queue after `delay_ms`, and ack the
-        original. `copy` is the id that tells this copy from others.
+        """Publish a copy of a message for delivery after `delay_ms`, and ack the original.
+
+        `copy` is a unique id that distinguishes this copy from other copies of the message.
         """
         envelope = messages.exact_copy(unacked.message, unacked.id, to=queue.name, copy=copy)
         hit("rabbitmq.delay.before")

@@ -174,8 +174,10 @@ def record_key(alias: str, queue: str, id_: str) -> str:
 
 
 def pin_key(record: str) -> str:
-    """Return the key whose presence stops a message's record from expiring while a transaction may
-    still republish the message.
+    """Return the name of the Redis key that stops the delivery state at `record` from expiring.
+
+    The key exists while a transaction may still publish the message again. The delivery state is
+    needed to recognise that duplicate.
     """
     return f"{record}:held"
 

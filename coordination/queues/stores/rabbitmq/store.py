@@ -1,12 +1,13 @@
-"""The RabbitMQ queue store: confirmed publishing, and deliveries leased within this process.
+"""The RabbitMQ queue store. It publishes with confirms, and tracks leases in this process.
 
-RabbitMQ alone cannot count started attempts, confirm an ack, or delay a single message. The
-delivery state in the project's DEFAULT store does that, by message id. Every settlement is written
-there first, and RabbitMQ is only told afterwards to drop or requeue the message. An ack therefore
-counts even if the connection is lost: the redelivered message is dropped.
+RabbitMQ alone cannot count started attempts, confirm an ack, or delay a single message. Concord
+therefore keeps a `DeliveryState` per message id in the project's DEFAULT store. Every ack, nack,
+reject or release is written there first, and only then is RabbitMQ told to drop or requeue the
+message. An ack thus takes effect even if the connection is lost: RabbitMQ redelivers the message,
+and the consumer drops it.
 
 To delay a retry or to dead-letter a message, the store publishes a copy and acks the original once
-the copy is confirmed. A crash in between leaves two messages with the same id, never none.
+the copy is confirmed. A crash in between can duplicate the message, but cannot lose it.
 """
 
 from __future__ import annotations
@@ -263,8 +264,8 @@ class RabbitMQQueues(UnsupportedOperations):
     ) -> BulkStepResult:
         """Move up to `limit` messages from `source` to `to`, as one step of a redrive.
 
-        With `dead_letters_of`, messages that failed in any other queue are republished at the back
-        of `source`.
+        With `dead_letters_of`, move only the messages that failed in the queue of that name. The
+        other fetched messages are republished at the back of `source`.
         """
         self._requeue_prefetched(source, deadline_ms)
         return self._bulk.move(
@@ -353,8 +354,10 @@ class RabbitMQQueues(UnsupportedOperations):
         lease_ends: float,
         due: float,
     ) -> list[ReservedMessage]:
-        """Act on the decisions of `start_attempts`: return the messages that may be processed, and
-        drop, delay or dead-letter the others.
+        """Apply the decision that `DeliveryState.start_attempts` made for each delivered message.
+
+        Return the messages that a handler may process. The others are dropped, delayed,
+        dead-lettered, or set aside while another consumer has their lease.
         """
         inbox.put_back(unacked[len(starts) :])
         reserved, done, dead = [], [], []

@@ -1,12 +1,13 @@
 """The exchanges, queues and bindings that make up a Concord queue on RabbitMQ.
 
 Every queue is a durable quorum queue with the same arguments, so that redeclaring a queue never
-conflicts with the broker. The broker's delivery limit is only a backstop. RabbitMQ 3.10 counts a
-delivery whenever a channel closes, even if it never started, so a low limit would dead-letter
-healthy messages.
+conflicts with the broker. Concord counts attempts itself, and the broker's delivery limit is only a
+safety net. RabbitMQ 3.10 counts a delivery whenever a channel closes, even if no handler started on
+the message, so a low limit would dead-letter healthy messages.
 
-A delayed message waits in a queue shared by all messages of that delay, and returns to its own
-queue when its TTL ends. Each delay needs its own queue, because messages only expire in order.
+A delayed message waits in a delay queue, and returns to its original queue when its TTL ends. There
+is one delay queue per delay length, because RabbitMQ expires only the message at the head of a
+queue.
 """
 
 from collections.abc import Callable

@@ -1,4 +1,7 @@
-"""Holds for Redis queues: one Lua script per operation. `lua/holds/hold.lua` documents the keys."""
+"""Reserves capacity in Redis queues for the messages of prepared transactions ("holds").
+
+Each operation is one Lua script. `lua/holds/hold.lua` documents the keys.
+"""
 
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -71,14 +74,17 @@ class RedisQueueHolds:
     def cancel(
         self, queue: Declaration, batch: Sequence[OutgoingMessage], *, branch: str
     ) -> HoldState:
-        """Release the reserved capacity, and reject any `hold` call for this branch that arrives
-        later.
+        """Release the queue capacity that a transaction branch reserved.
+
+        A delayed `hold` (prepare) call for the same branch is rejected from now on.
         """
         return HoldState(self._call("cancel", queue, branch, conf.current().op_id_ttl_ms))
 
     def forget(self, queue: Declaration, *, branch: str) -> None:
-        """Set a TTL on the key that records the branch's outcome. The key is not deleted at once,
-        so that a delayed `hold` call still finds it.
+        """Set a TTL on the key that records whether a transaction branch committed or aborted.
+
+        The key is not deleted at once, so that a delayed `hold` (prepare) call still sees that the
+        branch has finished.
         """
         finished_key = _hold_keys(queue.name, branch)[1]
         expire_key(self._store, finished_key, conf.current().op_id_ttl_ms)

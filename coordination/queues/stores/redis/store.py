@@ -202,12 +202,19 @@ class RedisQueues:
     def scan(
         self, queue: Declaration, *, last_seq: int, cursor: str | None, bodies: bool
     ) -> ScanPage:
-        """Return one page of the messages up to `last_seq`, without reserving them."""
+        """Return a page of messages and the next page's cursor, without reserving the messages.
+
+        Only messages with a sequence number up to `last_seq` are included.
+        """
         args = (last_seq, cursor or "", SCAN_PAGE_SIZE, int(bodies))
         return codec.decode_scanned(self._run("scan", queue, "", *args))
 
     def first_cursor(self, last_seq: int) -> str:
-        """Return the cursor with which `walk` of `messages.lua` starts and ends at `last_seq`."""
+        """Return the cursor for the first step of a bulk move or purge.
+
+        The cursor limits the operation to messages with a sequence number up to `last_seq`. The
+        function `walk` in `messages.lua` parses it.
+        """
         return f"{last_seq}:1:0:"
 
     def move(
@@ -311,10 +318,10 @@ class RedisQueues:
     def _notifier(self, queue: Declaration) -> RedisNotifier:
         """Return the pub/sub listener that wakes this process's waiting consumers.
 
-        The listener is created on first use, on the Redis node that holds `queue`. In a cluster,
-        PUBLISH counts only the subscribers of its own node, so a queue can detect and skip dead
-        consumers only if they subscribed there. One listener is enough, because most processes wait
-        for only one queue.
+        The listener is created on first use, on the Redis node that holds `queue`. The node matters
+        in a cluster: the Lua scripts detect dead consumers by the subscriber count that PUBLISH
+        returns, and that count covers only the local node. One listener per process is enough,
+        because most processes wait for only one queue.
         """
         if (notifier := self._notifiers.get(None)) is None:
             created = RedisNotifier(self._store, slot_key=keys_of(queue.name)[0])
@@ -350,7 +357,7 @@ class RedisQueues:
     def _keys_and_args(
         self, name: str, op: str, *args: Any, extra_keys: Sequence[str] = ()
     ) -> tuple[Command, Command]:
-        """Return the keys and arguments in the order that `prelude.lua` documents."""
+        """Return KEYS and ARGV for a queue's Lua script, in the order `prelude.lua` expects."""
         keys = keys_of(name)
         own = (*keys[:RESULT_KEY_INDEX], keys[RESULT_KEY_INDEX] + op, *keys[RESULT_KEY_INDEX + 1 :])
         return (*own, *extra_keys), (name, self._node, op, *args)

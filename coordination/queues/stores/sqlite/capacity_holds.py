@@ -1,8 +1,8 @@
-"""Capacity reservations (holds) in SQLite queues, one row each.
+"""Reserves capacity in SQLite queues for the messages of prepared transactions ("holds").
 
-Each step runs in the same database transaction as the barrier row, which records that the branch
-has run that step. The barrier row already rejects late and repeated calls, so they need no handling
-here.
+Each hold is one row. Late and repeated calls need no handling here, because the transaction branch
+already rejects them: it records each step (prepare, commit or abort) in a "barrier" row, in the
+same database transaction as the step itself.
 """
 
 from collections.abc import Callable, Sequence

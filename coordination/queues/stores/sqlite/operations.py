@@ -110,9 +110,9 @@ def publish(
 ) -> str:
     """Publish a batch, and return the result as a string for `result_codes` to parse.
 
-    The result is 'paused' or 'full' if the queue rejects the batch. Otherwise it is the word 'as'
-    and the message ids, separated by spaces, followed by `suffix`. A duplicate is listed with the
-    id of its original.
+    The result is 'paused' or 'full' if the queue rejects the batch. Otherwise it is 'as <id> <id>
+    ...' followed by `suffix`. A message dropped for a repeated `dedup_id` is listed with the id of
+    the earlier message.
     """
     if (saved := tx.saved_result()) is not None:
         return saved
@@ -264,8 +264,10 @@ def reserve(
 
 
 def _update_waiter(tx: QueueTransaction, *, waiter_ttl_ms: int, channel: str) -> int:
-    """Register the calling consumer as waiting for messages, or unregister it if `waiter_ttl_ms` is
-    0. Return the milliseconds until the next delay or lease ends.
+    """Register the calling consumer to be notified of new messages, for `waiter_ttl_ms`.
+
+    If `waiter_ttl_ms` is 0, unregister the consumer instead. Return the milliseconds until it
+    should poll again: when the next delay or lease ends, and at most `IDLE_MS`.
     """
     if waiter_ttl_ms:
         tx.db.execute(ADD_WAITER, (tx.id, tx.op, channel, tx.now_us + waiter_ttl_ms * 1_000))

@@ -1,10 +1,10 @@
 """The SQLite queue store, for a single host without a server.
 
-The queues live in the project's own database file and use Django's connection, so publishing inside
-the caller's `atomic()` joins that transaction. Any other call is its own transaction. Inside
-`atomic()`, where no other connection can write, settling also joins the transaction, and reserving
-is rejected because a rollback would undo the counted attempt. Waiters are notified through a pipe
-next to the file.
+The queues live in the project's own database file and use Django's connection. Outside `atomic()`,
+each call is its own transaction. Inside `atomic()`, no other connection can write, so publishing,
+acking and nacking join the caller's transaction. Reserving is rejected there, because a rollback
+would undo the counting of the delivery attempt. Waiting consumers are notified through a named pipe
+next to the database file.
 """
 
 import sqlite3
@@ -51,7 +51,8 @@ EVENT_LOG_LENGTH = 100_000
 CLEANUP_SHARE = 0.01
 """The share of calls that also delete expired rows."""
 
-# Start with a write, which waits for the write lock. After a read, SQLite would fail at once.
+# Start with a write, which waits for the write lock. If the transaction read first, SQLite would
+# fail its first write at once instead of waiting.
 TAKE_WRITE_LOCK = "UPDATE concord_queue SET name = name WHERE name = ?"
 FIND_QUEUE = "SELECT id, declaration FROM concord_queue WHERE name = ?"
 NAMES = "SELECT name FROM concord_queue ORDER BY name"
@@ -234,7 +235,10 @@ class SqliteQueues:
     def scan(
         self, queue: Declaration, *, last_seq: int, cursor: str | None, bodies: bool
     ) -> ScanPage:
-        """Return one page of the messages up to `last_seq`, without reserving them."""
+        """Return a page of messages and the next page's cursor, without reserving the messages.
+
+        Only messages with a sequence number up to `last_seq` are included.
+        """
         sql = SCAN.format(sql_codec.scan_columns(bodies=bodies))
         with self._transaction(queue) as tx:
             params = (tx.id, int(cursor or 0), last_seq, SCAN_PAGE_SIZE)
@@ -242,7 +246,10 @@ class SqliteQueues:
         return sql_codec.decode_scanned(rows)
 
     def first_cursor(self, last_seq: int) -> str:
-        """Return a cursor that starts a move or purge of the messages up to `last_seq`."""
+        """Return the cursor for the first step of a bulk move or purge.
+
+        The cursor limits the operation to messages with a sequence number up to `last_seq`.
+        """
         return str(last_seq)
 
     def move(

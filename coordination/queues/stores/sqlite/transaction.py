@@ -1,7 +1,8 @@
 """Row-level access to one queue within one SQLite transaction.
 
-SQLite admits one writer at a time, so each transaction is serialised. Leases and delays use this
-host's clock, in microseconds. `stores/tables.py` defines the stages and columns.
+SQLite allows one writer at a time, so these transactions never overlap. Leases and delays use this
+host's clock, in microseconds. `stores/tables.py` defines the columns and the message states
+(`MessageStage`).
 """
 
 import json
@@ -115,7 +116,10 @@ class QueueTransaction:
     # Messages
 
     def rows(self, where: str, *values: Any) -> list[Row]:
-        """Return the message rows that match `where`, which must select this queue."""
+        """Return the message rows that match the SQL condition `where`.
+
+        The caller must include this queue's id in the condition, because no filter is added here.
+        """
         cursor = self.db.execute(SELECT + where, values)
         return [dict(zip(COLUMNS, row, strict=True)) for row in cursor]
 
@@ -242,7 +246,11 @@ class QueueTransaction:
     # Time-based changes
 
     def apply_timeouts(self, *, max_attempts: int, dead_letters: "QueueTransaction | None") -> None:
-        """Handle expired leases, expired messages, and delays that have ended."""
+        """Apply the changes to the queue that are due because time has passed.
+
+        A message whose lease expired becomes ready again, or is dead-lettered after `max_attempts`.
+        Expired messages are deleted, and delayed messages that are due become ready.
+        """
         lapsed = self.rows(
             "queue_id = ? AND stage = ? AND sort <= ? ORDER BY sort LIMIT ?",
             *(self.id, MessageStage.IN_FLIGHT, self.now_us, CLEANUP_BATCH_SIZE),
@@ -252,7 +260,7 @@ class QueueTransaction:
             each for each in lapsed if not (dead_letters and each["attempts"] >= max_attempts)
         ]
         for row in retried:
-            # Suspects are delivered first and alone, since one may have crashed its consumer.
+            # The message may have crashed its consumer, so it is delivered first and alone.
             self.update(row, stage=MessageStage.READY, sort=-1, taken_by="", suspect=True)
         self.add_to_total("lapsed", len(lapsed))
         self.emit("message.lapsed", [row["message"] for row in retried])

@@ -174,10 +174,10 @@ def message_priority(priority: int) -> int:
 
 
 def _insert_or_log(row: TaskRow, *, using: str) -> None:
-    """Insert the result row of an enqueued task. Log any error instead of raising it.
+    """Insert the result row of an enqueued task, and log any error instead of raising it.
 
-    An exception would wrongly suggest that the task was not enqueued. If the row is missing, the
-    worker inserts it when the task starts.
+    Raising would make the caller think that the task was not enqueued, although its message is
+    published. If the row is missing, the worker inserts it when the task starts.
     """
     try:
         with statement_deadline(using):

@@ -54,7 +54,8 @@ def is_call(body: Any) -> bool:
 def task_of(call: TaskCall) -> Task[..., Any]:
     """Return the task that a message names, with the options it was enqueued with.
 
-    Raises InvalidTask if the task cannot be imported or the options are invalid here.
+    Raises InvalidTask if the task cannot be imported, or if the options are invalid under this
+    process's `TASKS` setting.
     """
     task = import_task(str(call["task"]).removesuffix(ENCODED))
     try:

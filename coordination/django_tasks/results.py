@@ -189,8 +189,8 @@ def _heartbeat_deadline(using: str) -> datetime:
 def fail_if_worker_lost(row: TaskRow, *, redelivered: bool = False) -> None:
     """Mark a running task's attempt as failed if its worker appears to have died.
 
-    That is the case if the worker's heartbeat has expired, or if the caller reports that the task's
-    message was `redelivered`. The row is changed in memory only.
+    The worker counts as dead if its heartbeat has expired, or if `redelivered` is true (the queue
+    has delivered the task's message again). `row` is changed in memory only, and not saved.
     """
     if row.status != RUNNING or row.heard_until is None:
         return
@@ -214,7 +214,10 @@ def _add_error(row: TaskRow, kind: type[BaseException], text: str) -> None:
 
 
 def _save_fields(row: TaskRow, rows: QuerySet[TaskRow], *fields: str) -> bool:
-    """Save these fields unless the task has succeeded meanwhile. Retries during an outage."""
+    """Save `fields` of the task's row, retrying during a database outage.
+
+    Return False, and save nothing, if the task has meanwhile succeeded or its row was deleted.
+    """
     changes = {field: getattr(row, field) for field in fields}
     unfinished = rows.exclude(status=SUCCESSFUL)
     return retry_during_outage(lambda: unfinished.update(**changes), using=rows.db) == 1

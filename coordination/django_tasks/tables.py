@@ -8,9 +8,10 @@ from coordination.columns import ExactTextField
 
 
 class TaskRow(models.Model):
-    """The result of one task, from when it is enqueued until some time after it finishes.
+    """The status and result of one task, from which Django's `TaskResult` is built.
 
-    `TaskResult` is built from this row. A task whose row has been pruned still runs.
+    The row exists from when the task is enqueued until it is pruned. A queued task runs even if its
+    row was pruned, because its message holds the whole call.
     """
 
     # The id of the task's message.

@@ -77,7 +77,7 @@ class TaskHandler:
         try:
             task = task_of(row.call)
         except InvalidTask as error:
-            # The enqueuing process may have been deployed before this worker.
+            # The enqueuing process may run newer code than this worker, so allow a retry.
             logger.warning("%r: %s", delivery, error)
             self._fail(row, error, is_final=row.is_last, task=None)
             delivery.nack(delay=UNKNOWN_TASK_DELAY_S * delivery.attempts, error=error)

@@ -59,7 +59,10 @@ def decode(stored: Any) -> Any:
 
 
 def _with_pairs(value: Any) -> Any:
-    """Write dicts as lists of pairs, because JSON would turn their keys into strings."""
+    """Return `value` with each dict replaced by `{"": [[key, value], ...]}`.
+
+    This preserves keys that are not strings, which JSON would turn into strings.
+    """
     if isinstance(value, dict):
         return {"": [[key, _with_pairs(item)] for key, item in value.items()]}
     return [_with_pairs(item) for item in value] if isinstance(value, list) else value

@@ -1,9 +1,9 @@
-"""A Celery beat scheduler that can run in several processes and still sends each run once.
+"""A Celery beat scheduler that can run in several processes without sending a task twice.
 
 Celery's default scheduler stores each task's last run in a local file. A second beat would send
-every task twice, and nothing is sent while the only beat is down. This scheduler stores the last
-run in a Concord counter, which each beat checks before sending and updates afterwards. There is no
-leader election: the first beat to get the task's lock sends it.
+every task twice, and nothing is sent while the only beat is down. This scheduler stores the time of
+the last run in a Concord counter, which each beat checks before sending and updates afterwards.
+There is no leader election: the first beat to acquire a task's lock sends that task.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class SharedScheduler(Scheduler):
         old task results.
         """
         super().merge_inplace(b)
-        # Merging drops that entry, and only Celery's default scheduler adds it back.
+        # Merging drops the built-in task, and only Celery's default scheduler adds it back.
         self.install_default_entries(self.schedule)
 
     def tick(self, *args: Any, **kwargs: Any) -> float:
@@ -124,9 +124,10 @@ class SharedScheduler(Scheduler):
     def _is_unsent(self, entry: ScheduleEntry, last_run: Any) -> bool:
         """Return whether no other beat process has sent the task since `last_run`.
 
-        The check compares `last_run` with the shared counter, and is deliberately a write
-        (compare-and-set) so that it fails on a read-only store. Otherwise the task would be sent
-        repeatedly, because its run could not be recorded.
+        The check compares `last_run` with the shared counter that holds the task's last run time.
+        It uses a write (compare-and-set), so that it fails if the store is read-only. A plain read
+        would succeed there, and the task would be sent repeatedly because its run could not be
+        recorded.
         """
         return counter(shared_name(entry.name)).compare_and_set(last_run, last_run)
 
@@ -161,9 +162,9 @@ def shared_name(task: str) -> str:
 
 
 def clamp_to_now(entry: ScheduleEntry, moment: datetime) -> datetime:
-    """Return `moment`, or the current time if `moment` is in the future.
+    """Return the last-run time `moment`, or the current time if `moment` is in the future.
 
-    A beat with a fast clock may have stored it, and the task would not run until then.
+    A beat process with a fast clock may have saved a future time, which would delay the next run.
     """
     # Datetimes of one zone compare by wall clock, which repeats when daylight saving ends.
     moments = maybe_make_aware(moment), maybe_make_aware(entry.default_now())

@@ -1,6 +1,6 @@
 """Makes each Celery worker send heartbeats, without using Celery's remote control or events.
 
-Both of those are open to any client of the broker, and many projects disable them.
+Those two Celery features are open to any client of the broker, and many projects disable them.
 """
 
 from __future__ import annotations
@@ -67,7 +67,10 @@ class _CeleryWorkerReporter:
 
 
 def _unique_name(hostname: str) -> str:
-    """Add the process id to Celery's default name, which all workers of a machine share."""
+    """Return the worker's name, with the process id appended if it is Celery's default name.
+
+    The default, `celery@<host>`, is the same for all workers on a machine.
+    """
     return f"{hostname}:{os.getpid()}" if hostname.startswith("celery@") else hostname
 
 

@@ -74,7 +74,7 @@ def wake_up_every_second(sender: Any, **_: Any) -> None:
 
 
 def _announce_ready(**_: Any) -> None:
-    """Report that the worker consumes its queues. Starting can take several seconds."""
+    """Print "ready for tasks" once the worker has started, which can take several seconds."""
     # Celery redirects `sys.stdout` to its logger, whose level may hide the line.
     print("ready for tasks", file=sys.__stdout__, flush=True)
 

@@ -1,8 +1,9 @@
-"""Keeps a Celery worker's database connections open from one of Concord's tasks to the next.
+"""Keeps a Celery worker's database connections open between Concord's own tasks.
 
-Celery closes every connection before and after each task, which costs 7 ms where the task takes
-less than one. Its setting CELERY_DB_REUSE_MAX avoids that, but for all tasks, and it keeps broken
-connections too. Here the project's own tasks still get fresh connections.
+Celery closes every connection before and after each task. Reconnecting costs 7 ms, while a Concord
+task takes less than 1 ms. Celery's CELERY_DB_REUSE_MAX setting avoids that cost, but it applies to
+all tasks and also keeps broken connections. With this module, the project's own tasks still get
+fresh connections.
 """
 
 import threading
@@ -55,7 +56,7 @@ class ConnectionReuse(threading.local):
 
 
 def _reuses(task: Any) -> bool:
-    # `run_granted` runs a task of the project.
+    # `run_granted` is Concord's task, but it runs the project's code, which gets fresh connections.
     return bool(task.name.startswith(TASK_PREFIX) and task.name != RUN_GRANTED_TASK)
 
 

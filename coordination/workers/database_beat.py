@@ -53,7 +53,8 @@ class SharedDatabaseScheduler(SharedScheduler, DatabaseScheduler):
     def schedule_changed(self) -> bool:
         """Return whether any periodic task has changed since the last call.
 
-        Database errors propagate, whereas django-celery-beat would log a traceback on every call.
+        Database errors are raised to the caller. django-celery-beat's own method catches them and
+        logs a traceback on every call.
         """
         close_old_connections()
         before, now = self._last_timestamp, self.Changes.last_change()

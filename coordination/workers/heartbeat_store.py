@@ -26,7 +26,10 @@ redis.call('EXPIRE', KEYS[1], ARGV[3])
 
 
 class HeartbeatStore:
-    """The heartbeats of one `NODE`. Every method can raise StoreUnavailable or OutcomeUnknown."""
+    """Saves and reads the heartbeats of all processes that share one `NODE` setting, in Redis.
+
+    Every method can raise StoreUnavailable or OutcomeUnknown.
+    """
 
     def __init__(self, store: RedisStore, node: str) -> None:
         self._store = store

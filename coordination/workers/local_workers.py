@@ -1,7 +1,7 @@
-"""Threads that do the work of the transaction workers in the sweeper, if there is no broker.
+"""Runs Concord's transaction tasks in threads of the sweeper when there is no Celery broker.
 
-The sweeper recovers a transaction by sending requests to the workers of its node. These threads
-receive the requests instead, and run the code that a Celery worker would.
+The sweeper (`concord sweep`) normally recovers an unfinished transaction by sending tasks to Celery
+workers. Without a broker, these threads receive the tasks and run the same code.
 """
 
 import logging
@@ -28,7 +28,7 @@ _PHASES: Final = {task: phase for phase, task in dispatch.TASKS.items()}
 
 
 class LocalWorkers:
-    """One thread pool for each of this node's transaction queues."""
+    """Runs transaction tasks in this process, with a thread pool in place of each Celery queue."""
 
     def __init__(self) -> None:
         node = conf.current().node

@@ -35,7 +35,10 @@ class RunningTask:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ProcessStatus:
-    """The status of a process. It holds only durations, so clocks do not have to agree."""
+    """The status that a process sends with its heartbeat.
+
+    It contains durations but no timestamps, so the clocks of different hosts need not agree.
+    """
 
     kind: ProcessKind
     host: str

@@ -44,8 +44,9 @@ class GuardedGroup:
         )
 
     def keep_guarded(self) -> None:
-        """Restart the guard process, which kills the group when this process exits, if it has
-        died.
+        """Restart the guard process if it has died.
+
+        The guard's job is to kill the whole process group when this process exits.
         """
         if self.guard.poll() is None:
             return

@@ -1,4 +1,4 @@
-"""Reads the facts about this project from which `roles` chooses its processes."""
+"""Reads the project settings that decide which background processes `concord run` starts."""
 
 from collections.abc import Iterator, Mapping
 from typing import Any
@@ -39,7 +39,7 @@ def read_facts() -> ProjectFacts:
 
 
 def was_never_migrated(using: str) -> bool:
-    """Return whether a PostgreSQL database responds and lacks Concord's tables."""
+    """Return whether `using` is a reachable PostgreSQL database without Concord's tables."""
     if not database.is_postgresql(using):
         return False
     try:

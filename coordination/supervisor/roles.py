@@ -9,7 +9,7 @@ from coordination.workers.types import ProcessKind, ProcessStatus
 
 
 class Role(StrEnum):
-    """One kind of background process."""
+    """A kind of background process that `concord run` can start."""
 
     PREPARE = "prepare"
     FINISH = "finish"
@@ -92,17 +92,13 @@ class ProcessSpec:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RunPlan:
-    """The processes that `concord run` will start, and why each other role or task backend is
-    skipped.
-    """
+    """The processes that `concord run` will start, and the reason for each one that it skips."""
 
     processes: tuple[ProcessSpec, ...]
     skipped: Mapping[str, str]
 
     def describe(self) -> list[str]:
-        """Return lines that give each planned process's purpose, then why each other one is
-        skipped.
-        """
+        """Return the plan as lines of text: each process's purpose, or why it is not started."""
         rows = [(each.name, f"{PURPOSES[each.role]}{each.detail}") for each in self.processes]
         rows += [(name, f"not started: {reason}") for name, reason in self.skipped.items()]
         width = max(len(name) for name, _ in rows)
@@ -127,7 +123,7 @@ def why_not_needed(role: Role, facts: ProjectFacts) -> str | None:
 
 
 def needed_roles(facts: ProjectFacts) -> list[Role]:
-    """Return the roles whose absence is a problem."""
+    """Return the kinds of background process that must be running for this project to work."""
     # Without PostgreSQL, many projects have no work for a sweeper.
     optional = () if facts.has_postgresql else (Role.SWEEP,)
     return [role for role in Role if why_not_needed(role, facts) is None and role not in optional]

@@ -40,14 +40,20 @@ class SupervisedProcess:
 
 
 def restart_delay_s(previous_s: float, *, ran_s: float) -> float:
-    """Return the delay before a restart. It doubles while a child keeps exiting early."""
+    """Return the seconds to wait before restarting a child process that ran for `ran_s`.
+
+    The delay doubles, up to a maximum, each time the child exits within `STABLE_AFTER_S`.
+    """
     if ran_s >= STABLE_AFTER_S:
         return FIRST_DELAY_S
     return min(max(2 * previous_s, FIRST_DELAY_S), LONGEST_DELAY_S)
 
 
 class ProcessSupervisor:
-    """Runs the children. All work happens in the main thread, which also receives the signals."""
+    """Starts child processes, restarts those that exit, and stops them all on a signal.
+
+    All work happens in the main thread, which also receives the signals.
+    """
 
     def __init__(
         self, children: Sequence[SupervisedProcess], environment: Mapping[str, str], logs: LogRelay

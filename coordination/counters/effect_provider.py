@@ -1,5 +1,7 @@
-"""Lets counters take part in transactions: stages `tx.add()` calls, and lists and releases the
-amounts that prepared branches have reserved (holds).
+"""Implements `tx.add()`, which changes a counter as part of a distributed transaction.
+
+Additions are collected until the transaction commits. This module also lists and releases holds:
+the amounts that prepared but unfinished transactions have reserved on counters.
 """
 
 from collections.abc import Iterable, Mapping
@@ -53,13 +55,17 @@ class CounterEffects:
         effects.put(key, args)
 
     def list_holds(self, store: str) -> Iterable[tuple[str, str, int]]:
-        """Return (counter name, branch gid, amount) for each amount reserved in a store."""
+        """Return the amounts that unfinished transactions have reserved on this store's counters.
+
+        Each item is (counter name, id of the transaction branch, amount).
+        """
         holds = counter_holds(store)
         return [] if holds is None else holds.kept()
 
     def release_hold(self, store: str, name: str, branch: str) -> bool:
-        """Release a branch's reserved amount. Return False if it was already added to the
-        counter.
+        """Release the amount that a transaction branch has reserved on the counter `name`.
+
+        Return False if it is too late, because the amount was already added to the counter.
         """
         holds = counter_holds(store)
         assert holds is not None

@@ -1,8 +1,9 @@
-"""Operator actions on counters. They use the public API, so the store records them.
+"""Operator actions on counters: adjust and reset.
 
-An operator acts on a page, which shows a read model and may be out of date. An adjustment is an
-addition, so it is correct whatever happened since. A reset is rejected if the value differs from
-the displayed one, because it would silently discard the changes in between.
+They use the public API, so they appear in the counter's history. The value that the operator sees
+on a page may be out of date. That is harmless for an adjustment, which only adds an amount. A reset
+is rejected if the value has changed since it was displayed, because the reset would silently
+discard those changes.
 """
 
 import logging
@@ -48,7 +49,9 @@ class DisplayedCounter:
 
 
 def adjust(displayed: DisplayedCounter, amount: int, *, actor: str, reason: str, op_id: str) -> int:
-    """Add `amount` and return the new value. Idempotent per `op_id`.
+    """Add `amount` to the counter as an operator's correction, and return the new value.
+
+    The call is idempotent per `op_id`.
 
     Raises BoundExceeded, StoreUnavailable (nothing was added), OutcomeUnknown (retry with the same
     `op_id` to find out), and InvalidArgument for an amount of 0 or a reason shorter than ten

@@ -1,8 +1,8 @@
 """The participant `concord.counter.add`, which adds to a counter in a distributed transaction.
 
-In PostgreSQL the addition is part of the prepared transaction. In other stores, prepare reserves
-the amount (a hold) so that no bound can block the commit. The commit adds the reserved amount, and
-an abort releases it.
+In PostgreSQL, the addition is part of the prepared database transaction. In other stores, the
+prepare phase reserves the amount (a hold), so that the counter's minimum or maximum cannot make the
+commit fail. The commit adds the reserved amount, and an abort releases it.
 """
 
 from collections.abc import Mapping
@@ -68,10 +68,11 @@ def place(args: Mapping[str, Any]) -> ParticipantRoute:
 
 
 def reserve(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
-    """Prepare a distributed transaction's addition to a counter, or vote no if a bound prevents it.
+    """Run the prepare phase of a distributed transaction's addition to a counter.
 
     On PostgreSQL, add the amount inside the branch's database transaction. On other stores, reserve
-    the amount, so that adding it on commit cannot fail.
+    the amount, so that adding it on commit cannot fail. If the amount could take the counter past
+    its minimum or maximum, vote no, which aborts the transaction.
     """
     declared, holds = CounterRules(*rules), counter_holds(store)
     if holds is None:
@@ -104,9 +105,9 @@ def cancel(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
 
 
 def ended(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
-    """Let the store clean up what it still keeps about this branch's reservation on the counter.
+    """Let the store delete its record of the amount that this branch reserved on the counter.
 
-    This is called once the branch's outcome is saved.
+    This is called once the branch's outcome is saved, when the record is no longer needed.
     """
     _holds(store).forget(CounterRules(*rules), branch=ctx.branch)
 

@@ -14,7 +14,10 @@ from coordination.exceptions import BoundExceeded
 
 
 class HoldTotals(NamedTuple):
-    """The total amounts that prepared transactions have reserved on a counter, by sign."""
+    """The pending additions that uncommitted transactions have reserved on a counter.
+
+    Negative and positive amounts are summed separately, because any subset of them may commit.
+    """
 
     negative: int = 0
     """The sum of the negative amounts that prepared transactions have reserved: 0 or less."""
@@ -22,8 +25,9 @@ class HoldTotals(NamedTuple):
     """The sum of the positive amounts that prepared transactions have reserved: 0 or more."""
 
     def allows(self, rules: CounterRules, value: int) -> bool:
-        """Return whether a counter at `value` stays within bounds, whichever prepared transactions
-        commit.
+        """Return whether a counter at `value` is sure to stay within its minimum and maximum.
+
+        The bounds must hold no matter which of the reserved amounts are later committed.
         """
         return rules.lowest <= value + self.negative and value + self.positive <= rules.highest
 

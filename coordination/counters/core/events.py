@@ -10,10 +10,10 @@ from coordination.kernel.timestamps import from_us
 
 
 def counter_key(store: str, name: str, shard: int = 0) -> str:
-    """Return the key that identifies one shard of a counter in events and read models.
+    """Return the key that identifies one shard of a counter in events and dashboard tables.
 
-    The key is "<store> <name> <shard>". Shard 0 has no number, and its key also stands for the
-    whole counter.
+    The key is "<store> <name> <shard>". For shard 0 the number is omitted, and that shorter key
+    also identifies the counter as a whole.
     """
     key = f"{store} {quote_name(name)}"
     return f"{key} {shard}" if shard else key

@@ -46,7 +46,10 @@ class CounterRules(NamedTuple):
 
 
 class CounterChange(NamedTuple):
-    """A request to change a counter. A retry with the same `id` gets the first result."""
+    """A request to change a counter.
+
+    A retry with the same `id` is not applied again, and returns the first call's result.
+    """
 
     operation: CounterOperation
     id: str
@@ -83,7 +86,10 @@ class CounterChange(NamedTuple):
 
 
 class ChangeStatus(StrEnum):
-    """Whether a change was applied. Database stores save it in `CounterAnswer.ending`."""
+    """Whether a counter change was applied and, if not, why it was rejected.
+
+    Database stores save the status in the column `CounterAnswer.ending`.
+    """
 
     DONE = "done"
     MISMATCH = "mismatch"

@@ -1,6 +1,6 @@
-"""Audits counters: checks each event once, and compares the results with the stored values.
+"""Audits counters: checks each change event once, and that the events add up to the stored value.
 
-The audit's result is saved as the verdict `counter_history`.
+The audit's result (its verdict) is saved under the name `counter_history`.
 """
 
 from __future__ import annotations
@@ -70,15 +70,16 @@ class CounterAuditor(HistoryAuditor[CounterAuditState]):
 
         `stores` are the aliases of the stores whose events must be imported into that database.
         `unmonitored` are the aliases of the stores whose events the observer cannot read. The
-        verdict's evidence lists those as not audited.
+        audit's result lists the unmonitored stores as not audited.
         """
         super().__init__(using, stores=stores)
         self._comparer, self._unmonitored = comparer, unmonitored
 
     def read_events(self, audit_pass: AuditPass) -> list[StoreEvent]:
-        """Return the events that this audit pass must check.
+        """Return the counter events that this run of the audit must check.
 
-        An event whose op id was already counted is marked as a duplicate in its data.
+        If an earlier event has the same op id (idempotency key), the later event's `data` is marked
+        as a duplicate.
         """
         params = (conf.current().op_id_ttl_ms, audit_pass.after, audit_pass.until)
         events = []

@@ -1,9 +1,12 @@
-"""Checks a counter's history: is its value the sum of its changes, each counted once? Pure.
+"""Checks that a counter's value is the sum of its changes, each counted once. Does no I/O.
 
-The checker reads the store's events in the store's order and keeps its own state, so it also finds
-mistakes in the records and the stores. Each shard is checked separately: every change must start at
-the previous change's value, have the next version, and have a new op id. After a gap in the events,
-no violation is reported until the next event shows the counter's state.
+The checker computes its own state from the store's events, in the store's order, so it also finds
+bugs in the stores and in the dashboard's records. Each shard of a counter is checked separately.
+Every change must start from the previous change's value, have the next version, and have a new op
+id (idempotency key).
+
+If events were lost, the checker cannot know the counter's value. It then reports no violation until
+the next event gives the value again.
 """
 
 from __future__ import annotations
@@ -39,9 +42,9 @@ class CounterViolationKind(StrEnum):
 
 @dataclass(slots=True, kw_only=True)
 class CounterAuditCounts:
-    """Totals of what the counter audit has checked, such as changes, op ids and gaps in the events.
+    """Totals of what the counter audit has seen, such as changes, op ids and runs of lost events.
 
-    The field names are stored as keys of the verdict's evidence.
+    The field names are stored as JSON keys in the audit's saved result.
     """
 
     changes: int = 0

@@ -1,8 +1,9 @@
-"""Merges consecutive changes of a counter into one event, so a busy counter cannot flood the feed.
+"""Merges consecutive changes of a counter into one event. Does no I/O.
 
-Changes are merged into a run if each starts at the previous one's value, has the next version, and
-has a new op id. Any other change stays a separate event for the auditor to check. So do manual
-changes and the last few changes of each imported batch. Does no I/O.
+This keeps a busy counter from flooding the dashboard's event feed. A change is merged only if it
+starts from the previous change's value, has the next version, and has a new op id (idempotency
+key). Any other change stays a separate event, so that the auditor can check it. Operators' manual
+changes and a counter's last few changes in each imported batch also stay separate.
 """
 
 from __future__ import annotations

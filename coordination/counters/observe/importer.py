@@ -1,7 +1,8 @@
 """Imports counter events from Redis, SQLite and ZooKeeper into `concord_event`.
 
-Every event describes its counter's whole state. After a gap in a stream, only the counters without
-new events therefore need a snapshot, which is imported as a `counter.resynced` event.
+If a store loses events before they are imported, the importer reads the counters' current values
+and imports each as a `counter.resynced` event. A counter that has a newer event needs no such
+snapshot, because every event describes the counter's whole state.
 """
 
 from __future__ import annotations
@@ -70,7 +71,11 @@ class CounterImporter(EventImporter[CounterChangeEvent]):
     def after_commit(
         self, batch: ShardBatch[CounterChangeEvent], rows: Sequence[ImportRow]
     ) -> None:
-        """If changes in the batch were merged, remember their op ids to detect later duplicates."""
+        """Remember the op ids (idempotency keys) of a committed batch in which changes were merged.
+
+        A merged event does not list every op id, so the importer itself must detect a later change
+        that repeats one.
+        """
         if len(rows) == len(batch.events):
             return
         op_ids, ttl_us = self._op_ids[batch.alias], conf.current().op_id_ttl_ms * 1_000
@@ -115,12 +120,11 @@ class CounterResync(SnapshotResync[str, CounterReading]):
     def snapshot_rows(
         self, batch: ShardBatch[Any], snapshots: Mapping[str, CounterReading]
     ) -> tuple[Sequence[ImportRow], Collection[str]]:
-        """Return the snapshot events to import after lost events, and the counter names now up to
-        date.
+        """Return the events that restore the counters' recorded values after events were lost.
 
-        A counter that has a new event in `batch` needs no snapshot, because every event carries the
-        counter's whole state. Both results are empty while the event stream still has unread
-        events.
+        The result is (snapshot events to import, names of the counters that are then up to date). A
+        counter that has a new event in `batch` needs no snapshot, because every event carries the
+        counter's whole state. Both parts are empty while the stream still has unread events.
         """
         if batch.has_more:
             return (), ()

@@ -1,4 +1,7 @@
-"""The projection and the loops that `manage.py concord observe` runs for counters."""
+"""Defines the work that `manage.py concord observe` does for counters.
+
+It updates the dashboard's counter records, and runs the loops that import, audit and prune events.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""The read model (record) of a counter, and how each event updates it. Does no I/O.
+"""Computes a counter's dashboard record (read model) from the counter's events. Does no I/O.
 
 `apply` takes events in version order and ignores versions that it has already applied. A history
-may start at any version, because old events are pruned. Every event describes the counter's whole
-state, so lost events only set the record's `gap` flag until the next event.
+may start at any version, because old events are pruned. Lost events set the record's `gap` flag
+only until the next event, because every event describes the counter's whole state.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ class CounterRecordState:
 
     @property
     def counter(self) -> str:
-        """The record key without the shard number, which all shards of the counter share."""
+        """The key of the whole counter: this record's key without its shard number."""
         store, name, _ = parse_counter_key(self.key)
         return counter_key(store, name)
 
@@ -103,7 +103,10 @@ class CounterRecordState:
         return 0 if self.shard else self.initial
 
     def with_changes(self, at: datetime, count: int) -> CounterRecordState:
-        """Return a copy whose change count and rates include `count` more changes at `at`."""
+        """Return a copy of this record with `count` more changes, made at the time `at`.
+
+        Both the total number of changes and the per-interval counts (`rates`) are updated.
+        """
         bucket = int(at.timestamp()) // BUCKET_S * BUCKET_S
         rates = dict(self.rates)
         rates[bucket] = rates.get(bucket, 0) + count

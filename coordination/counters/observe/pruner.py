@@ -1,7 +1,7 @@
-"""Deletes old counter events in small batches. Any number of pruners may run.
+"""Deletes old counter events in small batches. Several pruners can safely run at once.
 
-An event is deleted only once it is imported, audited and older than the retention. Each shard's
-last event stays, because it holds the state from which the record can be rebuilt.
+An event is deleted only once it is imported, audited and older than the retention period. The last
+event of each counter shard is kept, because the counter's dashboard record can be rebuilt from it.
 """
 
 from __future__ import annotations
@@ -60,7 +60,10 @@ class CounterPruner:
         self._after = ""
 
     def step(self) -> int:
-        """Prune one batch. Return how many items were examined, or 0 after the last counter."""
+        """Delete the old events of the next batch of counters.
+
+        Return the number of items examined, which is 0 once a pass over all counters is complete.
+        """
         with read_committed(self._using):
             keys = [row[0] for row in self._run(NEXT, self._after, ROWS_MAX)]
             deleted = self._run(DELETE, EVENTS_MAX, keys, self._days, AUDIT)[0][0] if keys else 0

@@ -1,7 +1,7 @@
-"""The read models of counters: one row per counter, and one for each further shard.
+"""The tables that the dashboard reads for counters (read models).
 
-Only the observer writes them, from events, so they can be deleted and rebuilt. No decision is based
-on them.
+A counter has one row, plus one for each additional shard. Only the observer process writes the
+rows, from events, so they can be deleted and rebuilt. Counter operations never depend on them.
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ from coordination.observing.audit.replay import ReplayResult, replay_result, ret
 def replay(using: str) -> ReplayResult:
     """Check the retained events of all counters again, and return the result without saving it.
 
-    Only events that already have a sequence number in the observer's feed are checked.
+    Events that the observer process has not yet numbered for the dashboard's feed are skipped.
     """
     counts, findings = CounterAuditCounts(), list[Finding]()
     for key, events in groupby(retained_events(using, OBJECT), key=lambda event: event.name):
@@ -29,7 +29,7 @@ def replay(using: str) -> ReplayResult:
 
 
 def _duplicate(event: StoreEvent, first_versions: dict[str, int]) -> str:
-    """Return where the event's op id was counted before, or "" if this is its first use."""
+    """Return a text that names the earlier event with the same op id, or "" if there is none."""
     op_id = event.data.get("id")
     if not isinstance(op_id, str):
         return ""

@@ -1,8 +1,8 @@
-"""Compares the values in the stores with the results of the counters' events.
+"""Compares each counter's value in its store with the value that its events add up to.
 
-A change outside Concord emits no event, so only the store can reveal it. A mismatch may also be an
-event that is still in transit, so it is reported only if it persists with no new events. The
-comparison covers 100 counters a second.
+This detects changes that were made directly in the store, which emit no event. An event that has
+not arrived yet also causes a mismatch, so a mismatch is reported only if it persists with no new
+events. About 100 counters are compared per second.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Loads and saves counter records for the observer, with sums over shards and the audit log."""
+"""Loads and saves the dashboard's counter records (`CounterRecord`) for the observer process.
+
+Saving also updates the totals of sharded counters, and logs operators' manual changes.
+"""
 
 from __future__ import annotations
 

@@ -66,9 +66,10 @@ class CounterEventSource(CounterStateReader, Protocol):
     def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, CounterStreamPage]:
         """Read a page of counter events from each event stream (stream shard) in `after`.
 
-        `after` maps a stream's number to the position that was read last. Each page has the entry
-        at that position and up to `limit` later entries. That entry is read again on purpose: if it
-        still exists, no later event was trimmed from the stream.
+        `after` maps a stream's number to the position that was read last. Each page starts with the
+        entry at that position, followed by up to `limit` later entries. Rereading that entry
+        detects lost events: streams are trimmed oldest first, so if the entry still exists, all
+        later ones do too.
         """
 
     def live(self) -> Iterable[str]:

@@ -1,4 +1,7 @@
-"""The interface of a counter store. Every change is atomic, and idempotent by its id."""
+"""The interface of a counter store.
+
+Every change is atomic, and a retry with the same change id is not applied twice.
+"""
 
 from collections.abc import Callable, Sequence
 from typing import Protocol
@@ -73,18 +76,19 @@ class CounterHolds(Protocol):
     def apply(self, rules: CounterRules, amount: int, *, branch: str) -> HoldState:
         """Add the branch's reserved amount to the counter exactly once, and return APPLIED.
 
-        If the hold was cancelled or does not exist, add nothing and return CANCELLED or GONE.
+        If the reservation was cancelled or does not exist, add nothing and return CANCELLED or
+        GONE.
         """
 
     def cancel(self, rules: CounterRules, *, branch: str) -> HoldState:
-        """Release the branch's reserved amount, and reject a `hold` request that arrives later.
+        """Release the amount that a transaction branch has reserved on the counter.
 
-        Returns CANCELLED, or APPLIED if the amount was already added.
+        A delayed request (`hold`) to reserve for the same branch is rejected afterwards. Returns
+        CANCELLED, or APPLIED if the amount was already added.
         """
 
     def forget(self, rules: CounterRules, *, branch: str) -> None:
-        """Let the store clean up what it still keeps about this branch's reservation on the
-        counter.
+        """Delete, or let expire, the store's record of the amount that a branch reserved.
 
         This is called after the reserved amount was added, once the branch's outcome is saved.
         """

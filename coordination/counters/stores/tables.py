@@ -49,9 +49,9 @@ class CounterAnswer(models.Model):
 
 
 class CounterHold(models.Model):
-    """A hold in SQLite: capacity that is reserved for the addition of a prepared transaction.
+    """An amount that a prepared transaction has reserved on a SQLite counter, to add on commit.
 
-    PostgreSQL needs no holds, because the addition is part of the prepared transaction there.
+    PostgreSQL needs no such rows, because there the addition is part of the prepared transaction.
     """
 
     pk = models.CompositePrimaryKey("name", "branch")

@@ -1,1 +1,1 @@
-"""Counters, holds and rate limits in Redis, with their Lua scripts."""
+"""Counters, their reservations for transactions, and rate limits in Redis, with the Lua scripts."""

@@ -1,4 +1,7 @@
-"""Counter holds in Redis: one Lua script per operation. `hold_totals.lua` describes the keys."""
+"""Amounts that distributed transactions have reserved on Redis counters (holds).
+
+Each operation is one Lua script. `hold_totals.lua` describes the keys.
+"""
 
 from collections.abc import Callable
 from typing import Any
@@ -34,7 +37,11 @@ class RedisCounterHolds:
     def hold(
         self, rules: CounterRules, amount: int, *, branch: str, remaining_ms: Callable[[], int]
     ) -> HoldState:
-        """Reserve capacity, unless the transaction's deadline has passed by the server's clock."""
+        """Reserve `amount` on the counter for a transaction branch, to be added on commit.
+
+        Reserves nothing if the transaction's deadline has passed by the Redis server's clock.
+        Raises BoundExceeded if the amount could take the counter past its minimum or maximum.
+        """
         key = self._keys(rules, branch)[0]
         until_us = deadline_us(self._counters.redis, remaining_ms, of=key)
         rules_text = f"{rules.initial} {rules.lowest} {rules.highest}"
@@ -52,14 +59,14 @@ class RedisCounterHolds:
         )
 
     def cancel(self, rules: CounterRules, *, branch: str) -> HoldState:
-        """Release the branch's reserved amount, and reject a `hold` request that arrives later."""
+        """Release the branch's reserved amount, and block any delayed request to reserve it."""
         return HoldState(self._run(self._cancel, rules, branch, conf.current().op_id_ttl_ms))
 
     def forget(self, rules: CounterRules, *, branch: str) -> None:
-        """Set a TTL on the key that records the hold's outcome.
+        """Set a TTL on the key that records whether the branch's reservation was applied.
 
-        The key is not deleted at once, so that a delayed duplicate `hold` request is still
-        rejected.
+        The key is not deleted at once, because it is what rejects a delayed duplicate of the
+        request to reserve.
         """
         outcome_key = self._keys(rules, branch)[1]
         expire_key(self._counters.redis, outcome_key, conf.current().op_id_ttl_ms)

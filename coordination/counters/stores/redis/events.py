@@ -1,4 +1,8 @@
-"""Reads counter events from Redis: one stream per shard, with timestamps as positions."""
+"""Reads counter events from Redis streams.
+
+The counters are spread over a fixed number of groups (shards), each with its own stream. A position
+in a stream is an entry's timestamp.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,10 @@ class RedisCounterEvents:
         return shard_of(name)
 
     def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, CounterStreamPage]:
-        """Return each shard's events from the given position on, in one round trip."""
+        """Read a page of events from each Redis stream in `after`, in one round trip.
+
+        `after` maps a stream's number (shard) to the position at which its page starts.
+        """
         streams = {
             shard: (f"{shard_prefix(shard)}events", f"{position}-0")
             for shard, position in after.items()

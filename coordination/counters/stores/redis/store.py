@@ -132,7 +132,7 @@ class RedisCounter:
         return [self._result_or_error(reply) for reply in replies]
 
     def history(self, limit: int) -> list[CounterHistoryEntry]:
-        """Return the latest changes that are still in the shard's stream, newest first."""
+        """Return the counter's latest changes that are still in the Redis stream, newest first."""
         entries: list[CounterHistoryEntry] = []
         for packed in self._newest_first():
             name, entry = parse_packed(packed.decode())
@@ -218,5 +218,5 @@ def shard_of(name: str) -> int:
 
 
 def shard_prefix(number: int) -> str:
-    """Return the prefix of a shard's keys."""
+    """Return the Redis key prefix, with its Cluster hash tag, of the key group `number`."""
     return f"concord:{{counter-{number}}}:"

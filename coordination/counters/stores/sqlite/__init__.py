@@ -1,1 +1,1 @@
-"""Counters and holds in SQLite."""
+"""Counters in SQLite, and the amounts that distributed transactions reserve on them."""

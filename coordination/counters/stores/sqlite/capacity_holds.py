@@ -1,8 +1,8 @@
 """Amounts that distributed transactions have reserved on SQLite counters (holds), one row each.
 
-Each operation runs in the same SQLite transaction as the branch's barrier row, which records that
-the step has run. That row already filters out late and repeated calls, so they need no handling
-here.
+This module need not handle late or repeated calls. The transaction engine filters them out with a
+row that records which steps a branch has run (the barrier row), and it writes that row in the same
+SQLite transaction as each operation here.
 """
 
 import json
@@ -41,7 +41,7 @@ class SqliteCounterHolds:
     def hold(
         self, rules: CounterRules, amount: int, *, branch: str, remaining_ms: Callable[[], int]
     ) -> HoldState:
-        """Reserve capacity for `amount`."""
+        """Reserve `amount` on the counter for a transaction branch, to be added on commit."""
         with self._counters.transaction() as raw:
             if raw.execute(HOLD_EXISTS, (rules.name, branch)).fetchone() is not None:
                 return HoldState.HELD
@@ -85,7 +85,7 @@ class SqliteCounterHolds:
         return HoldState.CANCELLED
 
     def forget(self, rules: CounterRules, *, branch: str) -> None:
-        """Do nothing: no record of a finished hold remains."""
+        """Do nothing: SQLite deletes a reservation's row when it is applied or cancelled."""
 
     def kept(self) -> list[ActiveHold]:
         """Return the amounts that prepared transactions have reserved, on all counters."""

@@ -1,4 +1,4 @@
-"""Reads counter events from SQLite: one shard, with the table's row numbers as positions."""
+"""Reads counter events from SQLite, as a single stream whose positions are the row numbers."""
 
 from __future__ import annotations
 
@@ -71,9 +71,10 @@ class SqliteCounterEvents:
         return readings
 
     def forget(self, *, before: int, older_us: int, limit: int) -> int:
-        """Delete up to `limit` events below position `before` and older than `older_us`.
+        """Delete up to `limit` old counter events, and return how many were deleted.
 
-        Return the count.
+        An event is deleted only if its row number is below `before` and its timestamp, in
+        microseconds, is older than `older_us`.
         """
         with self._counters.transaction() as raw:
             return raw.execute(DELETE_OLD, (before, older_us, limit)).rowcount

@@ -1,8 +1,9 @@
 """Counters in the project's own SQLite file, for a single host without a server.
 
 The store uses Django's connection, so a change inside the caller's `atomic()` joins that
-transaction. Otherwise each call is its own transaction. SQLite allows one writer at a time, so a
-counter with `shards` is also one row. Changes are decided in Python.
+transaction. Otherwise each call is its own transaction. SQLite allows only one writer at a time, so
+sharding would gain nothing: a counter declared with `shards` is still one row. New values and bound
+checks are computed in Python, not in SQL.
 """
 
 import json

@@ -1,1 +1,1 @@
-"""Counters and holds in ZooKeeper. Needs the optional kazoo package."""
+"""Counters in ZooKeeper, and the amounts that transactions reserve on them. Requires kazoo."""

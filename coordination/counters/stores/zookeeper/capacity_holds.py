@@ -1,9 +1,11 @@
 """Amounts that distributed transactions have reserved on ZooKeeper counters (holds).
 
-Holds are stored in the counter's znode, and every write checks the znode's version. Every cancel
-changes that version, so a delayed duplicate `hold` request is rejected. A finished hold's outcome
-is stored like the result of a call with an op id. An applied hold also stays in the znode until the
-caller has recorded the outcome.
+Holds are stored in the counter's znode, and every write checks the znode's version. A cancel always
+changes that version, so a delayed duplicate of the request to reserve is rejected.
+
+Whether a hold was applied or cancelled is saved in a separate node, like the result of a call with
+an op id (idempotency key). An applied hold also stays listed in the counter's znode until the
+caller has recorded the outcome and calls `forget`.
 """
 
 from collections.abc import Callable, Mapping
@@ -51,7 +53,7 @@ class ZooKeeperCounterHolds:
     def hold(
         self, rules: CounterRules, amount: int, *, branch: str, remaining_ms: Callable[[], int]
     ) -> HoldState:
-        """Reserve capacity for `amount`."""
+        """Reserve `amount` on the counter for a transaction branch, to be added on commit."""
 
         def decide(snapshot: CounterNodeSnapshot, outcome: HoldState | None) -> HoldDecision:
             state = snapshot.state
@@ -95,7 +97,7 @@ class ZooKeeperCounterHolds:
         return self._hold_call(rules, branch, amount).settle(decide)
 
     def cancel(self, rules: CounterRules, *, branch: str) -> HoldState:
-        """Release the branch's reserved amount, and reject a `hold` request that arrives later."""
+        """Release the branch's reserved amount, and block any delayed request to reserve it."""
 
         def decide(snapshot: CounterNodeSnapshot, outcome: HoldState | None) -> HoldDecision:
             if outcome is not None:
@@ -106,9 +108,9 @@ class ZooKeeperCounterHolds:
         return self._hold_call(rules, branch, 0).settle(decide)
 
     def forget(self, rules: CounterRules, *, branch: str) -> None:
-        """Remove the applied hold from the counter's znode.
+        """Remove the branch's reservation from the counter's znode, after its amount was added.
 
-        Retries still find its stored result.
+        The result stays saved in a separate node, so a retry still sees that the amount was added.
         """
 
         def decide(snapshot: CounterNodeSnapshot, outcome: HoldState | None) -> HoldDecision:
@@ -142,7 +144,7 @@ class ZooKeeperCounterHolds:
 
 
 class _HoldCall(CounterCall):
-    """One operation on a hold, retried until its deadline.
+    """One operation on an amount reserved on a counter (a hold), retried until its deadline.
 
     Each retry reads the counter's znode to find out whether an earlier attempt was applied.
     """
@@ -163,7 +165,7 @@ class _HoldCall(CounterCall):
     def settle(
         self, decide: Callable[[CounterNodeSnapshot, HoldState | None], HoldDecision]
     ) -> HoldState:
-        """Change the hold as the `decide` callback chooses, and return the hold's resulting state.
+        """Change the reservation as the `decide` callback chooses, and return its new state.
 
         Reads the counter's znode, passes it to `decide`, and writes the change that `decide`
         returns. A conflict or a lost reply is retried until the deadline. Exceptions from `decide`

@@ -1,8 +1,9 @@
-"""Reads counter events from ZooKeeper: one shard, with transaction ids (zxids) as positions.
+"""Reads the events of all ZooKeeper counters as one stream, ordered by transaction id (zxid).
 
-Each counter has its own event nodes, so events are ordered by zxid. Reading many nodes is not
-atomic. The counters are therefore read twice, and the page stops at the newest change of the first
-read: by the second read, every event up to that one is visible.
+Each counter has its own event nodes, and reading many nodes is not atomic, so a single scan could
+miss an event that is older than one it saw. The reader therefore scans the counters twice. A page
+ends at the newest change of the first scan, because the second scan is sure to see every event up
+to that change.
 """
 
 from __future__ import annotations
@@ -51,10 +52,9 @@ class ZooKeeperCounterEvents:
         return SHARD
 
     def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, CounterStreamPage]:
-        """Return a page of counter events, starting at the ZooKeeper transaction id (zxid) in
-        `after`.
+        """Return a page of counter events, starting at the transaction id (zxid) in `after`.
 
-        Both `after` and the result are keyed by stream shard. ZooKeeper has only one.
+        Both `after` and the result are keyed by stream number. ZooKeeper has only stream 0.
         """
         position = after[SHARD]
         cells = self._list_counters()

@@ -1,12 +1,13 @@
-"""Counters in ZooKeeper, for a few important names. The node's version guards every change.
+"""Counters in ZooKeeper, which suits a small number of important counters.
 
     /concord/counters/<name>              the counter; see `CounterNode`
     /concord/counters/<name>/e/<version>  the event of a version; only the latest are retained
     /concord/counters/<name>/o/<n>/<id>   the result of a call with an op id
 
-A change, its event and its result are one multi-operation, which the server rejects if the counter
-has changed since it was read. A delayed duplicate therefore has no effect. After a lost reply, the
-event of the new version shows whether the change was applied.
+One atomic ZooKeeper `multi` writes a change, its event and its result. It checks the version of the
+counter's node, so the server rejects it if the counter has changed since it was read. A delayed
+duplicate of the request therefore has no effect. If a reply is lost, the client reads the event of
+the new version to find out whether its change was applied.
 """
 
 import json
@@ -341,7 +342,11 @@ class CounterCall:
             create_missing(with_ancestors(self._store.top), self._execute)
 
     def _delete_old_buckets(self, kept_from: int) -> None:
-        """Delete the op id results in buckets numbered below `kept_from`, until the deadline."""
+        """Delete the expired results of calls with an op id, stopping at this call's deadline.
+
+        The results are grouped under numbered parent nodes (buckets). Buckets numbered below
+        `kept_from` have expired.
+        """
         with suppress(CoordinationError):
             for bucket in sorted(map(int, self._children(f"{self._path}/o"))):
                 if bucket >= kept_from:

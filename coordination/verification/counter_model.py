@@ -11,15 +11,15 @@ UNSEEN = "?"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CounterModel:
-    """An integer with bounds.
+    """The correct behaviour of a counter with a minimum and a maximum, one call at a time.
 
-    Operations:
+    A recorded call's `what` names its operation, and its `token` is the argument:
 
     - ``add``: `token` is the amount. The result is the new value or "exceeded".
     - ``set``: `token` is the value. The result is as for ``add``.
     - ``get``: the result is the value.
-    - ``compare_and_set 3``: the number is the expected value and `token` is the new one. The result
-      is "written", "mismatch" or "exceeded".
+    - ``compare_and_set N``: N is the expected value and `token` is the new one. The result is
+      "written", "mismatch" or "exceeded".
     """
 
     value: int = 0

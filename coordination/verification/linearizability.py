@@ -59,7 +59,10 @@ class Linearizable:
 
 @dataclass(frozen=True, slots=True)
 class NotLinearizable:
-    """No sequential order explains the history."""
+    """The result for a history that is not linearizable.
+
+    No one-at-a-time order of the calls could have produced their recorded results.
+    """
 
     explained: tuple[RecordedCall, ...]
     """The longest valid prefix that the search found."""

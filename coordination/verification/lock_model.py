@@ -65,10 +65,11 @@ def _after_write(state: LockModelState, token: int, *, accepted: bool) -> LockMo
 
 
 def with_expiries(history: Sequence[RecordedCall], ends: Mapping[int, float]) -> list[RecordedCall]:
-    """Return the history with an ``expire`` call for each grant that has a lease.
+    """Return the history plus a synthetic ``expire`` call for each lock grant that has a lease.
 
-    `ends` maps each token to the earliest time at which its lease could expire; renewals move that
-    time. An expiry has no response, so the checker is free to leave it out.
+    `ends` maps each fencing token to the earliest time at which its lease could expire, including
+    renewals. The added calls have no response, so the linearizability checker may treat each lease
+    as expiring at any later time, or never.
     """
     expiries = [
         RecordedCall(process="lease", what="expire", token=call.token, began=ends[call.token])

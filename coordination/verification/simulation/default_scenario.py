@@ -1,4 +1,4 @@
-"""A protocol's default scenario, without random variation, for showing hand-picked faults."""
+"""A fixed simulation scenario for each protocol, to demonstrate faults that the user selects."""
 
 from collections.abc import Sequence
 
@@ -28,9 +28,10 @@ class FixedChoices(SeededRandom):
 
 
 class DefaultScenario:
-    """Wraps a protocol's adapter so that it always builds the same scenario, on a fast network.
+    """Wraps a protocol's simulator adapter so that every seed builds the same transaction.
 
-    The seed only affects the latencies. `hops_us` replaces the protocol's own network.
+    The seed only affects the network latencies. These come from `hops_us` if it is given, and
+    otherwise from the protocol's fastest network profile.
     """
 
     def __init__(self, adapter: ProtocolAdapter, *, hops_us: Hops | None = None) -> None:

@@ -26,7 +26,7 @@ class EventKind(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FaultDetails:
-    """The parameters of a fault that occurred, for describing it in any language."""
+    """The parameters of an injected fault, kept as data so that descriptions can be translated."""
 
     subject: str = ""
     """The name of the step or message that the fault hit, if it has one."""
@@ -83,7 +83,7 @@ def format_events(events: Iterable[TraceEvent]) -> str:
 
 
 def digest(events: Iterable[TraceEvent]) -> str:
-    """Return a hash that is equal for two runs exactly if their events are."""
+    """Return a hash of a run's events, to check whether two runs were identical."""
     text = "\n".join(
         f"{e.at_us}|{e.kind.value}|{e.who}|{e.what}|{e.whom}|{e.number}|{e.fault}" for e in events
     )

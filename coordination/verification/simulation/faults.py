@@ -63,8 +63,9 @@ BY_TIME = (
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """One planned fault. It does not occur if the run ends before the message, step or time
-    `at`.
+    """One failure that the simulator plans to inject, such as a crash or a lost message.
+
+    The fault does not occur if the run ends before reaching `at`.
     """
 
     kind: FaultKind
@@ -99,8 +100,8 @@ class Fault:
 class FaultSpace:
     """The kinds of fault that are possible in a scenario, and their possible targets.
 
-    `databases` can crash, `clocks` can jump, and `prepared` lists the databases that hold prepared
-    branches.
+    `databases` names the databases that can crash, `clocks` the clocks that can jump, and
+    `prepared` the databases in which an operator can finish a prepared branch by hand.
     """
 
     kinds: tuple[FaultKind, ...]
@@ -135,7 +136,7 @@ class FaultSpace:
 def draw_faults(rng: SeededRandom, space: FaultSpace) -> tuple[Fault, ...]:
     """Generate the random faults for one simulation run.
 
-    Their number and mix vary, so that each kind also occurs alone.
+    The number and kinds of faults vary between runs, so that some runs test a single kind.
     """
     if rng.percent(4):
         return ()

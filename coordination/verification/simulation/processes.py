@@ -73,7 +73,7 @@ class SimulatedTask:
 
     @property
     def gone(self) -> bool:
-        """Whether the task can have no further effect."""
+        """Whether the task has died and has no statement in flight that will still run."""
         return self.dead and not self.runs_after_crash
 
 

@@ -12,7 +12,10 @@ _MASK = (1 << 64) - 1
 
 
 def derive_state(seed: int, stream: int) -> int:
-    """Return the 64-bit initial state for one stream of a seed, using the SplitMix64 finalizer."""
+    """Return the 64-bit initial state of a random number generator, mixed with SplitMix64.
+
+    Each value of `stream` gives an independent sequence of numbers for the same seed.
+    """
     state = (seed * 0x9E3779B97F4A7C15 + stream * 0xD1B54A32D192ED03 + 1) & _MASK
     state = ((state ^ (state >> 30)) * 0xBF58476D1CE4E5B9) & _MASK
     state = ((state ^ (state >> 27)) * 0x94D049BB133111EB) & _MASK
@@ -20,7 +23,7 @@ def derive_state(seed: int, stream: int) -> int:
 
 
 class SeededRandom:
-    """One stream of numbers: the upper bits of Knuth's 64-bit linear congruential generator."""
+    """A deterministic random number generator (Knuth's 64-bit linear congruential generator)."""
 
     __slots__ = ("_state",)
 

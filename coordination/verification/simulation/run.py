@@ -29,7 +29,8 @@ class ProtocolAdapter(Protocol):
         name: The protocol's name on the command line and in traces.
         hops_us: The latencies of messages and statements.
         bound_us: The time after the last fault within which everything must finish.
-        kinds: The faults that must all occur for a campaign to be conclusive.
+        kinds: The kinds of fault that must each occur at least once in a series of runs.
+            Otherwise the series is inconclusive.
     """
 
     @property

@@ -1,7 +1,8 @@
 """The simulator's core: an event queue in virtual time, a network, and fault injection.
 
-A statement and its reply are a single event. No other process can observe the sender between the
-two, so this halves the number of events without losing any interleaving.
+Running a database statement and receiving its reply are one event, which halves the number of
+events. This hides no race condition, because no other process can observe the sender while it waits
+for the reply.
 """
 
 from collections.abc import Callable, Sequence
@@ -44,7 +45,7 @@ microseconds.
 
 
 class SimulatedWorld(Protocol):
-    """The scenario that an adapter builds in a simulation."""
+    """One simulated transaction with its processes and servers, built by a protocol's adapter."""
 
     def find_violation(self) -> str | None:
         """Return the first invariant that is violated now, or None.

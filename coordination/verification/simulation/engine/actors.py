@@ -160,10 +160,10 @@ class SimulatedWorker:
 
 
 class SimulatedSweeper:
-    """A simulated sweeper, which resumes overdue transactions and finishes orphaned branches.
+    """A simulated sweeper: the recovery process that resumes overdue transactions.
 
-    Its clock may be wrong. It only polls when something can be due, because any other poll would
-    change nothing.
+    It also finishes branches that were left prepared, and its clock may be wrong. It polls only
+    when a transaction may need recovery, because any other poll would change nothing.
     """
 
     def __init__(self, coordinator: SimulatedCoordinator, number: int, idle_us: int) -> None:
@@ -176,14 +176,14 @@ class SimulatedSweeper:
         self._orphans_armed = False
 
     def on_due(self, due_us: int) -> None:
-        """Schedule a poll for the time at which the transaction is next due."""
+        """Schedule this sweeper's next poll for shortly after `due_us`, when recovery is due."""
         at_us = max(due_us, self.sim.now_us) + self.sim.rng.below(self._idle_us)
         if self._next_us is None or at_us < self._next_us or self._next_us <= self.sim.now_us:
             self._next_us = at_us
             self.sim.at(at_us, self._poll, at_us)
 
     def on_prepared(self, branch: SimulatedBranch) -> None:
-        """Schedule an orphan check, because a prepared branch may be left behind."""
+        """Schedule a later check that this newly prepared branch has not been left unfinished."""
         if not self._orphans_armed and self.coordinator.rules.orphan_sweep:
             self._orphans_armed = True
             prepared_us = branch.prepared_at_us - branch.server.offset_us

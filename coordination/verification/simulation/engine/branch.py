@@ -1,8 +1,8 @@
-"""A simulated branch's state in its participant's database.
+"""The simulated state of a branch (one participant's part of a transaction) in its database.
 
-Prepared and committed work survives a crash. Work in progress does not, and neither does the lock
-that keeps other attempts out. A tombstone marks an aborted branch, so that a late prepare cannot
-run it.
+Prepared and committed work survives a crash. Work in progress is lost, and so is the lock that
+stops two attempts from running the branch at once. An aborted branch gets a marker (a tombstone),
+so that a late prepare request cannot run it.
 """
 
 from coordination.transactions.core.state_machines import LocalState
@@ -31,7 +31,10 @@ class BranchLocked(Exception):
 
 
 class SimulatedBranch:
-    """A branch's state. `amount` is the money it moves, and `applied` counts its commits."""
+    """One participant's part of a simulated money transfer, as stored in its database.
+
+    `amount` is the money that the branch moves, and `applied` counts how often it was committed.
+    """
 
     __slots__ = (
         "_generation",
@@ -188,7 +191,10 @@ class SimulatedBranch:
         return self.local is LocalState.PREPARED
 
     def is_left_prepared(self, age_us: int) -> bool:
-        """Return whether the branch has been prepared for `age_us`, by its database's clock."""
+        """Return whether the branch is still prepared, and has been for at least `age_us`.
+
+        The time is measured by the clock of the branch's database.
+        """
         now_us = self.sim.now_us + self.server.offset_us
         return self.local is LocalState.PREPARED and now_us - self.prepared_at_us >= age_us
 
@@ -242,9 +248,9 @@ class SimulatedBranch:
     # Manual intervention and deliberate bugs
 
     def finish_manually(self, *, commit: bool) -> bool:
-        """Finish the branch as an operator would.
+        """Commit or roll back the prepared branch by hand, as a database operator could.
 
-        Return False unless it is a prepared xa branch.
+        Return False, and do nothing, unless the branch is a prepared database (XA) transaction.
         """
         if self.local is not LocalState.PREPARED or self.kind.mode is not Mode.XA:
             return False

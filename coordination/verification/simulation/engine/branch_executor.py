@@ -27,7 +27,7 @@ BODY_US = 3_000
 
 @dataclass(slots=True)
 class ClaimedBranch:
-    """A branch that a worker has claimed for one attempt."""
+    """One attempt by a worker to run a transaction branch, with its number and remaining time."""
 
     branch: SimulatedBranch
     left_us: int
@@ -38,7 +38,7 @@ class ClaimedBranch:
 
     @property
     def late(self) -> bool:
-        """Whether the deadline had already passed when the worker claimed the branch."""
+        """Whether the transaction's deadline had already passed when this attempt began."""
         return self.left_us <= 0
 
 
@@ -82,10 +82,11 @@ class BranchExecutor:
             raise
 
     def run_last_agent(self, work: ClaimedBranch, others: VoteBatch) -> Steps:
-        """Run the branch that goes last and shares the coordinator's database (the last agent).
+        """Run the transaction's last branch, and decide the outcome in that branch's own commit.
 
-        Its work, its vote, the votes in `others` and the outcome are written in one commit. Return
-        the decision if that commit happened, and otherwise the branch's vote.
+        This "last agent" optimization works because the branch uses the coordinator's database. One
+        commit writes its work, its vote, the votes in `others` and the outcome. Return the decision
+        if that commit happened, and otherwise the branch's vote.
         """
         branch = work.branch
         if work.late:
@@ -149,8 +150,10 @@ class BranchExecutor:
         return (yield from self._vote_by_tombstone(branch))
 
     def _vote_by_tombstone(self, branch: SimulatedBranch) -> Steps:
-        """Vote yes if the branch has already run. Otherwise block it from ever running, and vote
-        no.
+        """Return the branch's vote without running the participant's code.
+
+        The vote is yes if an earlier attempt already ran the branch. Otherwise the branch is marked
+        as aborted (a tombstone), so that it never runs, and the vote is no.
         """
         local = yield (branch.server, "branch.tombstone", branch.write_tombstone, ())
         return NO_ABORTED if local is LocalState.TOMBSTONE else YES

@@ -1,4 +1,7 @@
-"""A simulated broker, which can be down. It receives the tasks that follow a transaction."""
+"""A simulated Celery broker, which can be down.
+
+It receives the follow-up tasks that are sent after a transaction is decided or a branch commits.
+"""
 
 from coordination.verification.simulation.events import EventKind
 from coordination.verification.simulation.processes import SimulatedServer

@@ -96,7 +96,10 @@ class SimulatedCoordinator:
             return (yield (self.rows.server, name, operation, args))
 
     def decide(self, process: SimulatedProcess, outcome: Outcome) -> Steps:
-        """Propose an outcome and return the decision. Notify the caller if this call decided."""
+        """Try to record `outcome` (commit or abort), and return the decision that is stored.
+
+        If this call made the decision, notify the simulated process that began the transaction.
+        """
         decision = yield from self.execute("tx.decide", self.rows.decide, outcome)
         self._notify_caller(
             process, decision if self.rules.reports_register_outcome else (outcome, True)
@@ -129,7 +132,8 @@ class SimulatedCoordinator:
     ) -> Steps:
         """Ask the transaction engine what to do next, and do it: decide, or send messages.
 
-        The xa branches of the service named `here` are finished in this process instead.
+        Database (XA) branches that belong to the service named `here` get no finish message. This
+        process commits or rolls them back directly.
         """
         view: RowSnapshot | None = yield from self.execute("tx.snapshot", self.rows.snapshot)
         if view is None:
@@ -157,7 +161,10 @@ class SimulatedCoordinator:
             yield from self.finish_branches(to_finish, outcome)
 
     def _continue(self) -> Steps:
-        """Send the transaction's follow-up task, then record that, so it is sent at least once."""
+        """Send the transaction's follow-up task to the broker, then mark the task as sent.
+
+        In this order, a crash between the two steps causes a duplicate instead of a lost task.
+        """
         if not self.rules.starts_before_record:
             yield from self.execute("tx.continued", self.rows.continued)
         try:
@@ -244,7 +251,11 @@ class SimulatedCoordinator:
         decision: Decision,
         here: str,
     ) -> Steps:
-        """After the decision, send the finish messages and finish this process's own branches."""
+        """Finish the transaction's branches, if it is decided after this process's votes.
+
+        This process commits or rolls back the branches that it ran (`ballots`). If its votes made
+        the decision, it also tells the other branches to finish.
+        """
         unfinished = [seq for seq, ballot in ballots if BALLOTS[ballot][1] is None]
         if self.rules.finishes_on_own_vote and ballots and ballots[0][1] == YES:
             yield from self.finish_branch(self.branches[ballots[0][0] - 1], Outcome.COMMITTED)
@@ -338,7 +349,7 @@ class SimulatedCoordinator:
     def finish_branch(
         self, branch: SimulatedBranch, outcome: Outcome
     ) -> Generator[StatementRequest | int, Any, ActualOutcome]:
-        """Finish a branch in its own database and send its after-commit task.
+        """Commit or roll back a branch, and send its after-commit task if it committed.
 
         Raises BranchLocked or ConnectionBroken.
         """
@@ -354,9 +365,10 @@ class SimulatedCoordinator:
         return actual
 
     def finish_without_rows(self, branch: SimulatedBranch) -> Steps:
-        """Finish an orphaned branch while the coordinator's database is unreachable.
+        """Finish a branch that was left prepared, while the coordinator's database is unreachable.
 
-        Only Paxos commit can do this, so the base class does nothing.
+        Only Paxos commit can do this, because it stores the votes outside that database. The base
+        class does nothing.
         """
         del branch
         yield from ()
@@ -364,7 +376,11 @@ class SimulatedCoordinator:
     def finish_locally(
         self, branch: SimulatedBranch, outcome: Outcome
     ) -> Generator[StatementRequest | int, Any, ActualOutcome]:
-        """Finish a branch in its own database only. Raises BranchLocked or ConnectionBroken."""
+        """Commit or roll back a branch in its own database, and return how it finished.
+
+        The result is not recorded in the coordinator's database. Raises BranchLocked or
+        ConnectionBroken.
+        """
         actual = yield (branch.server, "branch.finish", branch.finish, (outcome,))
         if actual is None:
             actual = yield (branch.server, "branch.tombstone", branch.tombstone_after_rollback, ())

@@ -39,8 +39,9 @@ class RowSnapshot:
 class CoordinatorDatabase:
     """The simulated coordinator's database, which holds one transaction's rows and its outcome.
 
-    `row` is the number of their current state in `TransitionCache`, or -1 before the rows exist.
-    `on_due` is called whenever the time of the next sweep changes.
+    `TransitionCache` numbers each distinct state of those rows. `row` is the current state's
+    number, or -1 before the rows exist. `on_due` is called whenever the time of the next recovery
+    attempt changes.
     """
 
     def __init__(
@@ -102,10 +103,10 @@ class CoordinatorDatabase:
         return True
 
     def claim(self, seqs: tuple[int, ...]) -> tuple[RowFacts, int, tuple[int, ...]] | None:
-        """Count an attempt for each branch, or return None if the transaction has no rows yet.
+        """Record that a worker is starting a new attempt to run the branches numbered `seqs`.
 
         Return the transaction's state, the time until its deadline, and each branch's attempt
-        count.
+        count. Return None if the transaction has no rows yet.
         """
         if self.row < 0:
             return None
@@ -184,7 +185,10 @@ class CoordinatorDatabase:
         return self.outcome
 
     def lease(self, jitter_us: int) -> bool:
-        """Lease the transaction to one sweeper, if it is due. Return whether that succeeded."""
+        """Reserve the transaction for the calling sweeper, if a recovery attempt is due.
+
+        Return whether that succeeded. Other sweepers skip the transaction until the lease expires.
+        """
         if self.row < 0 or self._next_us is None or self.ended or self._next_us > self.now_us:
             return False
         lease_us = min(LEASE_US[1], LEASE_US[0] << min(self._leases, 16))
@@ -196,8 +200,9 @@ class CoordinatorDatabase:
         return True
 
     def snapshot(self) -> RowSnapshot | None:
-        """Return the transaction's state and the engine's next actions, or None if it has no
-        rows.
+        """Return the transaction's state and the actions that the engine wants to take next.
+
+        Return None if the transaction has no rows yet.
         """
         if self.row < 0:
             return None

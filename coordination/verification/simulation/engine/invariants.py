@@ -61,10 +61,11 @@ def final_violation(
     *,
     continues: bool,
 ) -> str | None:
-    """Return the first violation in a finished transaction, or None.
+    """Return the first invariant that a finished transaction violates, or None.
 
-    The balances must add up, manual interventions must be recorded, and follow-up tasks must have
-    been sent. `started` counts how often each task was sent, by seq.
+    The simulated account balances must add up, and follow-up tasks must have been sent. If an
+    operator finished a branch against the outcome, that must be recorded. `started` maps each
+    follow-up task (CONTINUATION or a branch's number) to how often it was sent.
     """
     intervened = [branch for branch in branches if branch.finished_manually]
     for branch in intervened:

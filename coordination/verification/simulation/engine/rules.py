@@ -1,8 +1,8 @@
-"""The rules of the simulation: the engine's real functions, and flags for the code around them.
+"""The transaction logic that the simulator runs, with switches for injecting bugs.
 
-The methods call the engine's `step` and the reference state machines. The flags describe choices in
-`transactions/execution`, `recovery` and `branches` that could be made wrongly. A test injects a bug
-by overriding one method or flag.
+The methods call the real transaction engine's `step` and the reference state machines. Each flag
+stands for a design choice in `transactions/execution`, `recovery` or `branches`. A test overrides
+one method or flag to check that the simulator detects the resulting bug.
 """
 
 from coordination.transactions.core import engine, state_machines
@@ -19,7 +19,10 @@ from coordination.verification.simulation.engine.transaction_shapes import Branc
 
 
 class EngineRules:
-    """The correct behaviour of the simulated engine. Flags that default to False enable bugs."""
+    """The behaviour of the simulated transaction engine. The defaults are the correct behaviour.
+
+    A test injects a bug by flipping a flag or overriding a method.
+    """
 
     checks_witness_when_late = True
     """Whether a prepare request that arrives after the deadline checks the branch's state first.
@@ -132,9 +135,7 @@ class EngineRules:
     def record_votes(
         self, row: ModelTransaction, ballots: tuple[BranchBallot, ...]
     ) -> ModelTransaction:
-        """Return the transaction's row with these votes added, and with the outcome if the votes
-        decide it.
-        """
+        """Return the transaction's row with these votes added, plus any outcome they decide."""
         return state_machines.record_votes(row, ballots)
 
     def decide(self, row: ModelTransaction, outcome: Outcome) -> ModelTransaction:

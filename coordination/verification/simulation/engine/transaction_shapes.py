@@ -7,9 +7,10 @@ from coordination.transactions.core.types import Form, Mode
 
 @dataclass(frozen=True, slots=True)
 class BranchKind:
-    """How a branch takes part: its mode (such as xa or tcc) and its form (such as one-phase).
+    """How a branch takes part in a simulated transaction.
 
-    `after` lists the sequence numbers of the branches that must run before it.
+    `mode` is its mechanism, such as XA or TCC. `form` is its role in the commit protocol, such as
+    one-phase commit. `after` lists the sequence numbers of the branches that must run before it.
     """
 
     mode: Mode

@@ -52,9 +52,7 @@ class LastAgentRejected(Exception):
 
 @dataclass(frozen=True, slots=True)
 class RowFacts:
-    """The outcome, votes and branch results of a simulated transaction, precomputed for one cached
-    state.
-    """
+    """The outcome, votes and branch results in one state of a simulated transaction."""
 
     outcome: Outcome | None
     votes: tuple[Vote | None, ...]
@@ -196,7 +194,7 @@ class TransitionCache:
         )
 
     def check_once(self, key: tuple[object, ...], check: Callable[[], str | None]) -> str | None:
-        """Run an invariant check once for each state, and return its memoized result."""
+        """Return the result of the invariant check `check()`, memoized per state (`key`)."""
         if key not in self.checked:
             self.checked[key] = check()
         return self.checked[key]

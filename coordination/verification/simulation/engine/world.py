@@ -41,9 +41,9 @@ NO_VOTE_PERCENTS = (0, 3, 40, 60)
 
 
 class EngineWorld:
-    """One transaction that is driven by the real engine's `step`.
+    """One simulated transaction, with its databases and processes, run by the real engine.
 
-    A protocol that extends the engine can override:
+    A subclass for another commit protocol can override:
 
     - `coordinator_class`: how coordinators vote, decide and advance.
     - `branch_class` and `database_class`: the state of a branch and of the coordinator's rows.
@@ -173,8 +173,9 @@ class EngineWorld:
         return self.rows.outcome
 
     def external_state(self) -> Hashable:
-        """Return any protocol-specific state that the invariants depend on, such as Paxos
-        registers.
+        """Return protocol state kept outside the coordinator's database, such as Paxos votes.
+
+        The invariants may depend on this state. The base class has none, and returns None.
         """
         return None
 

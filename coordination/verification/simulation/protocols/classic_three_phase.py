@@ -1,7 +1,11 @@
 """Textbook three-phase commit with timeouts. It survives crashes, but not network partitions.
 
-It is only safe if all of these hold: messages arrive exactly once and within a time limit, a silent
-site has crashed, and a broadcast is atomic. A recovered site asks the others for the outcome.
+A site is the coordinator or a participant. After a restart, a site asks the others for the outcome.
+The protocol is safe only if all of these hold:
+
+- Messages arrive exactly once and within a time limit.
+- A site that does not respond has really crashed.
+- A broadcast is sent to either all sites or none.
 """
 
 from dataclasses import replace
@@ -52,15 +56,13 @@ class ClassicSite:
 
     @property
     def table(self) -> dict[tuple[SiteState, SiteTrigger], SiteTransition]:
-        """The state machine of this site's role, coordinator or participant: the transition for
-        each state and trigger.
-        """
+        """The transition table for this site's role, keyed by (state, trigger)."""
         return COORDINATOR if self.name == "c" else PARTICIPANT
 
     # Events
 
     def begin(self) -> None:
-        """For the coordinator: request the votes."""
+        """Start the transaction by requesting the participants' votes. Only for the coordinator."""
         if self.process.up and self.first:
             self.step(self._request_votes)
 

@@ -1,6 +1,7 @@
 """The state transitions of textbook three-phase commit (Skeen, 1981).
 
-Only the simulator and the dashboard's lab use this. Concord's own `3pc` decides through a register.
+Only the simulator and the dashboard's lab page use this module. Concord's own `3pc` protocol
+differs: it records the outcome in a write-once register.
 """
 
 from dataclasses import dataclass
@@ -8,7 +9,10 @@ from enum import StrEnum
 
 
 class SiteState(StrEnum):
-    """The state of a site. The coordinator starts in `WAITING` and a participant in `IDLE`."""
+    """The protocol state of a site, which is the coordinator or a participant.
+
+    The coordinator starts in `WAITING`, and a participant in `IDLE`.
+    """
 
     IDLE = "idle"
     WAITING = "waiting"

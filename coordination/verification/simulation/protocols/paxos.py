@@ -62,11 +62,10 @@ class PaxosCoordinator(SimulatedCoordinator):
         return (yield from super().cast(process, tuple(chosen)))
 
     def decide(self, process: SimulatedProcess, outcome: Outcome) -> Steps:
-        """Try to abort the transaction by proposing a no vote to the quorum for each branch that
-        has not voted.
+        """Try to abort the transaction by proposing a no vote for each branch that has not voted.
 
-        A vote that the quorum accepted in the meantime wins. If the transaction is already decided,
-        or `outcome` is a commit, the base class handles the call.
+        If the Paxos quorum accepted a branch's own vote in the meantime, that vote wins. If the
+        transaction is already decided, or `outcome` is a commit, the base class handles the call.
         """
         view = yield from self.execute("tx.snapshot", self.rows.snapshot)
         if view is None:
@@ -106,13 +105,16 @@ class PaxosCoordinator(SimulatedCoordinator):
 
 
 class PaxosTransitionCache(TransitionCache):
-    """The transition cache for Paxos commit, where the transaction's row only copies the votes."""
+    """The `TransitionCache` for Paxos commit.
+
+    In this protocol the Paxos quorum decides. The transaction's row holds only a copy of the votes.
+    """
 
     is_register = False
 
 
 class PaxosWorld(EngineWorld):
-    """One transaction whose vote registers determine the outcome."""
+    """One simulated Paxos commit transaction, whose outcome follows from the quorum's votes."""
 
     coordinator_class = PaxosCoordinator
 
@@ -128,9 +130,7 @@ class PaxosWorld(EngineWorld):
         return self.coordinator.quorum.violation or super().find_violation()
 
     def outcome(self) -> Outcome | None:
-        """Return the outcome that follows from the votes in the Paxos quorum, or None if it is
-        undecided.
-        """
+        """Return the outcome that follows from the votes in the quorum, or None if undecided."""
         return paxos.outcome(self.external_state())
 
     def external_state(self) -> Any:
@@ -155,7 +155,7 @@ class PaxosWorld(EngineWorld):
 
 
 class PaxosAdapter(TwoPhaseAdapter):
-    """The adapter for `paxos`."""
+    """The simulator's adapter for Paxos commit (`paxos`)."""
 
     name = "paxos"
     protocol = Protocol.PAXOS

@@ -56,7 +56,7 @@ SHAPES = (
 
 
 class SimulatedSagaStep(SimulatedBranch):
-    """A saga step in its own database. Its work is visible until it is compensated."""
+    """A simulated saga step. It commits at once, and a compensation undoes it on abort."""
 
     __slots__ = ("compensations",)
 
@@ -66,9 +66,9 @@ class SimulatedSagaStep(SimulatedBranch):
 
     @property
     def commits_alone(self) -> bool:
-        """Whether this step is the pivot, whose commit decides the saga.
+        """Whether this step is the pivot: the step whose commit commits the whole saga.
 
-        A pivot can only vote no once it is certain that its action did not run.
+        A pivot cannot be undone, so it may vote no only once its action has certainly not run.
         """
         return self.kind.form is Form.PIVOT
 
@@ -81,7 +81,7 @@ class SimulatedSagaStep(SimulatedBranch):
         return ballot
 
     def act(self) -> ActualOutcome:
-        """Run the action of a saga step that comes after the pivot, once the saga has committed.
+        """Run a step that follows the saga's point of no return (the pivot), after the commit.
 
         The step needs no separate commit, so the result is always COMMITTED. Raises
         ConnectionBroken.
@@ -109,14 +109,12 @@ class SimulatedSagaStep(SimulatedBranch):
 
 
 class SagaCoordinator(SimulatedCoordinator):
-    """Advances a saga as far as one process can. This models the saga runner."""
+    """Simulates the saga runner, which runs steps until none is left that this process can run."""
 
     finishes_on_late_prepare = False
 
     def run_inline(self, process: SimulatedProcess, works: Sequence[ClaimedBranch]) -> Steps:
-        """Run, in order, the saga steps that execute in the caller's process instead of on a
-        worker.
-        """
+        """Run, in order, the saga steps that execute in the caller's process, not on a worker."""
         local_seqs = {work.branch.seq for work in works}
         yield from self._run_until_blocked(process, local_seqs, set(), rescan=True)
         return (yield from self.execute("tx.outcome", self.rows.read_outcome)), False
@@ -129,9 +127,7 @@ class SagaCoordinator(SimulatedCoordinator):
     def prepare_here(
         self, process: SimulatedProcess, works: Sequence[ClaimedBranch], node: str
     ) -> Steps:
-        """Run the saga steps that a message names, and then the steps that were waiting for
-        them.
-        """
+        """Run the saga steps named in a message, then the steps that were waiting for them."""
         changed, rescan = yield from self._run_actions(process, works)
         if changed or rescan:
             yield from self._run_until_blocked(
@@ -232,8 +228,8 @@ class SagaCoordinator(SimulatedCoordinator):
     def finish_locally(self, branch: SimulatedBranch, outcome: Outcome) -> Steps:
         """Finish one saga step in this process, according to the saga's outcome.
 
-        If the saga committed and the step comes after the pivot, the step's action runs only now.
-        Raises BranchLocked or ConnectionBroken.
+        A step that follows the saga's point of no return (the pivot) runs its action only now, if
+        the saga committed. Raises BranchLocked or ConnectionBroken.
         """
         forward = branch.kind.form is Form.FORWARD and outcome is Outcome.COMMITTED
         if not forward:
@@ -257,7 +253,7 @@ class SagaTransitionCache(TransitionCache):
         return ModelBranch(form=kind.form, mode=kind.mode, after=kind.after)
 
     def branch_state(self, seq: int, facts: RowFacts, *, due: bool) -> BranchSnapshot:
-        """Return a branch as the engine sees it."""
+        """Return the `BranchSnapshot` of saga step `seq`, as input for the transaction engine."""
         kind = self.kinds[seq - 1]
         return BranchSnapshot(
             seq=seq,
@@ -352,7 +348,7 @@ def _order_violation(
 
 
 class SagaAdapter(TwoPhaseAdapter):
-    """The adapter for `saga`."""
+    """The simulator's adapter for sagas (`saga`)."""
 
     name = "saga"
     protocol = Protocol.SAGA

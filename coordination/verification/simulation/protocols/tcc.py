@@ -1,4 +1,8 @@
-"""TCC: every branch reserves, and then confirms or cancels. There are no xa branches."""
+"""Simulated try-confirm-cancel (TCC) transactions.
+
+Every branch first makes a reservation, and later confirms or cancels it. No branch uses a prepared
+database transaction (XA).
+"""
 
 from coordination.transactions.core.types import Mode
 from coordination.verification.simulation.engine.transaction_shapes import (
@@ -19,7 +23,7 @@ SHAPES = (
 
 
 class TccAdapter(TwoPhaseAdapter):
-    """The adapter for `tcc`, which is `2pc` with only tcc branches."""
+    """The simulator's adapter for `tcc`: two-phase commit with only try-confirm-cancel branches."""
 
     name = "tcc"
     default_shapes = SHAPES

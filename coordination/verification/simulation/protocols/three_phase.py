@@ -1,4 +1,4 @@
-"""Concord's `3pc`: three-phase commit that decides through the outcome register."""
+"""Simulates Concord's three-phase commit (`3pc`), whose outcome is a write-once value."""
 
 from collections.abc import Collection, Sequence
 from dataclasses import replace
@@ -65,7 +65,7 @@ class ThreePhaseTransitionCache(TransitionCache):
     def snapshot(
         self, row: int, *, expired: bool, continue_due: bool, due: int
     ) -> TransactionSnapshot:
-        """Return the snapshot that the engine reads."""
+        """Return the transaction's state for the engine, including which branches pre-committed."""
         snapshot = super().snapshot(row, expired=expired, continue_due=continue_due, due=due)
         branches = tuple(
             [
@@ -85,7 +85,7 @@ class ThreePhaseDatabase(CoordinatorDatabase):
     precommit_mask = 0
 
     def precommitted(self, seqs: tuple[int, ...]) -> Outcome | None:
-        """Record that these branches are pre-committed, and return the outcome."""
+        """Record that the branches `seqs` have pre-committed. Return the outcome, if decided."""
         if self.row >= 0 and self.outcome is None and not self.facts.pending:
             for seq in seqs:
                 self.precommit_mask |= 1 << seq
@@ -117,7 +117,7 @@ class ThreePhaseDatabase(CoordinatorDatabase):
 
 
 class ThreePhaseBranch(SimulatedBranch):
-    """A branch that can record in its own database that all votes are yes."""
+    """A simulated branch that can pre-commit: record in its database that all votes are yes."""
 
     __slots__ = ("is_precommitted",)
 
@@ -229,7 +229,7 @@ class ThreePhaseWorld(EngineWorld):
 
 
 class ThreePhaseAdapter(TwoPhaseAdapter):
-    """The adapter for `3pc`."""
+    """The simulator's adapter for Concord's three-phase commit (`3pc`)."""
 
     name = "3pc"
     protocol = Protocol.THREE_PHASE

@@ -44,8 +44,8 @@ def register(
         name: Identifies the register, together with `period` and `opening`. Callers
             that differ in any of the three use different registers. It may be a str,
             an int, a UUID or a path.
-        period: The retention period that the register belongs to; see `forget_before`.
-            By default, the register is never deleted.
+        period: A number, chosen by the caller, that groups registers for deletion with
+            `forget_before` (the retention period). By default, the register is never deleted.
         opening: The fast-path value: the only value that a Paxos quorum can choose in
             a single round trip. Any other value takes two.
         using: "paxos", or the alias of a PostgreSQL or ZooKeeper store. The default is

@@ -3,17 +3,18 @@
 An *incarnation* is the random id that an acceptor gets each time it is initialized. A *view* is one
 version of the quorum's membership, and lists the incarnations that can vote.
 
-Bootstrapping has two steps. Each acceptor is initialized, and then the first view is installed. An
-acceptor serves no request before it has that view, so an interrupted bootstrap can be repeated.
-Neither a concurrent nor a delayed bootstrap can give an acceptor back an incarnation whose data it
-has lost.
+Bootstrapping first initializes each acceptor, and then installs the first view. An acceptor serves
+no request before it has that view, so an interrupted bootstrap can be repeated. An acceptor that
+has lost its data never gets its old incarnation back, not even from a concurrent or delayed
+bootstrap.
 
 Admitting an acceptor that lost its data has three steps (see docs/decisions/0022):
 
-1. A view without the acceptor is chosen through a register and installed on a majority. From then
-   on, no proposer can use what the acceptor once promised or accepted.
-2. Every register is read, so that each value that was chosen with the acceptor's vote is now on a
-   majority of the others. The floor (the oldest retention period still kept) is copied too.
+1. The quorum uses Paxos to agree on a view without this acceptor, and a majority installs it.
+   From then on, no proposer can use what the acceptor once promised or accepted.
+2. Every register is read. A Paxos read completes partial writes, so each value that was chosen with
+   the acceptor's vote is now on a majority of the others. The number of the oldest retention period
+   still kept (the floor) is copied too.
 3. A view with a new incarnation is chosen, the acceptor is initialized, and the view is installed.
 
 If the process is killed between these steps, the quorum keeps working without the acceptor, and the
@@ -284,10 +285,11 @@ def _copy_registers(
     deadline_ms: int,
     on_progress: Callable[[int], object],
 ) -> None:
-    """Copy the data that the lost acceptor helped to decide to a majority of the other acceptors.
+    """Copy all registers to a majority of the remaining acceptors, before one acceptor is wiped.
 
-    That data is every register for which any of them has accepted a value, and the number of the
-    oldest retention period still kept (`floor`).
+    A value that was chosen with the wiped acceptor's vote could otherwise be lost. This covers
+    every register for which a remaining acceptor has accepted a value, and the number of the oldest
+    retention period still kept (`floor`).
     """
     listed, floor, errors, copied = 0, 0, dict[str, str](), set[tuple[int, str]]()
     for acceptor in registers.acceptors:

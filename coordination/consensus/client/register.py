@@ -24,8 +24,8 @@ class WriteOnce:
     def decide(self, value: str) -> str:
         """Propose `value` and return the register's permanent value, which may be an earlier one.
 
-        After OutcomeUnknown, `value` may still be written later. Calling `read`, or `decide` with
-        any value, settles the outcome.
+        After OutcomeUnknown, `value` may still be written later. To find out what the register
+        holds, call `read`, or call `decide` again with any value.
         """
         return self._registers.decide(self._register, value, deadline_ms=self._deadline_ms)
 

@@ -29,7 +29,11 @@ from coordination.consensus.core.types import (
 
 @dataclass(slots=True, kw_only=True)
 class RegisterProposal:
-    """Drives one register through read, prepare and accept rounds until it has a result."""
+    """The Paxos proposer's state for one write-once register during one read or write call.
+
+    It picks each round's request (read, prepare or accept) and processes the acceptors' replies,
+    until `result` is set.
+    """
 
     register: Register
     proposed_value: str | None
@@ -50,7 +54,11 @@ class RegisterProposal:
     _reads: list[ReadReply] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        """Skip the prepare phase only when proposing the register's fast-path value, `opening`."""
+        """Decide whether the first Paxos attempt can skip the prepare phase.
+
+        It can only if the proposed value equals `register.opening`, the one value that may be
+        written in a single round trip.
+        """
         self._use_opening = (
             self.proposed_value is not None and self.proposed_value == self.register.opening
         )
@@ -118,7 +126,10 @@ class RegisterProposal:
 
     @property
     def is_rejected(self) -> bool:
-        """Whether an acceptor has promised a higher ballot, so a retry above it may succeed."""
+        """Whether an acceptor rejected this attempt because it had promised a higher ballot.
+
+        A retry with an even higher ballot may succeed.
+        """
         return self.attempt is not None and bool(self.attempt.rejected_by)
 
     @property

@@ -26,7 +26,10 @@ OPENING_BYTES_MAX = 64
 
 @dataclass(frozen=True, slots=True, order=True)
 class BallotNumber:
-    """Identifies one attempt to choose a value. It is unique, even across crashes."""
+    """A Paxos ballot number, which identifies and orders the attempts to choose a value.
+
+    No two attempts use the same number, even after a proposer crashes and restarts.
+    """
 
     round: int
     nonce: str
@@ -53,7 +56,10 @@ OPENING_BALLOT = BallotNumber(0, "0" * 16)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Register:
-    """The identity of a write-once register: its name, retention period and fast-path value."""
+    """The identity of a write-once register (a named value that can be set only once).
+
+    Registers that differ in `name`, `period` or `opening` are separate registers.
+    """
 
     name: str
     period: int = KEEP_FOREVER
@@ -133,7 +139,10 @@ class AcceptedValue:
 
 @dataclass(frozen=True, slots=True)
 class PromiseReply:
-    """The acceptor will accept nothing below `ballot`. `accepted` is its latest accepted value."""
+    """An acceptor's reply to a Paxos prepare: it promises to accept no ballot below `ballot`.
+
+    `accepted` is the value that the acceptor accepted last, or None.
+    """
 
     ballot: BallotNumber
     accepted: AcceptedValue | None
@@ -156,7 +165,10 @@ class RejectedReply:
 
 @dataclass(frozen=True, slots=True)
 class ReadReply:
-    """The acceptor's accepted value, read without making a promise."""
+    """An acceptor's reply to a read: the value it last accepted, or None if it has accepted none.
+
+    Unlike a Paxos prepare, a read does not change the acceptor's state.
+    """
 
     accepted: AcceptedValue | None
 
@@ -173,7 +185,10 @@ class ViewMismatchReply:
 
 @dataclass(frozen=True, slots=True)
 class Forgotten:
-    """The register was deleted, as were all registers with a retention period below `floor`."""
+    """The result for a register that was deleted because its retention period ended.
+
+    `floor` is the number of the oldest retention period that is still kept.
+    """
 
     floor: int
 
@@ -234,7 +249,10 @@ class QuorumView:
         return len(self.members) // 2 + 1
 
     def incarnation(self, alias: str) -> str:
-        """Return the id that a member got at initialization, or "" if the member cannot vote."""
+        """Return the random id that the acceptor `alias` got when it was last initialized.
+
+        Return "" if that acceptor has no vote in this membership.
+        """
         return next((each.incarnation for each in self.members if each.alias == alias), "")
 
     def with_member(self, alias: str, incarnation: str) -> Self:
@@ -265,7 +283,10 @@ class QuorumView:
 
 @dataclass(frozen=True, slots=True)
 class RequestStamp:
-    """The acceptor id and the membership version that a request expects its acceptor to have."""
+    """The acceptor id and the quorum membership version that are sent with each Paxos request.
+
+    An acceptor rejects the request if its own id or membership version differs.
+    """
 
     incarnation: str
     version: int

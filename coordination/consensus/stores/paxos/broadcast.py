@@ -90,11 +90,12 @@ class Broadcast(Generic[T]):
 
 
 class InlineBroadcast(Broadcast[list[AcceptorReply]]):
-    """Sends a request to all acceptors, from the calling thread whenever that does not block.
+    """Sends a request to all Paxos acceptors, without using threads where possible.
 
-    The `begin` callback tries the non-blocking send. An acceptor for which that is not possible is
-    called in a worker thread. Use the broadcast as a context manager: on exit, it stops waiting for
-    pending replies and hands their connections back to the pools.
+    For each acceptor, the `begin` callback tries a non-blocking send from the calling thread. If
+    that is not possible, a worker thread sends the request instead. Use the broadcast as a context
+    manager: on exit, it stops waiting for pending replies and returns their connections to the
+    pools.
     """
 
     def __init__(
@@ -106,10 +107,11 @@ class InlineBroadcast(Broadcast[list[AcceptorReply]]):
         is_behind: Callable[[list[AcceptorReply]], bool],
         until: float,
     ) -> None:
-        """Start the broadcast.
+        """Start sending the request to every acceptor.
 
-        If `is_behind` finds that an acceptor has an outdated quorum membership, `call` is run for
-        that acceptor in a thread.
+        `begin` sends without blocking, and `call` is the blocking fallback that runs in a thread.
+        `call` also runs if `is_behind(replies)` shows that an acceptor has an outdated version of
+        the quorum's membership.
         """
         self._begin = begin
         self._is_behind = is_behind

@@ -44,8 +44,10 @@ class QuorumViewCache:
         self._view = view
 
     def invalidate(self, view: QuorumView, *, later: int = 0) -> None:
-        """Drop the cached membership, because a call with it failed or an acceptor has a
-        newer one.
+        """Drop `view` from the cache, so that the quorum's membership is reloaded on next use.
+
+        Call this when a request that used `view` has failed, or when an acceptor has reported a
+        newer membership version (`later`).
         """
         self._highest_version = max(self._highest_version, later)
         # There is no mutex, because another thread could hold it during a fork. A race only costs

@@ -1,10 +1,11 @@
-"""Registers on a quorum of independent stores. This module runs `core.proposer` over the network.
+"""Write-once registers that are replicated with Paxos on several independent stores (acceptors).
 
-A call makes attempts until one learns a value or the deadline passes. A slow acceptor may accept an
-offered value later, and another proposer's attempt may then complete it. A call that offered its
-own value and learned nothing therefore reports an unknown outcome.
+This module runs `core.proposer` over the network. A call retries until it learns the register's
+value or its deadline passes. If it times out after sending its own value, it reports an unknown
+outcome: a slow acceptor may still accept that value, and another proposer may then complete the
+write.
 
-The registers of one call advance together. Each round sends one batch to each acceptor, with one
+A call on several registers batches them. Each round sends one batch to each acceptor, with one
 request for each register that has no result yet.
 """
 
@@ -85,9 +86,10 @@ class PaxosRegisters:
     def decide_many(
         self, values: Mapping[Register, str | None], *, deadline_ms: int | None = None
     ) -> dict[Register, RegisterResult]:
-        """Propose a value for each register, or read the register if its value is None.
+        """Propose a value for each register, or only read the register if its entry is None.
 
-        All fast-path values (`Register.opening`) are written in one round trip.
+        Return each register's result. Proposals that equal their register's predeclared `opening`
+        value skip the Paxos prepare phase, and are all written in one round trip.
         """
         return self._run(
             [
@@ -106,8 +108,9 @@ class PaxosRegisters:
     ) -> dict[Register, RegisterResult]:
         """Read each register without writing to any acceptor.
 
-        The result is Unknown if the replies show neither a value that a majority has accepted nor a
-        majority without a value, as can happen after an interrupted write.
+        A register's result is its value if a majority has accepted that value, and empty if a
+        majority has accepted nothing. Otherwise it is Unknown, which can happen after an
+        interrupted write.
         """
         return self._run(
             [
@@ -131,8 +134,8 @@ class PaxosRegisters:
     def forget_before(self, period: int, *, deadline_ms: int | None = None) -> None:
         """Delete the registers of retention periods below `period`, and reject later calls on them.
 
-        This succeeds once a majority of the acceptors has recorded the deletion. The next call
-        updates the other acceptors.
+        This succeeds once a majority of the acceptors has recorded the deletion. Acceptors that
+        missed the deletion catch up on the next call of this method.
         """
         limit_ms = self.deadline_ms if deadline_ms is None else deadline_ms
         until = clock.monotonic() + limit_ms / 1000

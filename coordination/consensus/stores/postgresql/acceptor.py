@@ -1,8 +1,9 @@
 """A Paxos acceptor in PostgreSQL: an SQL function that commits before it replies.
 
-On every call, the function checks fsync and synchronous_commit, and compares the cluster and
-timeline with those at initialization. A promoted standby may lack the last commits, so it is not
-the same acceptor.
+On every call, the function checks that fsync, full_page_writes and synchronous_commit are not off.
+It also checks that the server's cluster id and WAL timeline have not changed since the acceptor was
+initialized. A change reveals a failover or a restored backup, and such a server must not vote
+because it may lack the last commits.
 """
 
 import json

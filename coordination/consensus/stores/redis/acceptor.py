@@ -1,9 +1,11 @@
 """A Paxos acceptor in Redis. A Lua script handles the requests, and each call verifies durability.
 
-With `appendfsync always`, Redis replies only after its log is on disk. That setting can change at
-any time, so the settings are read right after the script, in the same round trip, and a reply under
-other settings is not counted. A promoted replica could lack recent writes, so an acceptor must
-neither have a replica nor be one.
+An acceptor needs `appendfsync always`, so that Redis replies only after its log is on disk. An
+operator can change that setting at any time, so each round trip reads the settings right after the
+script. If they are not durable, the acceptor's reply does not count as a vote.
+
+An acceptor must neither have a replica nor be one, because a promoted replica could lack recent
+writes.
 """
 
 import hashlib
@@ -253,7 +255,10 @@ class _PendingRedisRequest:
         return self._sent.is_unsent
 
     def replies(self) -> list[AcceptorReply] | None:
-        """Return the replies, or None if the server does not have the script and did nothing."""
+        """Return the acceptor's replies, or None if the caller must resend the requests.
+
+        None means that Redis did not have the Lua script cached (NOSCRIPT), so nothing ran.
+        """
         raw, *durability = self._sent.replies()
         if isinstance(raw, RedisReplyError) and raw.error_code == "NOSCRIPT":
             return None

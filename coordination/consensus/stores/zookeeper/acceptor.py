@@ -310,7 +310,11 @@ class ZooKeeperAcceptor:
 
 
 class _PlannedRequest(NamedTuple):
-    """The ZooKeeper requests to send, and their result if the cached state is still current."""
+    """The ZooKeeper operations for one Paxos request, built from the register's cached state.
+
+    `reply` and `node` are the acceptor's reply and the register's new state if the write succeeds,
+    which it does only if the cached state is still current.
+    """
 
     path: str
     requests: tuple[Request, ...]
@@ -364,13 +368,17 @@ class _PendingZooKeeperRequest:
         return None if is_stale else replies
 
     def abandon(self) -> None:
-        """Do nothing. The store cleans up requests that get no reply."""
+        """Do nothing, because the ZooKeeper store itself cleans up unanswered requests."""
 
 
 def _rejection(
     read: VersionedIdentity | None, stamp: RequestStamp, register: Register
 ) -> AcceptorReply | None:
-    """Return the reply that rejects a request, or None if the acceptor can handle it."""
+    """Return the acceptor's rejection of a Paxos request, or None if it can handle the request.
+
+    The acceptor rejects if it is not initialized, if its id or membership version differs from
+    `stamp`, or if the register was deleted.
+    """
     if read is None:
         return NonVoterReply("it is not initialized")
     identity = read.identity

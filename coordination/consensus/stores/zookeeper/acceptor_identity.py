@@ -7,9 +7,10 @@ An incarnation is the random id that the acceptor gets each time it is initializ
 
 The view is the quorum's membership, and the floor is the oldest retention period still kept.
 
-Every transaction checks the version of the incarnation's node. A single node with a fixed path
-would not be safe. A recreated node starts at version 0 again, so a process that had read the old
-incarnation could mistake the new one for it.
+Every ZooKeeper transaction of the acceptor checks the version of the incarnation's node, to detect
+that the identity has changed. Each incarnation needs its own path because a recreated node starts
+at version 0 again. With one fixed path, a version check meant for the old incarnation could pass on
+the new one.
 """
 
 import json

@@ -1,7 +1,9 @@
-"""Registers in one ZooKeeper ensemble. Each is a persistent node, and the first create wins.
+"""Write-once registers in one ZooKeeper ensemble.
 
-    <root>/concord/registers                     the floor, below which periods are deleted
-    <root>/concord/registers/<period>/<n>/<key>  the value
+Each register is a persistent znode, and the first client to create the znode sets its value.
+
+    <root>/concord/registers                     the oldest retention period still kept (the floor)
+    <root>/concord/registers/<period>/<n>/<key>  a register's value
 
 A create whose reply was lost is retried. The retry either creates the node or finds it. In both
 cases the node holds the register's value, so it does not matter which client created it.

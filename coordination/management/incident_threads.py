@@ -1,6 +1,7 @@
 """The threads that record incidents and send their alerts.
 
-Both the observer and the sweeper run them, so that each reports the death of the other.
+Both `concord observe` and `concord sweep` run these threads, so that if one of the two processes
+dies, the other still sends an alert.
 """
 
 import threading
@@ -10,7 +11,7 @@ from coordination.health.tracker import make_tracker_loop
 
 
 def make_incident_threads(using: str, stop: threading.Event) -> list[threading.Thread]:
-    """Return unstarted threads that run until `stop` is set."""
+    """Return the unstarted threads that record incidents and send alerts until `stop` is set."""
     return [
         make_tracker_loop(using).make_thread(stop),
         threading.Thread(target=send_until, args=(stop,), name="alerts"),

@@ -33,10 +33,10 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 
 def handle(options: Mapping[str, Any]) -> None:
-    """Print the report.
+    """Run the system checks, check every configured server, and print the report.
 
-    Exit with 1 if a server is unreachable or a message reaches the fail level. The health status
-    does not change the exit status.
+    Exit with 1 if a server is unreachable, or if a message is an error or at least as severe as
+    `--fail-level`. The report's "Health" section does not affect the exit status.
     """
     # The probes below contact the servers. Since Django 6.1, run_checks() without `databases` would
     # contact every database too.

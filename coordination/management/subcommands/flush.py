@@ -41,9 +41,9 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 
 def handle(options: Mapping[str, Any]) -> int:
-    """Flush until SIGTERM or SIGINT, then flush the remaining changes.
+    """Write the caches' pending changes to the database until SIGTERM or SIGINT, then once more.
 
-    Return 1 if changes remain in a cache's journal.
+    Return 1 if a cache still has unwritten changes after that.
     """
     selected = _select_caches(options["caches"])
     if options["once"]:

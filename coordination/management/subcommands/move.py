@@ -43,9 +43,10 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 
 def handle(options: Mapping[str, Any]) -> None:
-    """Raise the target store's token floor and print the new route.
+    """Make the target store issue higher fencing tokens than the stores that the locks move from.
 
-    Raises CoordinationError if a store is unreachable.
+    Then print the ROUTES entry that the operator must deploy. Raises CoordinationError if a store
+    is unreachable.
     """
     raised = operations.raise_floor(options["to"], sources=tuple(options["sources"]))
     report = {

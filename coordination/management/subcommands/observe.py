@@ -66,8 +66,8 @@ def handle(options: Mapping[str, Any]) -> None:
 def make_observer() -> Observer:
     """Build the `Observer` that updates the dashboard's tables from this project's events.
 
-    The observer publishes a live event feed only if the transaction settings name a Redis store as
-    the mailbox.
+    The observer also publishes a live event feed through the Redis store that the transaction
+    setting MAILBOX names or defaults to. Without such a store, there is no live feed.
     """
     settings = conf.current()
     mailbox = settings.transactions.mailbox

@@ -105,8 +105,8 @@ def parse_roles(text: str) -> list[Role]:
 def parse_sizes(text: str) -> list[tuple[Role, int]]:
     """Parse the value of `--concurrency` into (role, concurrency) pairs.
 
-    An item `role=number` overrides a bare number, which applies to every role that has a
-    concurrency.
+    A bare number applies to every role (kind of background process) whose concurrency can be set.
+    An item `role=number` overrides that number for one role.
     """
     sizes: list[tuple[Role, int]] = []
     for item in sorted(parse_names(text), key=lambda item: "=" in item):
@@ -157,9 +157,9 @@ def handle(options: Mapping[str, Any]) -> int:
 
 
 def _wait_for_tables(logs: LogRelay) -> bool:
-    """Wait for the first `migrate`, before which every child would only log errors.
+    """Wait until `migrate` has created Concord's tables, which the child processes need.
 
-    Return False if a signal arrived meanwhile.
+    Return False if a stop signal arrived while waiting.
     """
     using = conf.current().transactions.using
     if not project.was_never_migrated(using):

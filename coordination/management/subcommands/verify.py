@@ -44,9 +44,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def handle(options: Mapping[str, Any]) -> int:
-    """Return 0 if there is no violation, 1 if there is one, and 2 if evidence is missing.
+    """Check the recorded transactions and histories for violated guarantees, and print a report.
 
-    Raises CommandError for a gid that is not a completed transaction.
+    Return 0 if there is no violation, 1 if there is one, and 2 if missing data prevented a full
+    check. Raises CommandError if the given transaction id (gid) is not a completed transaction.
     """
     verifier = AtomicityVerifier(node=conf.current().node)
     checked = remote_branches = requested = 0

@@ -1,4 +1,4 @@
-"""The checks behind `manage.py concord doctor`: one probe for each kind of server or process."""
+"""The checks (probes) of `manage.py concord doctor`, one for each kind of server or process."""
 
 from dataclasses import dataclass
 from enum import StrEnum
@@ -9,9 +9,7 @@ from coordination.health.login_failures import is_login_failure
 
 
 class ProbeFinding(StrEnum):
-    """Whether a background process is running, according to a server that responded to the
-    check.
-    """
+    """Whether a background process is running, according to the server that the doctor queried."""
 
     PRESENT = "present"
     MISSING = "missing"
@@ -35,12 +33,12 @@ class Probe:
 
 
 def failure_phrase(error: str) -> str:
-    """Return what to say about a server that could not be used because of `error`."""
+    """Return "rejects the login" or "is unreachable", whichever describes the server's `error`."""
     return "rejects the login" if is_login_failure(error) else "is unreachable"
 
 
 def failure_hint(error: str, server: str, setting: str) -> str:
-    """Return the hint for a server that could not be used because of `error`."""
+    """Return advice on fixing a failed connection: correct the login, or check the server."""
     if is_login_failure(error):
         return f"Correct the user and the password in {setting}."
     return f"Check that {server} is running and that {setting} is correct."

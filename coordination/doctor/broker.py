@@ -20,8 +20,8 @@ CONNECT_S = 4
 def celery_app() -> Any | None:
     """Return the current Celery app whose broker should be checked, or None if there is none.
 
-    The app must have a name other than "default", and must either be the project's own app or have
-    a broker configured.
+    Celery's built-in fallback app (unnamed, or named "default") is ignored. Any other app is
+    returned if it is the project's own app or has a broker configured.
     """
     if current_app.main in {None, "default"}:
         return None

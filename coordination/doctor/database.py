@@ -72,9 +72,10 @@ class PostgresServerStatus:
 
 
 def roles_of(alias: str) -> frozenset[str]:
-    """Return what Concord uses a database for.
+    """Return the roles that the database `alias` has in Concord.
 
-    The roles are ``coordinator``, ``locks``, and the modes of the participants that use it.
+    The roles are ``coordinator`` (it stores the distributed transactions), ``locks``, and the mode
+    (``xa``, ``tcc`` or ``saga``) of each transaction participant that uses the database.
     """
     roles = {str(one.mode) for one in participants_by_alias().get(alias, ())}
     if alias == conf.current().transactions.using and vendor_supports(alias, "transaction"):

@@ -104,7 +104,7 @@ def _is_error(message: CheckMessage) -> bool:
 
 
 def _display_name(probe: Probe) -> str:
-    """Return the probe's name, without the alias of a store that is named after its backend."""
+    """Return the name to print for a checked server, shortening "redis redis" to "redis"."""
     backend, _, alias = probe.name.partition(" ")
     return backend if alias == backend else probe.name
 
@@ -115,7 +115,10 @@ def _missing_roles(problem: Problem) -> list[Role]:
 
 
 def _messages_covered_by_health(findings: DoctorFindings) -> list[CheckMessage]:
-    """Return the warnings about missing roles that a problem reports too, under the same ids."""
+    """Return the warnings to leave out of the text report because its health section repeats them.
+
+    These are the warnings about background processes that are not running.
+    """
     problems = () if findings.health is None else findings.health.problems
     roles = [role for problem in problems for role in _missing_roles(problem)]
     covered = {(processes.NAMES[role], CHECK_IDS[role]) for role in roles}

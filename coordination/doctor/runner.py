@@ -1,4 +1,4 @@
-"""Run the probes of all configured servers concurrently, under one deadline."""
+"""Run the doctor's checks (probes) of all configured servers concurrently, under one deadline."""
 
 import queue
 import threading
@@ -22,7 +22,7 @@ ProbeFunction = Callable[[], Probe]
 
 
 def probe_all(*, deadline_ms: int) -> list[Probe]:
-    """Probe each database and store, the acceptors, the background processes and the broker.
+    """Check each database and store, the Paxos acceptors, the background processes and the broker.
 
     The results are in that order. A server that has not responded by the deadline is reported as
     unreachable.
@@ -31,7 +31,10 @@ def probe_all(*, deadline_ms: int) -> list[Probe]:
 
 
 def run_probes(functions: Mapping[str, ProbeFunction], *, deadline_ms: int) -> list[Probe]:
-    """Run each probe in its own thread, and collect the results that arrive before the deadline."""
+    """Run each server check in its own thread, and return one result for each check.
+
+    A check that has not finished by the deadline is reported as "no response".
+    """
     results: queue.SimpleQueue[tuple[str, Probe]] = queue.SimpleQueue()
     for name, function in functions.items():
         # Use daemon threads, so that a probe stuck on a frozen server cannot block the exit.

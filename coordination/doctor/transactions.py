@@ -59,7 +59,10 @@ outcome.
 
 
 def probe() -> Probe:
-    """Query the coordinator's tables. An unreachable database is reported, not raised."""
+    """Check the coordinator's database for transactions that need an operator's attention.
+
+    An unreachable database is reported, not raised.
+    """
     try:
         using = conf.current().transactions.using
         oldest, late, violations = database.run(
@@ -183,7 +186,8 @@ def _stuck_warnings(stuck: Sequence[Explanation]) -> Iterator[CheckMessage]:
 def _timeout_warnings(count: int, reason: str | None) -> Iterator[CheckMessage]:
     """Warn about recent transactions that were aborted because their deadline passed.
 
-    Missing workers show up this way, because their transactions time out instead of hanging.
+    This warning can mean that no workers are running: a transaction that no worker picks up times
+    out instead of hanging.
     """
     if count:
         aborted = "was aborted because its" if count == 1 else "were aborted because their"

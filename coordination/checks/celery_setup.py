@@ -20,7 +20,11 @@ OP_ID_TTL_MS_MIN = 86_400_000
 @register(TAG)
 @with_settings
 def check_celery(settings: Settings) -> Iterator[CheckMessage]:
-    """Check that Celery redelivers Concord's tasks, accepts only JSON and reuses connections."""
+    """Check that Celery is configured to run Concord's tasks safely.
+
+    Celery must have a broker if one is needed, redeliver interrupted tasks, accept only JSON, and
+    reuse database connections.
+    """
     has_workers = application.has_broker() or current_app.conf.task_always_eager
     if settings.participants and not has_workers:
         yield Warning(

@@ -41,7 +41,7 @@ def check_settings(app_configs: object, **_: Any) -> list[CheckMessage]:
 @register(TAG)
 @with_settings
 def check_misnamed_settings(settings: Settings) -> Iterator[CheckMessage]:
-    """Report Concord's keys under another name than COORDINATION, where they have no effect."""
+    """Report Concord's options that are set outside the COORDINATION dict and so are ignored."""
     for name in filter(str.isupper, dir(django_settings)):
         prefix, _, key = name.partition("_")
         if prefix in ("CONCORD", "COORDINATION") and key in KEYS and key not in settings.given:
@@ -61,7 +61,10 @@ def check_misnamed_settings(settings: Settings) -> Iterator[CheckMessage]:
 
 
 def _ignored_keys(name: str, settings: Settings) -> list[str]:
-    """Return Concord's keys that are in a setting with a similar name, but not in COORDINATION."""
+    """Return the Concord options that were put in the setting `name` instead of COORDINATION.
+
+    Only a dict setting whose name resembles CONCORD or COORDINATION is examined.
+    """
     stem = re.sub(r"^DJANGO_|_(?:SETTINGS|CONFIG|OPTIONS)$", "", name)
     if not get_close_matches(stem, ("CONCORD", "COORDINATION"), cutoff=0.85):
         return []

@@ -1,4 +1,4 @@
-"""The checks that connect to servers. They run only when a database is named."""
+"""System checks that connect to servers. They run only with `manage.py check --database ALIAS`."""
 
 from collections.abc import Sequence
 from typing import Any

@@ -1,4 +1,7 @@
-"""Checks of the stores' settings. They create each client as its first use would, without I/O."""
+"""System checks of the stores' settings.
+
+The checks build each store's client object to find configuration errors, but never connect.
+"""
 
 import os
 from collections.abc import Iterator
@@ -131,7 +134,7 @@ def _check_location(store: StoreSettings) -> Iterator[CheckMessage]:
 @register(TAG)
 @with_settings
 def check_store_clients(settings: Settings) -> Iterator[CheckMessage]:
-    """Check that each store can do what the settings need it for (E019, W019)."""
+    """Check that each store's client can be built and supports its configured use (E019, W019)."""
     used = {settings.default, settings.transactions.register, *settings.consensus.acceptors}
     used |= {route.store for route in settings.routes}
     for store in settings.stores.values():

@@ -42,8 +42,8 @@ logger = logging.getLogger(__name__)
 POLL_INTERVAL_S = 1.2
 """How often a caller that is waiting for a lock polls the store if no notification arrives.
 
-When the store passes a released lock to a waiter, the waiter has a limited time to confirm it. This
-interval is shorter than that time.
+A waiter that is offered a released lock must accept it within a time limit. This interval is
+shorter than that limit, so a waiter that misses the notification still gets the lock.
 """
 WAITER_TTL_MS = 8_000
 """How long the store keeps a waiter's queue position without a poll."""
@@ -159,7 +159,7 @@ class OutageTracker:
     """Decides how long one waiter keeps retrying while its store is unreachable."""
 
     def __init__(self, resource: Resource, *, until: float) -> None:
-        """`until` is the monotonic time at which the wait ends."""
+        """Create a tracker for a wait that times out at the monotonic time `until`."""
         self._resource = resource
         self._until = until
         self._error: CoordinationError | None = None

@@ -257,7 +257,7 @@ class Grant:
     # Methods for the renewal thread
 
     def update_lease(self, held: Granted, *, sent_at: float) -> None:
-        """Store the lease that a renewal returned."""
+        """Update this grant's expiry from `held`, the store's reply to a renewal."""
         with self._mutex:
             self._extend(held, sent_at)
 
@@ -352,7 +352,10 @@ _grants: "weakref.WeakSet[Grant]" = weakref.WeakSet()
 _session_losses: "weakref.WeakKeyDictionary[LockStore, tuple[float, str]]" = (
     weakref.WeakKeyDictionary()
 )
-"""For each store, the monotonic time and the reason of its most recent session loss."""
+"""For each store, when (monotonic time) and why this process last lost its session there.
+
+ZooKeeper locks end with their session, so grants requested before that time count as lost.
+"""
 
 
 def _mark_all_lost(store: LockStore, reason: str) -> None:

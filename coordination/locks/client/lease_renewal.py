@@ -26,8 +26,10 @@ RELEASE_DEADLINE_MS = 250
 It is short because the thread cannot renew other leases in the meantime.
 """
 RELEASE_RETRY_S = 0.25
-"""The delay before a background release is retried. It must be shorter than deadlock detection, or
-a former holder that requests the lock again would be reported as waiting for itself.
+"""The delay before a failed background release is retried.
+
+It must be shorter than the time needed to detect a deadlock. Otherwise a former holder that
+requests the lock again would be reported as waiting for its own unreleased lock.
 """
 IDLE_S = 5.0
 """How long the thread keeps running after the last lease has ended."""

@@ -30,12 +30,12 @@ class LockOptions:
 
     ttl_ms: int
     wait_s: float | None
-    """None waits forever."""
+    """Seconds to wait for a busy lock. None waits forever."""
     mode: LockMode
     limit: int
     renew: bool
     max_hold_ms: int | None
-    """None renews the lease forever."""
+    """How long after the grant the lease stops being renewed. None renews it forever."""
     using: str | None
     owner: str | None
     metadata: str

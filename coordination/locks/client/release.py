@@ -151,8 +151,9 @@ class _PendingRelease:
         self._open: set[object] = {WITH_BLOCK}
 
     def enter(self) -> bool:
-        """Attach the grant to a new `with` block. Return False if the grant has ended or another
-        block is using it.
+        """Reuse the grant in a new `with` block, and delay its release until that block ends.
+
+        Return False, and do nothing, if the grant has ended or another block is using it.
         """
         if self.grant.released or self.grant.lost is not None:
             return False

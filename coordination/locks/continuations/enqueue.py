@@ -29,7 +29,10 @@ from coordination.locks.stores.backends import lock_store
 logger = logging.getLogger(__name__)
 
 WAITER_TTL_MS = 15_000
-"""How long the store keeps a continuation's queue position between two polls of a scheduler."""
+"""How long a task that waits for a lock (a continuation) keeps its place in the wait queue.
+
+The time restarts whenever `concord sweep` polls the lock store for the task.
+"""
 
 
 def enqueue(

@@ -19,11 +19,12 @@ from coordination.locks.continuations.types import ContinuationState
 
 ATTEMPTS_MAX = 5
 CLAIM_TTL_S = 5.0
-"""How long a row stays assigned to one scheduler process, unless that scheduler calls `claim()`
-again.
+"""How long a waiting task stays assigned to the scheduler that polls the lock store for it.
+
+The scheduler renews the assignment by calling `claim()`. If it stops, another scheduler takes over.
 """
 RESEND_S = 10.0
-"""How long to wait before resending a message that is not marked as sent."""
+"""How long a continuation's Celery message may stay marked as unsent before it is sent again."""
 RETENTION_DAYS = 7
 """How many days a finished continuation is kept."""
 

@@ -80,7 +80,10 @@ def run(id_: str, attempt: int) -> str:
 
 
 def _renew_grant(row: Continuation) -> Grant | None:
-    """Renew the continuation's lease and return its grant, or None if the lease was lost."""
+    """Renew the lease of the lock that was granted to a task, and keep renewing it.
+
+    Return the task's grant, or None if the lease was already lost.
+    """
     store, request = lock_store(row.store), row.request()
     sent_at = clock.monotonic()
     (held,) = store.renew([request])
@@ -127,7 +130,10 @@ def _run_here(row: Continuation, grant: Grant) -> str:
 
 
 def _record_result(row: Continuation, state: ContinuationState, **changes: Any) -> None:
-    """Record the final state, with retries: the connection may have dropped while the task ran."""
+    """Save the final state of a task that ran under a lock, retrying on connection errors.
+
+    Retries are needed because the database connection may have dropped while the task ran.
+    """
     using, failures = conf.current().transactions.using, 0
     until = clock.monotonic() + RECORD_TIMEOUT_S
     while True:

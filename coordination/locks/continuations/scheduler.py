@@ -46,7 +46,7 @@ This must be well below the time in which a waiter must confirm a lock that was 
 because a new continuation may be handed its lock at once.
 """
 START_TIMEOUT_S = 60.0
-"""How long a granted continuation keeps its lock while no worker picks up its message."""
+"""How long a task that was granted its lock keeps the lock while no Celery worker starts it."""
 HOUSEKEEPING_S = 5.0
 PRUNE_S = 3_600.0
 

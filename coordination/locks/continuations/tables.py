@@ -28,7 +28,7 @@ class Continuation(models.Model):
     """A Celery task that waits for a lock."""
 
     id = models.TextField(primary_key=True)
-    """Derived from the op id, so a repeated call creates only one row."""
+    """An id derived from the caller's `op_id` (idempotency key), so a retry adds no second row."""
     form = models.TextField(choices=[(form.value, form.value) for form in ContinuationForm])
     state = models.TextField(choices=[(state.value, state.value) for state in ContinuationState])
     store = models.TextField()

@@ -20,7 +20,7 @@ class Dependency:
     """
 
     all_of: frozenset[str] = frozenset()
-    """All of these nodes must finish."""
+    """The threads or tasks that must all finish before the waiter can proceed."""
     some_of: tuple[str, ...] = ()
     """A group of threads or tasks of which only `enough` must finish, in addition to `all_of`.
 
@@ -30,7 +30,7 @@ class Dependency:
 
     @property
     def nodes(self) -> frozenset[str]:
-        """Return every node that this wait may depend on."""
+        """Return every thread or task that the waiter may be waiting for."""
         return self.all_of.union(self.some_of)
 
     def can_end(self, blocked: Container[str]) -> bool:

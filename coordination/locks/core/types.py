@@ -14,7 +14,10 @@ BARRIER_PASS_TTL_MS = 10_000
 sooner.
 """
 RESULT_TTL_MS = 20_000
-"""How long a store remembers the result of a request without an op id. Retries end much sooner."""
+"""How long a store keeps a lock request's result if the caller passed no `op_id`.
+
+A retry after a lost reply gets that result. Retries stop long before this time is up.
+"""
 
 
 class ResourceKind(StrEnum):
@@ -113,7 +116,8 @@ class Blocked:
     now_us: int = 0
     """The store's current time in microseconds, or 0 if the store does not report it.
 
-    Only stores that put a timestamp in the notification that passes a lock to a waiter set this.
+    A waiter that is later notified that it has the lock compares this time with the notification's
+    timestamp, to estimate when its lease began.
     """
 
 

@@ -32,8 +32,9 @@ class LockViolationKind(StrEnum):
     TOKEN_REPEATED = "token_repeated"  # noqa: S105
     """The same token was issued twice."""
     TOKEN_FELL = "token_fell"  # noqa: S105
-    """A later grant got a lower token, so the protected resource would reject the current
-    holder.
+    """A grant got a lower fencing token than an earlier grant.
+
+    Data that checks tokens could then reject the writes of the rightful lock holder.
     """
     AFTER_LOSS = "after_loss"
     """The store accepted a renewal or release from a holder whose grant had already ended."""
@@ -84,11 +85,11 @@ class LockAuditState:
     token: int = 0
     """The most recently issued token."""
     floor: int = 0
-    """The value that the next fencing token must exceed.
+    """The value that the next fencing token must exceed. This is normally the latest token.
 
-    This is normally the latest token. After events were lost, it stays at the latest token from
-    before the loss: a lost event may have passed the lock to a waiter, which can confirm it late
-    with an older token.
+    While `known` is False because events were lost, the value is not raised. A lost event may have
+    offered the lock to a waiter, whose lower token would appear only when that waiter accepts. That
+    is not a violation.
     """
     known: bool = True
     """Whether `holds` is known to list every holder of the lock. False after events were lost."""

@@ -17,8 +17,10 @@ from coordination.observing.interventions import intervention
 from coordination.observing.projections import ProjectedEvent
 
 VICTIM_EVENTS = ("lock.gave_up", "lock.released")
-"""The events that can report a deadlock. Its victim normally leaves the queue, but releases the
-lock instead if the lock had just been handed to it.
+"""The types of event that can report a request that was aborted to break a deadlock.
+
+Such a request normally leaves the wait queue (`lock.gave_up`). If it had just been handed the lock,
+it releases the lock instead (`lock.released`).
 """
 YOUNGEST = "youngest"
 ACTIONS = {"lock.forced": "force_release", "lock.revoke_asked": "request_revoke"}

@@ -31,7 +31,7 @@ class RecordedHolder:
     renewed_at: datetime | None = None
     renewals: int = 0
     waited_ms: int | None = None
-    """None if the event that started the wait is missing."""
+    """How long the holder waited for the lock, or None if the start of its wait is unknown."""
     revoked_at: datetime | None = None
     revoke_reason: str = ""
 

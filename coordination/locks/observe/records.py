@@ -55,15 +55,16 @@ class LockRecord(models.Model):
     hold_ms_p95 = models.IntegerField(null=True)
     """The 95th percentile of recent hold times."""
     disputed = models.TextField()
-    """The description of an unacknowledged violation that the auditor found, or empty."""
+    """A description of a mutual exclusion violation that the audit found for this resource.
+
+    Empty if there is none, or if an operator has acknowledged it.
+    """
     gap = models.BooleanField()
     """Whether this row may be inaccurate, because the store lost events after the resource's state
     was last fully known.
     """
     era = models.IntegerField(default=0)
-    """The generation of the store's event stream at the last event: a counter that increases
-    whenever the store loses events.
-    """
+    """A counter that increases each time the store loses events, as of this row's last event."""
     # Recent hold times in milliseconds.
     held_ms = models.JSONField(default=list)
     # Recently ended grants (id, token, owner), used to identify the sender of a rejected release.
@@ -147,7 +148,7 @@ class LockRefusal(models.Model):
     """``release``, or the object that rejected a write, such as ``shop.Order 88197``."""
     token = models.BigIntegerField()
     newer = models.BigIntegerField(null=True)
-    """The newer token that had already been used."""
+    """The newer fencing token that had superseded `token`, or null if none is known."""
     owner = models.TextField(default="")
 
     class Meta:

@@ -19,7 +19,10 @@ from coordination.runtime import clock
 logger = logging.getLogger(__name__)
 
 DEADLINE_MS = 250
-"""How long recording may delay the exception, including the time to connect."""
+"""The time limit for saving one rejected write, including the time to connect.
+
+The caller's StaleToken exception is delayed by at most this long.
+"""
 DEDUPLICATE_S = 60.0
 """The same rejection is recorded at most once in this period."""
 WRITES_PER_SECOND_MAX = 10
@@ -27,7 +30,10 @@ WRITES_PER_SECOND_MAX = 10
 cannot flood the table.
 """
 PAUSE_S = 10.0
-"""How long to stop recording after a failure, so that the following exceptions are not delayed."""
+"""How long to stop recording rejected writes after one could not be saved.
+
+Otherwise each further StaleToken exception could be delayed by another failing attempt.
+"""
 REMEMBERED_MAX = 1_000
 WHAT_CHARS_MAX = 200
 
@@ -117,7 +123,7 @@ def record_stale_write(write: StaleWrite) -> None:
         using = conf.current().transactions.using
         if connections[using].vendor == "postgresql" and _throttle.allows(write, _now()):
             _write(using, write)
-    except Exception as error:  # noqa: BLE001 - whatever it is, the refusal is what the caller must hear of
+    except Exception as error:  # noqa: BLE001 - must not hide the caller's StaleToken
         _throttle.failed(write, _now())
         logger.warning("Could not record the rejected stale write to %s: %s", write.what, error)
 

@@ -20,10 +20,12 @@ class LockRow(models.Model):
     token = models.BigIntegerField()
     """The most recently issued token, or a lower bound for future tokens."""
     version = models.BigIntegerField()
-    """The version of the resource's last event."""
+    """The sequence number of the latest event of this resource."""
     sole = models.TextField(null=True)
-    """An optimization: the request id of the only holder if there are no waiters, empty if the
-    resource is free, or NULL if the LockClaim rows must be read.
+    """A summary that lets an uncontended operation skip reading the `LockClaim` rows.
+
+    It is the holder's request id if there is one holder and no waiter, and empty if the resource is
+    free. NULL means that the `LockClaim` rows must be read.
     """
     ends_us = models.BigIntegerField()
     """When the resource's last holder or waiter expires or expired."""
@@ -80,7 +82,10 @@ class LockAnswer(models.Model):
     lock_id = models.BigIntegerField()
     call = models.TextField()
     said = models.TextField()
-    """The result: released, left or lost. For a forced release, the tokens that were removed."""
+    """The saved result: "released", "left" (the wait queue) or "lost" (the lock was not held).
+
+    For a forced release, this lists the fencing tokens of the removed holders instead.
+    """
     until_us = models.BigIntegerField()
 
     class Meta:

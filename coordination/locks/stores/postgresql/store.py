@@ -49,8 +49,9 @@ from coordination.runtime.wakeup import Wakeup, WakeupRegistry
 REQUEST_FINISHED, DEADLINE_PASSED, PARTY_COUNT_MISMATCH = "CL001", "CL002", "CL003"
 """The SQLSTATE codes that `concord_lock_acquire` raises."""
 NO_LEASE_RETRY_MS = 60_000
-"""How long a blocked caller is told to wait before retrying, if there is no lease whose expiry it
-could wait for.
+"""The retry delay to return to a blocked caller if no holder's lease is due to expire.
+
+Normally the delay is the time until the current lease expires.
 """
 NO_LISTEN_POLL_MS = 500
 """The polling interval while LISTEN is not delivering notifications."""

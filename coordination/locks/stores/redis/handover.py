@@ -21,7 +21,10 @@ class RedisConfirmation:
     """A waiter's call to confirm a lock that was handed to it. The reply has not been read yet."""
 
     def __init__(self, pending_reply: PendingScript, *, sent_at: float) -> None:
-        """`sent_at` is the monotonic time just before the confirmation was sent."""
+        """Wrap the unread reply to a confirmation that was sent at the monotonic time `sent_at`.
+
+        `sent_at` must be measured just before sending.
+        """
         self._pending_reply = pending_reply
         self._sent_at = sent_at
 

@@ -55,7 +55,10 @@ from coordination.runtime.wakeup import Wakeup
 
 SHARDS = 16
 STREAM_LENGTH = 10_000
-"""The minimum number of events that each shard keeps. Must match prelude.lua."""
+"""The number of lock events to which each Redis stream is trimmed. Redis may keep more.
+
+This must equal STREAM_LENGTH in prelude.lua.
+"""
 _HERE = Path(__file__).parent
 OPERATIONS = ("acquire", "release", "renew", "force", "revoke", "info")
 

@@ -20,10 +20,11 @@ from coordination.locks.stores.sqlite.lock_state import SCHEMA
 from coordination.runtime import clock
 
 APPLICATION = 0x434F4E4C
-"""SQLite's application_id: "CONL"."""
+"""The `PRAGMA application_id` that identifies a file as Concord's lock file: "CONL" in ASCII."""
 RETIRED = 2**31 - 1
-"""The user_version that marks an old lock file as merged. No version of Concord opens such a
-file.
+"""The `PRAGMA user_version` set on an old lock file once its locks are copied to the current file.
+
+No version of Concord opens a file with this value.
 """
 
 

@@ -47,8 +47,9 @@ from coordination.runtime.retry import retry_if_unknown
 from coordination.runtime.wakeup import Wakeup, WakeupRegistry
 
 NO_LEASE_RETRY_MS = 60_000
-"""How long a blocked caller is told to wait before retrying, if there is no lease whose expiry it
-could wait for.
+"""The retry delay to return to a blocked caller if no holder's lease is due to expire.
+
+Normally the delay is the time until the current lease expires.
 """
 NO_PIPE_POLL_MS = 250
 """The polling interval when a named pipe cannot be created."""

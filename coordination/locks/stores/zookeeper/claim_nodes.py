@@ -44,8 +44,10 @@ class ClaimRecord:
     """
     token: int | None = None
     since_ms: int | None = None
-    """When the lock was granted, or None until the node is next written after the grant. Until
-    then, the time is taken from the node's ZooKeeper Stat, as is `token`.
+    """When the lock was granted, or None if that time is not saved in this record yet.
+
+    ZooKeeper assigns the time of the granting write, so only the next write can save it here. Until
+    then, the time comes from the node's metadata (Stat). The same holds for `token`.
     """
     revoked_at_ms: int | None = None
     index: int = 0
@@ -130,7 +132,7 @@ class ClaimNode:
         return replace(self.record, token=self.token, since_ms=self.since_ms)
 
     def held(self, *, now_ms: int) -> Granted:
-        """Return the lease to report to the holder."""
+        """Return this holder's lease as the `Granted` result of an acquire or a renewal."""
         assert self.token is not None
         revoked_ms = self.record.revoked_at_ms
         return Granted(

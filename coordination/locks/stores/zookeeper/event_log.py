@@ -75,7 +75,7 @@ class LogHeader:
     base: int
     segment: int = 0
     start: int = 0
-    """The position of the first event in the current segment."""
+    """The position in the whole log of the first event in the current segment (batch of events)."""
     closed: bool = False
     """Whether the current segment (the node under which new events are created) is closed to new
     events, so that the next segment must be started.
@@ -93,8 +93,10 @@ class LockEventLog:
     """Reads and writes the event log of one ZooKeeper store, and caches its header."""
 
     def __init__(self, tree: LockPaths, *, node: str, on_full: Callable[[], None]) -> None:
-        """`node` is the service name to record in each event. `on_full` is called when the current
-        segment has reached `SEGMENT_EVENTS` events.
+        """Set up access to the event log, without any I/O.
+
+        `node` is the service name to record in each event. `on_full` is called when the current
+        segment (the ZooKeeper node that holds the newest events) has `SEGMENT_EVENTS` events.
         """
         self._tree = tree
         self._node = node
@@ -314,8 +316,9 @@ class LockEventLog:
         )
 
     def trim(self, op: ZooKeeperOperation) -> None:
-        """Delete old events, keeping the current segment and the last `SEGMENTS_RETAINED` before
-        it.
+        """Delete the oldest segments (batches of events) of the event log.
+
+        The current segment and the `SEGMENTS_RETAINED` segments before it are kept.
         """
         oldest_retained = self.load(op).segment - SEGMENTS_RETAINED
         segments, _ = op.send_one(GetChildren(self._tree.events))

@@ -3,7 +3,10 @@
 from coordination.runtime import clock
 
 MAX_AGE_S = 5.0
-"""How long a timestamp is trusted. After that the clocks may have drifted or been adjusted."""
+"""How long a write's timestamp may be used to estimate the ZooKeeper leader's time.
+
+After that, the leader's clock and the local clock may have drifted apart or been adjusted.
+"""
 
 
 class LeaderClock:

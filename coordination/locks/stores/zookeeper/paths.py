@@ -15,8 +15,10 @@ from coordination.connections.zookeeper.paths import quote_node_name, unquote_no
 from coordination.locks.core.types import LockMode, Resource, ResourceKind
 
 SEQUENCE_MAX = 2**31 - 2**20
-"""ZooKeeper numbers sequential nodes up to 2^31 - 1 and then repeats that number forever. The
-numbers restart when the resource is idle and its parent node is deleted.
+"""The node sequence number at which a lock's wait queue stops accepting new requests.
+
+It is just below 2^31 - 1, which ZooKeeper would repeat for every further node. The numbers restart
+when the resource is idle and its parent node is deleted.
 """
 
 _LETTERS = {

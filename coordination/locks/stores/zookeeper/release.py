@@ -167,9 +167,10 @@ class ReleaseOperation:
 
 
 def serve_soon(shared: SharedStoreState, resource: Resource, mode: LockMode | None) -> None:
-    """Schedule a background job that passes the lock to the next waiter if that waiter is slow.
+    """Schedule a background job that offers the lock to the next waiter if it has not taken it yet.
 
-    If the resource has no holders or waiters left, the job deletes its ZooKeeper node.
+    A waiter that does not accept the offer expires, so a stalled waiter cannot block the queue. If
+    the resource has no holders or waiters left, the job deletes the resource's ZooKeeper node.
     """
 
     def serve(op: ZooKeeperOperation) -> float | None:

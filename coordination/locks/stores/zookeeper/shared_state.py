@@ -191,7 +191,10 @@ class SharedStoreState:
 
     @property
     def needs_cleanup(self) -> bool:
-        """Whether this process has holder, waiter or result nodes that will need cleanup."""
+        """Whether this process still has ZooKeeper nodes that it must delete when they expire.
+
+        These are the nodes of its holders and waiters, and those that store its requests' results.
+        """
         return bool(self._own_claims or self._result_expiries)
 
     def overdue(self, path: str, *, after_s: float) -> bool:

@@ -46,7 +46,10 @@ TOKEN_MAX = 2**53 - 1
 EVENTS_MAX = 500
 """The maximum number of events per read. Each event is a separate node."""
 BARRIER_TRY_MS = 1_000
-"""How long a barrier call with `wait=0` stays queued while it checks whether all have arrived."""
+"""The TTL of the temporary queue entry that a barrier call with `wait=0` creates.
+
+The call needs the entry to be counted as a party while it checks whether all others have arrived.
+"""
 TICK_S = 1.0
 """How often this process checks its connection and cleans up its nodes."""
 

@@ -16,9 +16,10 @@ from coordination.kernel.json_values import json_value
 
 VALUE_BYTES_MAX = 256 * 1024
 RETRY_TTL_MS = 20_000
-"""How long the store keeps the result of a write without an op id, to recognize its retries.
+"""How long the store keeps the result of a write for which the caller passed no `op_id`.
 
-This is far longer than the time in which the write can be retried.
+A retry after a lost reply gets that result instead of writing again. Retries stop long before this
+time is up.
 """
 
 

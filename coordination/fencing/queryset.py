@@ -158,9 +158,9 @@ class FencedQuerySet(models.QuerySet[M]):
     def update(self, **kwargs: Any) -> int:
         """Update all matching rows atomically, and return their number.
 
-        Django also calls this for `on_delete=SET_NULL`, and the fencing token then comes from the
-        enclosing `cascading(token)` block. Without a token, return 0 if no row matches, and
-        raise otherwise.
+        Without `fenced()`, the fencing token comes from the enclosing `cascading(token)` block,
+        because Django itself calls this method for `on_delete=SET_NULL`. If there is no token at
+        all, return 0 if no row matches, and otherwise raise InvalidArgument.
         """
         self._for_write = True
         if self._token is None:

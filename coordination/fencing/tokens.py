@@ -45,7 +45,7 @@ class FencingGrant(Protocol):
 Token = FencingGrant | int | Literal[Way.UNFENCED]
 """The token argument of the public API."""
 Fence = int | Way
-"""A validated token."""
+"""A `token` argument after validation: the token's number, or a `Way` to write without one."""
 
 
 def validate_token(token: Token | None, *, what: str) -> int | Literal[Way.UNFENCED]:

@@ -38,7 +38,8 @@ def written_fields(row: models.Model, names: Collection[str] | None = None) -> F
 def conditions(row: Any, using: str, fields: Fields) -> dict[str, Any] | None:
     """Return `filter()` arguments that match the row only if `fields` are unchanged since the read.
 
-    Returns None if a field has no snapshot value or cannot be compared exactly in SQL.
+    Return None if the value that was read is unknown for one of the fields, or if SQL cannot
+    compare a field exactly.
     """
     snapshot, vendor = _snapshot(row, using), connections[using].vendor
     if not snapshot:
@@ -56,8 +57,8 @@ def conditions(row: Any, using: str, fields: Fields) -> dict[str, Any] | None:
 def check(rows: Sequence[Any], using: str, fields: Fields, fence: int) -> None:
     """Lock the instances' rows until the commit, and check that `fields` are unchanged in them.
 
-    Rows that are gone are skipped. Raises StaleToken if a row has a newer token, and ConflictError
-    if a column differs from the instance's snapshot.
+    Deleted rows are skipped. Raises StaleToken if a row has a newer token than `fence`, and
+    ConflictError if a column no longer has the value that the instance read.
     """
     for row in rows:
         last_read_state.resolve(row)

@@ -15,10 +15,10 @@ Digests = dict[int, str]
 """Maps a fencing token to the digest of the value that its next write expects to replace."""
 
 OTHER_PROCESS = 0
-"""The key in `Digests` that stands for every fencing token granted to another process.
+"""The key in `Digests` under which the thread's latest read is recorded.
 
-This process does not know when such a lock was acquired, so a write with its token is compared with
-the thread's latest read.
+A write uses this entry if its fencing token was granted to another process. This process does not
+know when that lock was acquired, so it cannot tell which reads were made under the lock.
 """
 NAMES_MAX = 256
 """The maximum number of fenced values whose last read is remembered in `_in_context`.

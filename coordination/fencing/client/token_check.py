@@ -21,7 +21,10 @@ FIELD = "fence_token"
 TRIES = 3
 
 Update = Callable[[QuerySet[Any], Sequence[Assignment]], Any]
-"""Django's `_do_update` for one row. It takes the filtered queryset and the values."""
+"""A function that runs the UPDATE for one row, as Django's `Model._do_update` does.
+
+It takes a queryset that is filtered to the row, and the column values to write.
+"""
 
 
 def write(
@@ -89,7 +92,7 @@ def claim(model: type[models.Model], using: str, keys: Collection[Any], fence: i
 def stale_token_error(
     model: type[models.Model], using: str, pk: Any, *, fence: int, current_token: int
 ) -> StaleToken:
-    """Return the StaleToken error for a row, with both tokens."""
+    """Return the StaleToken error for a write with `fence` to a row that has a newer token."""
     return StaleToken(
         f"{_row_label(model, pk)} was written with token {current_token}, so the older "
         f"token {fence} is "

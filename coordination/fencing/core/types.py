@@ -9,9 +9,9 @@ class FencedReading:
     """A fenced value and the newest token that wrote it."""
 
     value: Any
-    """None if the value was never written or has been deleted."""
+    """The stored value, or None if it was never written or has been deleted."""
     token: int
-    """0 if no token has written it."""
+    """The newest fencing token that wrote the value, or 0 if there is none."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,4 +35,4 @@ class FencedWriteId:
 
     id: str
     result_ttl_ms: int
-    """How long the store retains the result."""
+    """How long the store keeps this write's result, so that a retry gets the same result."""

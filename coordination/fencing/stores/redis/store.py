@@ -11,7 +11,10 @@ from coordination.runtime.retry import retry_if_unknown
 
 SHARDS = 16
 TOMBSTONE_TTL_MS = 7 * 24 * 3_600_000
-"""How long a deleted value's token is retained: longer than any process pauses."""
+"""How long Redis keeps the fencing token of a deleted value, to go on rejecting stale writes.
+
+This must be longer than a former lock holder could stay paused.
+"""
 
 
 @cache

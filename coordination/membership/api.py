@@ -29,7 +29,10 @@ HEARTBEATS_PER_LEASE = 3
 can fail before the lease expires.
 """
 LEASE_MARGIN = 0.02
-"""The fraction of a lease that is not relied on, to allow for clock drift and processing time."""
+"""The fraction by which this process shortens its lease when deciding if it is still a member.
+
+The margin allows for clock drift and processing time.
+"""
 JOIN_RETRY_S = 0.2
 """How often `join` retries while another process holds the name."""
 JOIN_GRACE_S = 1.0

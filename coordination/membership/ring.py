@@ -46,7 +46,7 @@ class Ring:
     """
 
     epoch: int
-    """Increases with every membership change."""
+    """The version of the member list. It increases with every membership change."""
     members: Mapping[str, int]
     """The weight of each member, sorted by name."""
     slots: tuple[str, ...]

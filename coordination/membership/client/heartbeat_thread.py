@@ -14,7 +14,7 @@ logger = logging.getLogger(__name__)
 HEARTBEAT_INTERVAL_S = 0.3
 """The heartbeat interval. Other processes learn of a change within this time."""
 EXIT_WAIT_S = 0.5
-"""How long an exiting process waits for its members to leave."""
+"""How long an exiting process waits for the stores to remove it from the hash rings it joined."""
 
 
 class HeartbeatTarget(Protocol):

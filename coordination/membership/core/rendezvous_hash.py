@@ -20,14 +20,16 @@ from math import ceil
 
 SLOTS = 16_384
 LOAD_MAX = 1.07
-"""The maximum load of a member relative to its fair share. With a lower limit, full members would
-hand over more slots at each change.
+"""The most hash slots that a member may own, as a multiple of its fair share.
+
+A lower limit would balance the ring better, but move more slots whenever a member joins or leaves.
 """
 ROTATIONS = 3
-"""How many times the shared shuffle of the slots is rotated and applied to derive one member's
-preference order.
+"""The number of shuffle rounds that produce a member's order of preference for the hash slots.
 
-With this value, two members get the same order with a probability of 1 in 4,000,000,000,000.
+Each round rotates the slots by an offset hashed from the member's name, and applies one fixed
+permutation. With this many rounds, two members get the same order with a probability of 1 in
+4,000,000,000,000.
 """
 
 

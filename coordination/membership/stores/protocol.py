@@ -16,8 +16,10 @@ class MemberStore(Protocol):
     deadline_ms: int
     """The timeout of one call."""
     disconnected_at: float
-    """When the connection was last lost, in monotonic seconds. Heartbeats sent before then no
-    longer prove membership.
+    """The monotonic time at which the connection to the store was last lost.
+
+    The store may have dropped this process's members then, so a heartbeat sent earlier does not
+    prove that the process is still a member.
     """
 
     @property
@@ -31,10 +33,10 @@ class MemberStore(Protocol):
     def heartbeat(
         self, ring: str, me: Member | None, *, known_epoch: int, deadline_ms: int
     ) -> HeartbeatReply:
-        """Add the member `me` to the ring or renew its lease, and return the members if changed.
+        """Add the member `me` to the ring or renew its lease, and check for membership changes.
 
-        If `me` is None, only read the members. `known_epoch` is the version of the member list that
-        the caller already has.
+        If `me` is None, only check for changes. `known_epoch` is the version of the member list
+        that the caller already has. The reply includes the members only if their version differs.
         """
 
     def leave(self, ring: str, me: Member, *, deadline_ms: int) -> None:

@@ -27,7 +27,7 @@ class RedisMemberStore:
 
     lease_ms = LEASE_MS
     disconnected_at = -math.inf
-    """A Redis lease stays valid until it expires, even if the connection is lost."""
+    """Always "never", because a lease in Redis stays valid even if the connection is lost."""
 
     def __init__(self, store: RedisStore) -> None:
         self.alias = store.alias

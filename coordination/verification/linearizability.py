@@ -31,7 +31,10 @@ class RecordedCall:
     answer: str = "ok"
     began: float
     ended: float = inf
-    """`inf` if the response never arrived, in which case the call may not have taken effect."""
+    """When the response arrived.
+
+    `inf` if it never arrived, in which case the call may not have taken effect.
+    """
 
     def __str__(self) -> str:
         """Format the call for a violation report."""
@@ -65,7 +68,7 @@ class NotLinearizable:
     """
 
     explained: tuple[RecordedCall, ...]
-    """The longest valid prefix that the search found."""
+    """The longest sequence of calls that the search could put in an order that the model allows."""
     stuck: tuple[RecordedCall, ...]
     """The calls that could have come next. The model rejects every one of them."""
 

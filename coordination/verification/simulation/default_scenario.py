@@ -9,7 +9,7 @@ from coordination.verification.simulation.scheduler import Hops, SimulatedWorld,
 
 
 class FixedChoices(SeededRandom):
-    """A replacement for `SeededRandom` that always makes the same, most ordinary choice."""
+    """A replacement for `SeededRandom` whose choices are fixed, whatever the seed."""
 
     __slots__ = ()
 

@@ -31,7 +31,10 @@ class FaultDetails:
     subject: str = ""
     """The name of the step or message that the fault hit, if it has one."""
     after: bool = False
-    """Whether the fault came after the step. For an operator's action, whether it was a commit."""
+    """Whether the fault came after the process's step instead of before it.
+
+    If the fault is an operator finishing a branch, True means commit and False means roll back.
+    """
     span_us: int = 0
     message: int = 0
     """The number of the message that the fault hit."""

@@ -10,7 +10,7 @@ from enum import StrEnum
 from coordination.verification.simulation.rng import SeededRandom
 
 FAULTS_END_US = 20_000_000
-"""No fault occurs after this time. All servers are up and all partitions have healed."""
+"""The simulation time at which faults end: crashed servers restart and partitions heal by then."""
 
 
 class FaultKind(StrEnum):
@@ -70,15 +70,17 @@ class Fault:
 
     kind: FaultKind
     at: int
-    """When the fault occurs. For a fault on a message or on a step of the target, the number of
-    that message or step, starting at 1. For other kinds, a time in µs.
+    """When the fault occurs: a message number, a step number or a time, depending on `kind`.
+
+    A message fault gives the number of the message, and a fault in a process's step gives the
+    number of that step. Both count from 1. Other kinds give the simulation time in µs.
     """
     target: tuple[str, ...] = ()
     """The names of what the fault affects: a process, a database, or one side of a network
     partition.
     """
     span_us: int = 0
-    """The duration. For a clock jump, its signed size."""
+    """How long the fault lasts. For a clock jump, the size of the jump (negative if backwards)."""
     after: bool = False
     """Whether the fault comes after the step instead of before. If the fault is an operator
     finishing a branch, True means commit and False means roll back.
@@ -120,7 +122,10 @@ class FaultSpace:
     For each fault, one bound is picked at random, and then a step number up to that bound.
     """
     scales_us: tuple[int, ...] = (10_000, 60_000, 1_000_000, 12_000_000)
-    """The upper bounds from which the times and durations of faults are drawn."""
+    """Upper bounds for the random start times and durations of faults.
+
+    For each time or duration, one bound is picked at random, and then a value below that bound.
+    """
     count_bounds: tuple[int, ...] = (2, 6, 14)
     """The upper bounds from which the number of faults is drawn."""
 

@@ -73,7 +73,7 @@ class SimulatedTask:
 
     @property
     def gone(self) -> bool:
-        """Whether the task has died and has no statement in flight that will still run."""
+        """Whether the task is dead and no statement that it sent can still run on a server."""
         return self.dead and not self.runs_after_crash
 
 

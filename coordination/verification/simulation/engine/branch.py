@@ -27,7 +27,7 @@ STATE_NUMBERS = {local: number for number, local in enumerate(LocalState)}
 
 
 class BranchLocked(Exception):
-    """Another attempt holds the branch's lock."""
+    """Another attempt to run the same transaction branch holds that branch's lock."""
 
 
 class SimulatedBranch:
@@ -212,8 +212,9 @@ class SimulatedBranch:
     def finish(self, outcome: Outcome) -> ActualOutcome | None:
         """Commit or roll back the branch and return how it finished.
 
-        Return None if it was rolled back and the caller must still call `tombstone_after_rollback`.
-        Raises BranchLocked while the participant's code is running.
+        Rolling back a prepared database (XA) transaction takes two steps. In that case return None:
+        the caller must then call `tombstone_after_rollback` to mark the branch as aborted. Raises
+        BranchLocked while the participant's code is running.
         """
         if outcome is Outcome.ABORTED and self._in_two_steps and self.local is LocalState.PREPARED:
             self._set_state(LocalState.IDLE)

@@ -34,13 +34,19 @@ from coordination.verification.simulation.scheduler import Simulation
 
 CALLER = ("caller",)
 PEER = "p"
-"""A node of another project. Its workers can only reach their own branches' databases."""
+"""The name of the simulated service that belongs to another project.
+
+Its workers can reach the databases of their own branches, but not the coordinator's database.
+"""
 WORKERS = {
     (phase, node): (f"{phase} {node}1", f"{phase} {node}2")
     for phase in Phase
     for node in ("a", "b", PEER)
 }
-"""Two workers for each queue, so one copy of a message can stall while the other proceeds."""
+"""The names of the two simulated workers for each phase and service.
+
+With two workers, one can stall on a message while the other handles a duplicate of it.
+"""
 Decision = tuple[Outcome | None, bool] | None
 """The result of recording votes or proposing an outcome: (outcome, whether this decided it).
 
@@ -64,8 +70,9 @@ class SimulatedCoordinator:
     """
 
     finishes_on_late_prepare = True
-    """Whether a worker that gets a prepare request after the decision finishes the branch
-    instead.
+    """Whether a prepare request that arrives after the outcome is decided finishes the branch.
+
+    If True, the worker commits or rolls back the branch. If False, it ignores the request.
     """
 
     def __init__(
@@ -298,7 +305,7 @@ class SimulatedCoordinator:
     def finish_here(
         self, process: SimulatedProcess, seqs: Sequence[int], outcome: Outcome, node: str
     ) -> Steps:
-        """Finish the branches of a decided transaction, in a worker of `node`."""
+        """Commit or roll back the branches numbered `seqs`, in a worker of the service `node`."""
         del process, node
         yield from self.finish_branches(seqs, outcome)
 

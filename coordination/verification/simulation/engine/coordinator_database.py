@@ -273,7 +273,10 @@ class CoordinatorDatabase:
 
     @property
     def due_us(self) -> int | None:
-        """The simulation time at which the next sweep is due, or None if none is."""
+        """The simulation time at which a sweeper should next try to recover the transaction.
+
+        None if no attempt is scheduled, for example because the transaction has finished.
+        """
         if self._next_us is None or self.row < 0 or self.ended:
             return None
         return self._next_us - self.server.offset_us

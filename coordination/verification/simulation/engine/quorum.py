@@ -91,8 +91,8 @@ class SimulatedQuorum:
         """Run Paxos on the register `key`, and return the value that the register holds afterwards.
 
         Propose `proposed_value`, or only read if it is None; a read of an empty register returns
-        None. Proposing the value `opening` skips the first phase of Paxos on the first try. Raises
-        ConnectionBroken if no ballot succeeds.
+        None. `opening` is the register's fast-path value: a proposal of that value skips phase 1 of
+        Paxos on its first try. Raises ConnectionBroken if no ballot succeeds.
         """
         highest = 0
         for number in range(ATTEMPTS):

@@ -50,7 +50,7 @@ class EngineRules:
     lost_vote_is_yes = False
     """If True, injects a bug: a prepare request whose reply was lost counts as a yes vote."""
     confirms_once = True
-    """A TCC branch records its confirm, so a repeated confirm does nothing."""
+    """Whether a try-confirm-cancel (TCC) branch ignores a repeated confirm request."""
     cancels_skipped_branches = True
     """Whether a TCC branch is still cancelled if it was skipped because another branch voted no."""
     finishes_before_ack = True
@@ -71,8 +71,9 @@ class EngineRules:
     checks_before_giving_up = True
     orphan_sweep = True
     orphans_need_outcome = True
-    """Whether the sweeper leaves an orphaned branch prepared while its transaction has no
-    outcome.
+    """Whether a sweeper that finds a prepared branch waits for the transaction's outcome.
+
+    If False, the sweeper rolls back the branch of an undecided transaction, which is a bug.
     """
     peer_no_is_final = False
     """If True, injects a bug: when a branch in another project votes no, the vote also reports that

@@ -162,7 +162,8 @@ class TransitionCache:
     ) -> tuple[EngineEffect, ...]:
         """Return the actions that the engine wants to take next in the state numbered `row`.
 
-        `due` is a bit mask of the branches whose retry delay has passed.
+        `expired` means that the deadline has passed, and `continue_due` that the follow-up task has
+        not been sent yet. `due` is a bit mask of the branches whose retry delay has passed.
         """
         key = (row, expired, continue_due, due)
         if key not in self._effects:

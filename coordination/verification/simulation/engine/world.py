@@ -36,7 +36,7 @@ SWEEP_DELAYS_US = (10_000, 50_000, 2_000_000)
 before it resends a message.
 """
 IDLE_US = (5_000, 5_000, 500_000)
-"""The pause of a sweeper that has found nothing to do."""
+"""How long a sweeper pauses after finding nothing to do. Each run picks one of these values."""
 NO_VOTE_PERCENTS = (0, 3, 40, 60)
 
 
@@ -210,7 +210,10 @@ class EngineWorld:
         )
 
     def finish_manually(self, server: str, *, commit: bool) -> bool:
-        """Finish a prepared branch on this server, as an operator would."""
+        """Commit or roll back a prepared branch on this server by hand, as an operator would.
+
+        Return False if the server has no such branch.
+        """
         for branch in self.branches:
             if branch.server.name == server and branch.finish_manually(commit=commit):
                 is_recorded = self.rows.row >= 0 and self.rows.facts.actuals[branch.seq - 1]

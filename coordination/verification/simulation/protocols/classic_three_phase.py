@@ -92,7 +92,10 @@ class ClassicSite:
     # Steps
 
     def step(self, act: Any) -> None:
-        """Run one atomic step and send its messages. The site can crash before or after it."""
+        """Run `act` as one atomic protocol step, and send the messages that it returns.
+
+        An injected fault can crash this coordinator or participant before or after the step.
+        """
         process = self.process
         process.steps += 1
         fault = process.planned_faults.get(process.steps)

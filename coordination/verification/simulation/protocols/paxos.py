@@ -84,10 +84,10 @@ class PaxosCoordinator(SimulatedCoordinator):
         return decision
 
     def finish_without_rows(self, branch: SimulatedBranch) -> Steps:
-        """Commit or roll back an orphaned branch according to the votes stored in the Paxos quorum.
+        """Commit or roll back a branch left prepared, according to the votes in the Paxos quorum.
 
-        The coordinator's database is not used. If the branch has been prepared for `GIVE_UP_US`, a
-        no vote is proposed for each missing vote.
+        The coordinator's database is not used. If the branch has been prepared for `GIVE_UP_US`,
+        propose a no vote for every branch that has not voted, to force an outcome.
         """
         is_overdue = branch.is_left_prepared(GIVE_UP_US)
         chosen: list[str | None] = []

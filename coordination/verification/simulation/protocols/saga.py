@@ -66,9 +66,9 @@ class SimulatedSagaStep(SimulatedBranch):
 
     @property
     def commits_alone(self) -> bool:
-        """Whether this step is the pivot: the step whose commit commits the whole saga.
+        """Whether this step is the pivot: once it commits, the whole saga must commit.
 
-        A pivot cannot be undone, so it may vote no only once its action has certainly not run.
+        A pivot cannot be undone, so it may vote no only if its action has certainly not run.
         """
         return self.kind.form is Form.PIVOT
 
@@ -81,10 +81,10 @@ class SimulatedSagaStep(SimulatedBranch):
         return ballot
 
     def act(self) -> ActualOutcome:
-        """Run a step that follows the saga's point of no return (the pivot), after the commit.
+        """Run the action of a step that may start only after the saga's outcome is commit.
 
-        The step needs no separate commit, so the result is always COMMITTED. Raises
-        ConnectionBroken.
+        Such a step follows the saga's point of no return (the pivot). It needs no separate commit,
+        so the result is always COMMITTED. Raises ConnectionBroken.
         """
         if self.local is LocalState.IDLE:
             self.require_session()

@@ -24,7 +24,10 @@ from coordination.workers.heartbeat import send_heartbeats_until
 from coordination.workers.types import ProcessKind
 
 PACE = PollIntervals(busy_s=0.02, idle_s=0.05)
-"""A short pause lets several changes of one key be combined into one row write."""
+"""The pauses between two flushes, while the cache is busy and while it is idle.
+
+Even a busy cache gets a short pause, so that several changes of one key become one row write.
+"""
 DRAIN_S = 10.0
 RETRY_S = 5.0
 

@@ -23,7 +23,10 @@ VERSION_MIN = 150_000
 MISSING_SCHEMA_ID = "concord.W123"
 PREPARED_MIN = 64
 CONNECTIONS_SHARE_MAX = 0.8
-"""Above this share of connections in use, a restarted process may not get a connection."""
+"""The doctor warns if more than this fraction of the server's allowed connections is in use.
+
+A process that restarts might then be unable to connect.
+"""
 PREPARED_SHARE_MAX = 0.8
 _TABLES: Mapping[str, tuple[str, ...]] = {
     "coordinator": ("concord_transaction", "concord_branch", "concord_event"),
@@ -36,8 +39,9 @@ _TABLES: Mapping[str, tuple[str, ...]] = {
     ),
 }
 _ENTER = "concord_enter"
-"""The SQL function that starts a branch. Without it, a participant that uses PREPARE TRANSACTION
-(mode `xa`) can only vote no.
+"""The name of the SQL function that starts a participant's part (branch) of a transaction.
+
+If the function is missing, a participant that uses PREPARE TRANSACTION (mode `xa`) always votes no.
 """
 _STATUS_SQL = """
 SELECT current_setting('server_version_num')::int, current_setting('server_version'),

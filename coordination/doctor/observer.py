@@ -18,9 +18,9 @@ INACTIVE_AFTER_S = 30
 an audit every few seconds, even when no transaction has finished.
 """
 ACTIVE_WITHIN_S = 10
-"""The maximum age in seconds of the latest verdict for the observer to count as running.
+"""`concord observe` counts as running if it recorded an audit within this many seconds.
 
-This applies only when heartbeats cannot show whether the observer is running.
+This applies only when heartbeats cannot show whether that process is running.
 """
 BACKLOG_AFTER_S = 60
 REPORTED_MAX = 5

@@ -33,7 +33,7 @@ class DoctorFindings:
     probes: Sequence[Probe]
     messages: Sequence[CheckMessage]
     health: Health | None
-    """None if the settings are invalid."""
+    """The result of the health check, or None if the settings are invalid."""
 
     @property
     def is_good(self) -> bool:

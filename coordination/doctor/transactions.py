@@ -53,8 +53,9 @@ FROM concord_violation v LEFT JOIN concord_transaction t ON t.gid = v.gid
 WHERE v.verdict = 'atomicity' AND v.acknowledged_at IS NULL
 GROUP BY v.gid ORDER BY max(v.found_at) DESC LIMIT %s"""
 CONSISTENT_HEURISTICS = {"commit": "committed", "rollback": "rolled back"}
-"""Labels for transactions whose branches all finished the same way, but against the decided
-outcome.
+"""The report's wording for a transaction whose branches all went against the decided outcome.
+
+The key says what the branches did instead: all committed, or all rolled back.
 """
 
 
@@ -127,7 +128,7 @@ def _orphan_warning(branch: BlockingBranch) -> CheckMessage:
 
 
 def _unfinishable_warnings() -> Iterator[CheckMessage]:
-    """Report the prepared branches that this process's database user cannot finish."""
+    """Warn about prepared transactions that this database user may not commit or roll back."""
     for using in orphans.aliases():
         try:
             branches = role_ownership.foreign_branches(using, f"cc:{conf.current().node}-")

@@ -97,7 +97,7 @@ def check_acceptors(settings: Settings) -> Iterator[CheckMessage]:
 
 @register(TAG)
 def check_server_settings(app_configs: object, **_: Any) -> list[CheckMessage]:
-    """Check the stores' locations (E150, W151) and Celery's queues (W152) without connecting."""
+    """Check the stores' addresses (E150, W151) and Celery's queues (W152) without connecting."""
     try:
         settings = conf.current()
     except ImproperlyConfigured:

@@ -189,10 +189,12 @@ class DistributedTransaction:
     def cancel(self, reason: str = "cancelled by its caller") -> str | None:
         """Abort the transaction unless it is already decided, and return its outcome.
 
-        Return None if the transaction was not submitted. Also return None if the outcome now
-        depends on a participant whose own commit decides it, because that participant may already
-        have committed; call `result` to learn the outcome. This applies to a transaction's only
-        participant, a last resource (a participant that cannot be undone) and a saga's pivot.
+        Return None if the transaction was not submitted.
+
+        Also return None if it may be too late to abort; call `result` to learn the outcome. This
+        happens while the transaction waits for a participant whose own commit decides the outcome,
+        because that commit may already have happened. Such a participant is the transaction's only
+        one, a last resource (a participant that cannot be undone) or a saga's pivot.
         """
         reason = note_text(reason, what="reason")
         self._open = False
@@ -443,12 +445,11 @@ class NestedTransaction(DistributedTransaction):
     """
 
     def __init__(self, name: Name, outer: Context, options: Collection[str]) -> None:
-        """Create a nested transaction that joins the transaction of the participant context
-        `outer`.
+        """Join the transaction of the running participant, whose context is `outer`.
 
-        `options` names the options that the caller passed. Raises InvalidArgument if there are any,
-        because the outer transaction's options apply, or if the outer transaction is already
-        decided.
+        `options` names the options that the caller passed. There must be none, because the outer
+        transaction's options apply. Raises InvalidArgument if there are any, or if the outer
+        transaction is already decided.
         """
         super().__init__(name, deadline=1, wait=False)
         self.gid = outer.gid

@@ -42,9 +42,10 @@ class StoreUnresponsive(Exception):
 
 
 class OutcomeContradicted(Exception):
-    """A store reports that a branch finished against its transaction's outcome.
+    """A counter's or queue's store reports the opposite of the transaction's decided outcome.
 
-    It is also raised if the store no longer knows the branch. `actual` is the result to record for
+    For example, the store released a branch's reservation although the transaction committed. This
+    is also raised if the store has no record of the branch. `actual` is the result to record for
     the branch.
     """
 
@@ -54,7 +55,7 @@ class OutcomeContradicted(Exception):
 
 
 RETRYABLE = (BranchBusy, InDoubt, RetryLater, StatementError, *UNREACHABLE)
-"""Errors after which a retry is safe and will obtain the branch's vote or result."""
+"""The errors after which a branch's step can safely be retried to get its vote or result."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -264,7 +264,10 @@ class OrphanResolution:
 
     gid: str
     outcome: Outcome | None
-    """None if the transaction was left for an operator to decide."""
+    """The outcome that was applied to the transaction's leftover branches.
+
+    None if no outcome could be determined or applied, so that an operator must decide.
+    """
     ended: int
     because: str
 

@@ -2,8 +2,10 @@
 
 A transaction's W3C traceparent is stored in its begin event and sent with every message, and each
 process caches it by gid. A thread-local context would not work, because one message covers many
-transactions and one thread may work on other threads' transactions. With tracing off, the cache
-stays empty, so the functions that trace branches only check for that and create no span.
+transactions and one thread may work on other threads' transactions.
+
+With tracing off, the cache stays empty. The functions that trace branches check for an empty cache
+first, and then create no span.
 """
 
 import re
@@ -165,7 +167,10 @@ def traced_finish(
     *,
     since_ns: int | None = None,
 ) -> BranchResult:
-    """Call `finish` inside a span. `since_ns` is the start time, if the work began earlier."""
+    """Call `finish`, which commits or rolls back a branch, inside an OpenTelemetry span.
+
+    Pass `since_ns` as the span's start time if the commit or rollback began before this call.
+    """
     if not _traceparents:
         return finish()
     span = _start_branch_span("concord.finish", work, since_ns=since_ns)

@@ -96,7 +96,8 @@ def cancel_transaction(
 ) -> dict[str, Any]:
     """Abort a transaction unless it is already decided, and return its status.
 
-    The call is idempotent whatever the `op_id`.
+    `op_id`, the idempotency key of a task call, is ignored because a cancel is always safe to
+    repeat.
     """
     if not isinstance(reason, str):
         raise InvalidArgument(f"reason must be a str, not {short_repr(reason)}.")

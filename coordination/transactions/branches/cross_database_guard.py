@@ -30,7 +30,9 @@ from coordination.transactions.participants.context import Context
 from coordination.transactions.participants.registry import Participant
 
 _SPARE: Final = "concord_spare"
-"""Name of the connection attribute that caches an unused connection to the same database."""
+"""The attribute of a Django connection that caches a second, not yet opened connection to the same
+database. A participant uses the second one while the first has a transaction open.
+"""
 
 
 def run(participant: Participant, work: BranchWork, context: Context) -> None:
@@ -67,10 +69,10 @@ def run(participant: Participant, work: BranchWork, context: Context) -> None:
 def call(
     context: Context, code: Callable[..., Any], args: Mapping[str, Any], *used: BaseDatabaseWrapper
 ) -> None:
-    """Run a participant's code, and vote no if it leaves an operation open on a `used` connection.
+    """Run a participant's code, and check that it cleaned up the database connections in `used`.
 
-    An open operation is an `atomic()` block that was never exited, or an unfinished psycopg
-    `copy()` or `stream()`.
+    The branch votes no if the code never exited an `atomic()` block, or left a psycopg `copy()` or
+    `stream()` unfinished.
     """
     depths = [len(connection.atomic_blocks) for connection in used]
     try:

@@ -37,7 +37,7 @@ SELECT pg_try_advisory_xact_lock(hashtextextended(%s, 0)),
         %s, nullif(current_setting('idle_in_transaction_session_timeout'), '0'), %s), true),
     {xa_attempt.DISABLE_TRANSACTION_TIMEOUT}"""
 LOCK_SQLITE = "DELETE FROM concord_barrier WHERE false"
-"""Acquires SQLite's single write lock and deletes nothing."""
+"""A statement that changes no rows. It is run only to acquire SQLite's database-wide write lock."""
 INSERT_BARRIER = """
 INSERT INTO concord_barrier (branch_gid, op, reason, after_commit, at)
 VALUES (%s, %s, %s, NULL, %s) ON CONFLICT (branch_gid, op) DO NOTHING"""

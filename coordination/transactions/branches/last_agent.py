@@ -28,9 +28,10 @@ COMMIT = Statement("COMMIT")
 
 
 class LastAgentCommit(NamedTuple):
-    """A COMMIT that was sent for the deciding branch, and whose reply has not been read yet.
+    """An in-flight COMMIT of the branch whose commit decides the transaction (the last agent).
 
-    `vote` is the statement in the same request that records all branches' votes.
+    `vote` is the SQL statement that records the votes of all branches. It was sent in the same
+    `request` as the COMMIT.
     """
 
     request: StatementBatch

@@ -55,10 +55,10 @@ def _commit_and_vote(attempt: XaAttempt) -> BranchBallot:
 
 
 def abort_unless_committed(work: BranchWork, reason: str) -> BranchBallot:
-    """Vote yes if the branch has already committed. Otherwise vote no, and write a tombstone row
-    that stops the branch from ever committing.
+    """Abort a transaction's only branch unless it has already committed, and return its vote.
 
-    Raises BranchBusy while an attempt is running.
+    The vote is yes if the branch has committed. Otherwise it is no, and a tombstone row is written
+    that stops the branch from ever committing. Raises BranchBusy while an attempt is running.
     """
     return _vote_from_witness(
         work, witness_rows.write_tombstone(work.using, work.branch_gid), reason

@@ -35,7 +35,10 @@ class ForeignBranch:
     owner: str
     login: str
     role: str
-    """The current value of PostgreSQL's `role` setting in this process's database session."""
+    """The role that this process's database session uses now (PostgreSQL's `role` setting).
+
+    The session switches back to this role after it has finished the branch as `owner`.
+    """
     may_switch: bool
 
 

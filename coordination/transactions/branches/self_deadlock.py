@@ -23,7 +23,10 @@ from coordination.transactions.participants.context import Context
 from coordination.transactions.stores.backends import store
 
 SERVER_GRACE_MS = 1_000
-"""Extra time for PostgreSQL to time out a statement itself before the server counts as dead."""
+"""How long past a statement's timeout to wait for PostgreSQL's own timeout error.
+
+If there is still no reply, the server counts as dead.
+"""
 CHECK_TIMEOUT_S = 2
 """The timeout for connecting and querying when a second connection checks for a deadlock.
 
@@ -73,9 +76,10 @@ def guard(work: BranchWork, context: Context, limit_ms: int) -> AbstractContextM
 
 
 def _cancel_if_deadlocked(work: BranchWork, context: Context) -> None:
-    """Cancel the running statement if it waits for another branch of the same transaction.
+    """Cancel the participant's SQL statement if it waits for a lock that another branch holds.
 
-    That branch is named in `context.refusal`, the reason for the no vote.
+    Only branches of the same distributed transaction count. After cancelling, store a reason for
+    the no vote, which names the other branch, in `context.refusal`.
     """
     sibling_prefix = f"cc:{work.gid}:"
     # Run the cheap query first: scanning all locks of a server is expensive.

@@ -149,11 +149,12 @@ def _transaction(
 def abort_unless_reserved(
     work: BranchWork, reason: str, participant: Participant | None
 ) -> BranchBallot:
-    """Vote no and block any later TCC reserve step, unless the branch has already reserved.
+    """Abort a TCC branch unless its `reserve` step has committed, and return the branch's vote.
 
-    If it has reserved and was not cancelled, vote yes. `participant` is None if the participant is
-    not registered in this process. Raises BranchBusy while an attempt is running, and InDoubt if
-    the database did not respond.
+    The vote is yes if `reserve` has committed and was not cancelled. Otherwise it is no, and any
+    later `reserve` is blocked. `participant` is None if the participant is not registered in this
+    process. Raises BranchBusy while an attempt is running, and InDoubt if the database did not
+    respond.
     """
     gid = work.branch_gid
     if _block_reserve(work.using, gid):
@@ -231,9 +232,10 @@ def retryable_error(using: str, error: Exception, reason: str) -> InDoubt:
 def _contradicted_result(work: BranchWork, gid: str, error: OutcomeContradicted) -> BranchResult:
     """Return a branch's result when its store reports the opposite of the decided outcome.
 
-    A reported rollback is ignored if the barrier row that records the confirm step exists. In that
-    case this process was paused for so long that another process confirmed the branch, and the
-    store has since deleted the reservation.
+    The store's report is normally the result. The exception is a reported rollback when the
+    branch's database has a row that records the confirm step: the branch then counts as committed.
+    This happens if this process was paused for so long that another process confirmed the branch
+    and the store deleted the reservation.
     """
     confirmed = (
         idempotency_barrier.read(work.using, idempotency_barrier.REASON, gid, CONFIRM) is not None
@@ -289,11 +291,13 @@ def _heuristic_reason(actual: ActualOutcome) -> str:
 def _vote_after_failure(
     work: BranchWork, gid: str, reason: str, participant: Participant
 ) -> BranchBallot:
-    """Return the branch's vote after its `reserve` raised, and block any later `reserve`.
+    """Return a TCC branch's vote after its `reserve` step raised, and block any later `reserve`.
 
-    Without the block, a redelivered message could reserve for a branch that has finished. The vote
-    is no, unless the branch is a saga's pivot and has committed. If something was reserved, the
-    branch stays unfinished so that it is cancelled.
+    Otherwise a redelivered message could run `reserve` after the branch has finished.
+
+    The vote is normally no. If a `reserve` did commit, the branch stays unfinished, so that its
+    `cancel` runs. A saga's pivot (the step whose commit decides the saga) cannot be undone, so it
+    votes yes if it has committed.
     """
     try:
         unreserved = _block_reserve(work.using, gid)

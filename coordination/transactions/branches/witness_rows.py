@@ -1,5 +1,8 @@
 """Witness rows prove, in the participant's PostgreSQL database, whether a branch committed.
 
+A branch inserts its witness row in the same database transaction as its work, so the row exists
+only if that work committed. An aborted branch gets a tombstone row instead.
+
 Every attempt to run a branch takes the branch's advisory lock. The lock lasts until the database
 transaction ends, so a prepared transaction keeps it. A session that gets the lock therefore knows
 that no attempt is running or prepared, and that it reads the final state of the witness row.

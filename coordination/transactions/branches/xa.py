@@ -118,8 +118,8 @@ def vote_of(attempt: XaAttempt) -> BranchBallot:
 def _no_vote(work: BranchWork, refusal: NoVoteReason) -> BranchBallot:
     """Build the no vote of a branch whose work was not prepared.
 
-    The vote reports the branch as aborted, or as a heuristic commit if the participant's code ran
-    its own COMMIT.
+    The vote normally reports the branch as aborted. If the participant's code ran its own COMMIT,
+    the vote reports HEURISTIC_COMMIT: the work is committed although the transaction aborts.
     """
     actual = (
         ActualOutcome.HEURISTIC_COMMIT if refusal.committed_by_itself else ActualOutcome.ABORTED

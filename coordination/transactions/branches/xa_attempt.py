@@ -39,8 +39,10 @@ from coordination.transactions.stores.pending_begin import PendingBegin
 DISABLE_TRANSACTION_TIMEOUT = """
     CASE WHEN current_setting('server_version_num')::int >= 170000
         THEN set_config('transaction_timeout', '0', true) END"""
-"""PostgreSQL 17 can limit the duration of a transaction, and then drops the connection, which
-leaves the result unknown. The limit is turned off, because a body already has a deadline.
+"""An SQL expression that turns off `transaction_timeout` (PostgreSQL 17+) for one transaction.
+
+That timeout drops the connection, which would leave the branch's result unknown. The participant's
+function is already limited by the distributed transaction's deadline.
 """
 ENTER = f"""
 SELECT concord_enter(%s, %s, %s), {session_state.COLUMNS},
@@ -87,8 +89,10 @@ def decided_timeout_ms(work: BranchWork) -> int:
 
 
 _read_only_participants: set[str] = set()
-"""Participants that wrote nothing the last time they ran. They are checked for writes before
-PREPARE or COMMIT is sent, which avoids an error in the server log.
+"""The names of the participants that wrote nothing the last time they ran.
+
+For these, Concord checks for writes first, and sends PREPARE or COMMIT only if there are any.
+Sending both at once would put an error in the server log whenever nothing was written.
 """
 
 
@@ -241,9 +245,11 @@ class XaAttempt:
         """Start making the participant's work durable, without waiting for the reply.
 
         This sends the insert of the row that proves the branch's commit (its witness row), and then
-        `final_statements` (PREPARE or COMMIT). For a participant that usually writes nothing,
-        `final_statements` are held back until `finish_seal` has seen that the participant wrote.
-        Otherwise the server would reject them and log an error.
+        `final_statements` (PREPARE or COMMIT).
+
+        If the participant wrote nothing, that request fails and the server logs an error. For a
+        participant that wrote nothing last time, `final_statements` are therefore left out, and
+        `finish_seal` sends them only if there were writes.
         """
         if not self.can_persist:
             raise RuntimeError(

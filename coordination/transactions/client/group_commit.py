@@ -160,10 +160,11 @@ class _BeginRequest:
 
 
 def is_eligible(new: NewTransaction) -> bool:
-    """Return whether the transaction can be stored in one commit together with others.
+    """Return whether a new transaction's rows can be inserted in one commit together with others.
 
-    It must have no idempotency key and no branch that runs in the caller's process. Protocols with
-    ordered steps, such as sagas, send one request at a time and would gain little.
+    The transaction must have no idempotency key and no branch that runs in the caller's process.
+    Sagas and other protocols with ordered steps are excluded too: they send one request at a time,
+    so batching would gain little.
     """
     has_inline = any(branch.inline for branch in new.branches)
     return new.key is None and not new.protocol.is_ordered and not has_inline

@@ -50,14 +50,17 @@ class OutcomeWaiter:
     status: TransactionStatus | None = None
     quorum: QuorumSpec | None = None
     rows_readable: bool = False
-    """Whether the last poll could read the coordinator's database."""
+    """Whether the coordinator's database was reachable the last time this waiter polled it."""
     notified_by_mailbox: bool = True
     """Whether this process gets a Redis notification of the decision.
 
     False if another process began the transaction.
     """
     abort_reason: str = ""
-    """The reason to report for an abort that is read from the quorum, which stores no reasons."""
+    """The abort reason to report if the outcome has to be read from the Paxos quorum.
+
+    The quorum stores no reasons, so this one comes from a no vote in the caller's own process.
+    """
 
     def known_decision(self) -> Decision | None:
         """Return the decision if it is already known, without any I/O."""
@@ -201,10 +204,10 @@ class OutcomeWaiter:
         return status.outcome.value
 
     def advance_and_poll(self) -> Decision | None:
-        """Try to decide and finish the transaction in this process after the wait has timed out.
+        """Try to decide and finish the transaction in this process, after the wait has timed out.
 
-        Then poll for the decision once more. Without this, the branches prepared here would keep
-        their locks if no sweeper is running.
+        Return the decision, or None if there is still none. If no sweeper is running, this call is
+        what releases the locks of the branches that this process prepared.
         """
         if not self.rows_readable:
             return None

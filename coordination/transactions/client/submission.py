@@ -31,10 +31,11 @@ logger = logging.getLogger(__name__)
 def submit(begin: PendingBegin) -> InlineResult:
     """Store the transaction, send its prepare requests, and run this process's own branches.
 
-    Raises the errors of `begin`; nothing is durable in that case. Any other exception, such as a
-    SystemExit from a participant's code, aborts the transaction. A transaction with an idempotency
-    key is not aborted, because a retry with that key must get the outcome of the work rather than
-    this abort.
+    Raises the errors of `begin`; nothing is durable in that case.
+
+    An unexpected exception, such as a SystemExit from a participant's code, aborts the transaction,
+    unless the transaction has an idempotency key. A retry with that key refers to the same
+    transaction, and must get the result of the work instead of an abort caused by the interruption.
     """
     new = begin.new
     try:

@@ -86,10 +86,12 @@ class SagaOrder:
     def ranks(self, effects: int) -> list[Rank]:
         """Return the predecessors and role (`Rank`) of every branch of the saga.
 
-        The enlisted steps are listed first. They are followed by `effects` branches, which come
-        from `tx.add()` and `tx.publish()`. Those branches run as late as possible, because other
-        transactions wait for their locks and reservations. They run after every other step that may
-        vote no, but before the pivot (the step whose commit decides the saga).
+        `effects` is the number of extra branches that come from `tx.add()` and `tx.publish()`. In
+        the result, they follow the enlisted steps.
+
+        The extra branches run as late as possible, because other transactions wait for their locks
+        and reservations. They run just before the pivot (the step whose commit decides the saga),
+        after all other steps that may vote no.
         """
         voting = [
             number

@@ -26,11 +26,13 @@ class LocalState(StrEnum):
     """The state of a branch in the participant's own database."""
 
     IDLE = "idle"
-    """The branch never ran here, or its work was rolled back without a trace."""
+    """The branch never ran in this database, or its work was rolled back and left no record."""
     PREPARED = "prepared"
     """The branch's work is durable, and waits to be committed or rolled back."""
     DONE = "done"
-    """Saga steps only: the work is durable and visible, and is not compensated."""
+    """Saga steps only: the step's action has committed, and has not been undone by its
+    compensation.
+    """
     COMMITTED = "committed"
     """The branch's work is visible, and so is its witness (the row that proves the commit)."""
     TOMBSTONE = "tombstone"
@@ -77,10 +79,10 @@ STEP_PREPARE: dict[tuple[LocalState, Vote], tuple[LocalState, Vote]] = {
         for body in (Vote.YES, Vote.NO)
     },
 }
-"""The `PREPARE` transition table for a saga step.
+"""How a saga step reacts to a prepare request.
 
-A step's action always writes a row that guards against running twice (its barrier row), so a step
-never votes read-only.
+Maps (state, participant's vote) to (new state, branch's vote). A saga step never votes read-only,
+because it always writes a row that keeps it from running twice.
 """
 
 STEP_FINISH: dict[tuple[LocalState, Outcome], tuple[LocalState, ActualOutcome]] = {
@@ -234,11 +236,13 @@ def _guard_commit_by_vote(
 
 
 def enlist(row: ModelTransaction, parent: int, number: int) -> ModelTransaction:
-    """Add `number` branches for a nested transaction that was begun in branch `parent`.
+    """Return the transaction's row with `number` new branches, added by a nested transaction.
 
-    Nothing changes if they were already added, `parent` has voted, or the outcome is set.
-    Afterwards no branch may decide the outcome by its own commit, because the new branches may vote
-    no.
+    `parent` is the branch whose participant opened the nested transaction. The row is unchanged if
+    `parent` has already added branches or has voted, or if the outcome is set.
+
+    The new branches may vote no. A branch whose own commit would have decided the outcome therefore
+    becomes an ordinary branch that prepares.
     """
     known = any(branch.parent == parent for branch in row.branches)
     if known or row.outcome is not None or row.branches[parent - 1].vote is not None:

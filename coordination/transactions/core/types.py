@@ -8,9 +8,9 @@ from coordination.kernel.transaction_ids import QuorumSpec
 from coordination.kernel.transaction_ids import branch_gid as gid_of_branch
 
 SKIPPED_REASON = "not run, because "
-"""How the reason begins for a branch that was skipped after another participant voted no.
+"""The prefix of the no-vote reason of a branch that was skipped because another branch voted no.
 
-The SQL function `concord_vote` recognizes it too.
+The SQL function `concord_vote` also checks for this prefix.
 """
 
 
@@ -79,7 +79,7 @@ class Form(StrEnum):
     """A branch's role in the commit protocol: when it runs, and whether its commit decides."""
 
     PREPARE = "prepare"
-    """Prepares, votes, and is finished after the decision."""
+    """An ordinary branch: it prepares, votes, and commits or rolls back after the decision."""
     LAST = "last"
     """Runs after all other branches have voted, and writes the transaction's outcome in its own
     commit (the "last agent" optimization).
@@ -89,9 +89,16 @@ class Form(StrEnum):
     that commit, proves that the commit happened.
     """
     PIVOT = "pivot"
-    """A saga's point of no return: once all other votes are in, only its vote can decide."""
+    """A saga's point of no return: the saga commits if this step commits.
+
+    Once all other votes are in, this step may already have committed, so only its own vote can
+    decide the outcome.
+    """
     FORWARD = "forward"
-    """A saga step after the pivot: has no vote, and runs after the commit is decided."""
+    """A saga step that follows the pivot (the deciding step).
+
+    It does not vote, and runs only after the saga has committed.
+    """
 
 
 class Phase(StrEnum):
@@ -180,8 +187,8 @@ class NewTransaction:
     by: str
     register: str = ROW_REGISTER
     period: int | None = None
-    """The day (counted from 1970) under which an outcome that is decided outside the coordinator's
-    database is stored. Those external registers are pruned a day at a time.
+    """The day, counted from 1970, under which the outcome is stored if a store other than the
+    coordinator's database holds it. Such outcomes are deleted one whole day at a time.
     """
 
     @property
@@ -265,8 +272,10 @@ class BranchBallot:
     reason: str = ""
     after_commit: bool = False
     enlisted: tuple[int, ...] | None = None
-    """The numbers of the branches that a nested transaction added to run in the same process. None
-    if this attempt added no branches.
+    """The numbers of the branches that the participant added by opening a nested transaction.
+
+    Only the branches that run in the participant's process are listed. None if this attempt added
+    no branches.
     """
 
 
@@ -298,8 +307,10 @@ class TransactionStatus:
     period: int | None = None
     quorum: QuorumSpec | None = None
     due: Outcome | None = None
-    """The outcome that must now be proposed to the external register, if any. That register is the
-    write-once value outside the coordinator's database that decides the transaction.
+    """The outcome that the caller must now propose to the store that decides the transaction.
+
+    This can be set only if the outcome is stored outside the coordinator's database (in an external
+    register).
     """
 
 

@@ -15,7 +15,9 @@ from coordination.transactions.core.types import ROW_REGISTER, Form, Mode, Outco
 
 NAMED_MAX = 3
 UNCONSUMED_MS = 2_000
-"""How long a request to a branch may wait for a worker before it is reported as not consumed."""
+"""How long a request to a branch may go unanswered before the explanation reports it as a blocker,
+for example because no worker consumes the Celery queue.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -35,8 +37,9 @@ class BlockingBranch:
     using: str
     prepared_s: float
     transactions: int
-    """How many database transactions have started since the branch was prepared. Their dead rows
-    cannot be vacuumed.
+    """How many database transactions have started since the branch was prepared.
+
+    While the branch stays prepared, VACUUM cannot remove the dead rows that they leave.
     """
     locks: int
     tables: tuple[str, ...]
@@ -72,7 +75,9 @@ class BranchProgress:
     error: str = ""
     retry_ms: int | None = None
     peer: bool = False
-    """Whether the branch runs in another project, whose attempts are not counted here."""
+    """Whether the branch runs in another project. That project does not record its attempts in the
+    coordinator's database, so `attempts` does not count them.
+    """
 
     @property
     def label(self) -> str:
@@ -124,7 +129,8 @@ class Explanation:
     blocks: tuple[str, ...]
     retry_ms: int | None
     radius: tuple[BlockingBranch, ...] = ()
-    """The locks held and the sessions blocked by its prepared branches."""
+    """The transaction's prepared branches, each with its locks and the database sessions it blocks.
+    """
 
     @property
     def sentence(self) -> str:

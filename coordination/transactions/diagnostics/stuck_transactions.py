@@ -49,8 +49,10 @@ WHERE t.gid = ANY(%s::text[]) ORDER BY t.created_at, t.gid, b.seq
 IS_STUCK = """(
     decided_at < clock_timestamp() - %s * interval '1 millisecond'
     OR outcome IS NULL AND deadline_at < clock_timestamp() - %s * interval '1 millisecond')"""
-"""SQL condition for an unfinished transaction that is stuck. Takes `stuck_ms` and
-`resend_after_ms`.
+"""The SQL condition under which an unfinished transaction counts as stuck.
+
+Either it was decided more than `stuck_ms` ago, or it is still undecided `resend_after_ms` after its
+deadline. Pass those two values as parameters, in that order.
 """
 # Only unfinished transactions have `next_at`, which limits the scan.
 STUCK = f"""

@@ -341,12 +341,14 @@ def vote_unavailable(work: BranchWork, open_circuit: OpenCircuit) -> BranchBallo
 
 
 def outcome_if_skipped(work: BranchWork) -> ActualOutcome | None:
-    """Return ABORTED if a skipped branch can count as rolled back, or None if it needs a rollback.
+    """Return the result to record for a branch that this process skips instead of running.
 
-    The result is ABORTED only on the first attempt of an XA branch. Even if another process has
-    prepared that branch, the sweeper's scan of prepared transactions rolls it back. On a later
-    attempt, an earlier one may have left work behind. For a TCC branch, a worker may have run
-    `reserve` in the meantime, and only `cancel` undoes that.
+    ABORTED means that the branch needs no rollback request. That is so only on the first attempt of
+    an XA branch: if another process prepared it meanwhile, the sweeper finds the prepared
+    transaction and rolls it back.
+
+    None means that the branch must still be rolled back. An earlier attempt may have left work
+    behind, or a worker may have run a TCC branch's `reserve`, which only `cancel` undoes.
     """
     first = work.attempt == 1 and work.mode is Mode.XA
     return ActualOutcome.ABORTED if first else None
@@ -401,8 +403,8 @@ def prepare_services(works: Sequence[BranchWork]) -> Iterator[BranchBallot | Ret
 def _vote_without_code(work: BranchWork, reason: str) -> BranchBallot:
     """Return the vote for a participant that is not registered in this process.
 
-    The vote is no, with one exception: this branch's own commit decides the transaction (a
-    one-phase branch or a saga's pivot), and another process has already committed the branch.
+    The vote is normally no. It is yes only if another process has already committed the branch and
+    that commit decided the transaction, as for a transaction's only branch or a saga's pivot.
     """
     if work.form is Form.ONE_PHASE:
         return one_phase.abort_unless_committed(work, reason)

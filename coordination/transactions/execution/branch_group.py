@@ -93,8 +93,9 @@ class BranchGroup:
     attempts: list[XaAttempt] = field(default_factory=list)
     """The current attempts to run XA branches. Their Django `atomic()` blocks may still be open."""
     has_nested: bool = False
-    """Whether a nested transaction added branches. They have not voted, so no branch may decide the
-    outcome by its own commit.
+    """Whether a participant added branches by opening a nested transaction.
+
+    Those branches may still vote no, so no branch may decide the outcome by its own commit.
     """
     started: float = field(default_factory=clock.monotonic)
 
@@ -254,9 +255,10 @@ class BranchGroup:
                 return
 
     def _claim_nested(self) -> list[BranchWork]:
-        """Load the nested branches that this process must still run, counting an attempt for each.
+        """Load and return the branches that nested transactions added for this process to run.
 
-        A participant adds such branches by opening a nested transaction.
+        A participant adds such branches by opening a `distributed_transaction` in its own code.
+        Loading a branch increments its attempt counter.
         """
         if not self.has_nested or self.no_vote is not None:
             return []
@@ -402,7 +404,7 @@ class BranchGroup:
     def _close_prepared(self) -> None:
         """Exit Django's `atomic()` block of each branch that is already prepared.
 
-        This is called after the votes were sent, so that it overlaps with the wait for the reply.
+        To save time, this runs while the votes are on their way to the coordinator's database.
         """
         for attempt in self.attempts:
             if attempt.persisted:
@@ -417,8 +419,9 @@ class BranchGroup:
 def finish(*groups: BranchGroup, finish_locally: bool) -> None:
     """Commit or roll back the branches in `groups` whose transactions are decided.
 
-    Workers are asked to finish the branches of those transactions that are outside the groups. With
-    `finish_locally`, this process itself finishes those that are prepared on this node.
+    Those transactions may have other branches, which are not in `groups`. Workers are asked to
+    finish them. With `finish_locally`, this process itself finishes the ones that are prepared on
+    this node.
     """
     by_outcome: dict[Outcome, list[BranchWork]] = {}
     for group in groups:
@@ -432,9 +435,10 @@ def finish(*groups: BranchGroup, finish_locally: bool) -> None:
 def _run_order(work: BranchWork) -> int:
     """Return the sort key that determines when a branch runs.
 
-    HTTP services go first, so that no database lock is held while they respond. Branches on the
-    coordinator's connection go late, because the transaction's rows are still being written on it.
-    A `Form.LAST` branch goes last, because its commit records all other votes and the outcome.
+    HTTP services go first, so that no database lock is held while they respond. Branches in the
+    coordinator's database go after the other databases, because its connection is still busy
+    inserting the transaction's rows. A `Form.LAST` branch goes last, because its commit records all
+    other votes and the outcome.
     """
     if work.mode is Mode.HTTP:
         return 0

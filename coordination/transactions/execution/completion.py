@@ -143,8 +143,8 @@ def finish_branch(work: BranchWork, outcome: Outcome) -> BranchResult:
 def _start(work: BranchWork, outcome: Outcome) -> StatementBatch | None:
     """Send COMMIT PREPARED or ROLLBACK PREPARED for an XA branch, without waiting for the reply.
 
-    Return None, and send nothing, if the branch is not XA, has no known database, or is a saga step
-    that has yet to run after the commit decision.
+    Return None, and send nothing, if the branch is not XA or its database is unknown. The same goes
+    for a saga step that runs only after the commit decision, because such a step is never prepared.
     """
     hit("branch.finish.before")
     if work.mode is not Mode.XA or not work.using or _is_forward(work, outcome):

@@ -82,10 +82,10 @@ def _node(snapshot: TransactionSnapshot, seq: int) -> str | None:
 
 
 def _should_advance(status: TransactionStatus, kind: str) -> bool:
-    """Return whether this process must start the next phase after another project's report.
+    """Return whether to advance the transaction after a message from another project.
 
-    That is so after a vote, if the transaction is decided or all votes are in. It is never so after
-    the report that a branch has finished.
+    `kind` says whether the message reports a branch's vote or its final result. Only a vote
+    advances the transaction, and only if the transaction is now decided or all votes are in.
     """
     if kind == "result":
         return False

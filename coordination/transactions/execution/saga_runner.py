@@ -59,11 +59,14 @@ class SagaRunner:
     read from the coordinator's database.
     """
     changed: set[int] = field(default_factory=set)
-    """The steps that this process just voted for or finished. Their neighbours may now be due."""
-    recheck_all: bool = False
-    """Whether to check every saga step for work, not only the neighbours of `changed`.
+    """The numbers of the saga steps that this process has just run or finished.
 
-    This is needed after the saga's outcome is decided, for example.
+    The steps directly before or after them may now be unblocked.
+    """
+    recheck_all: bool = False
+    """Whether the next round checks every saga step for due work, for example after the decision.
+
+    Otherwise it checks only the steps in `changed` and those directly before or after them.
     """
     handled: set[SendPhase] = field(default_factory=set)
     status: TransactionStatus | None = None

@@ -181,8 +181,9 @@ def _precommit_for_peer(work: BranchWork) -> None:
 def _step(gid: str, begin: Callable[[SagaRunner], None]) -> None:
     """Run the saga steps that a message requests, then every step that they unblock.
 
-    `begin` runs the requested steps. A prepare request that arrives after the saga is decided does
-    nothing. It does not commit or compensate its steps either, because that must happen in order.
+    `begin` is the function that runs the requested steps. A prepare request that arrives after the
+    saga is decided is ignored. The worker does not use that request to commit or compensate the
+    steps, because they must finish in the saga's order.
     """
     saga = SagaRunner(gid=gid)
     begin(saga)

@@ -30,12 +30,12 @@ from coordination.transactions.messaging import dispatch
 logger = logging.getLogger(__name__)
 
 VOTES_WAIT_S = 0.01
-"""How long a vote waits for other votes, so that they share one disk flush."""
+"""How long a worker may delay recording a vote, so that several votes share one commit."""
 WATCHDOG_INTERVAL_S = 0.02
 HAND_OFF_AFTER_S = 0.25
-"""How long a worker spends on one message before it passes on the remaining transactions.
+"""How long a worker spends on one Celery message before it asks other workers for help.
 
-The transactions that it has not started are resent to other workers.
+The message's transactions that this worker has not started are then resent to other workers.
 """
 
 

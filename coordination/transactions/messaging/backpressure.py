@@ -13,7 +13,10 @@ from coordination.celery_support.backlog import backlog
 from coordination.runtime import clock
 
 WAITING_MAX = 100
-"""A queue with more messages than this is long: about a second of work for a few workers."""
+"""Requests are not resent to a Celery queue that holds more messages than this.
+
+That is about a second of work for a few workers.
+"""
 CACHE_S = 1.0
 """How long a queue length reported by the broker is cached."""
 

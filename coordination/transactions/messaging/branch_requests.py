@@ -26,14 +26,14 @@ Args = Mapping[int, Mapping[str, Any]]
 
 
 def send_first(*transactions: NewTransaction, foreign: bool) -> None:
-    """Ask workers to prepare the branches of new transactions that can start at once.
+    """Send the first prepare requests of new transactions to Celery workers.
 
-    Branches that run in the caller's process or wait for another branch are skipped. If `foreign`
-    is true, only other nodes' branches are requested; otherwise only this node's.
+    Branches that run in the caller's process or wait for another branch are skipped. With
+    `foreign`, only the branches of other nodes are requested; without it, only this node's.
 
-    A worker of this node acts only on the coordinator's rows, so its message may be sent before
-    those rows are durable. A worker of another node may act on the message alone, so its message
-    must be sent afterwards.
+    Pass `foreign=True` only after the transactions' rows are committed, because a worker of another
+    node may act on the message alone. This node's workers always read the rows first, so their
+    messages may be sent earlier.
     """
     requests = [
         (Phase.PREPARE, new.gid, branch)

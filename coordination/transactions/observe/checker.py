@@ -21,33 +21,38 @@ class AtomicityViolationKind(StrEnum):
     """The atomicity rule that was broken."""
 
     HEURISTIC = "heuristic"
-    """A branch is recorded as finished against the outcome, or with an unknown result."""
+    """A branch is recorded as having done the opposite of the decided outcome, or its result is
+    unknown.
+    """
     MISSING_WITNESS = "missing_witness"
     """The transaction committed, but a branch's database has no witness row proving its commit."""
     WITNESS_ON_ABORT = "witness_on_abort"
     """The transaction aborted, but a witness row in a branch's database shows that it committed."""
     LEFT_PREPARED = "left_prepared"
-    """Ended, but the branch is still prepared and holds its locks."""
+    """The transaction has ended, but a branch is still prepared and holds its locks."""
     VOTE_MISSING = "vote_missing"
-    """Committed without a yes vote from every branch."""
+    """The transaction committed without a yes vote from every branch."""
     OUTCOME_MISMATCH = "outcome_mismatch"
     """A branch's recorded result is missing or differs from the outcome."""
     CONFIRM_MISSING = "confirm_missing"
-    """Committed, but a TCC branch was not confirmed after its try."""
+    """The transaction committed, but a TCC branch lacks the record of its `reserve` or `confirm`.
+    """
     CANCEL_ON_COMMIT = "cancel_on_commit"
-    """Committed, but a TCC branch was cancelled or a saga step was compensated."""
+    """The transaction committed, but a TCC branch was cancelled or a saga step was compensated."""
     CONFIRM_ON_ABORT = "confirm_on_abort"
-    """Aborted, but a TCC branch was confirmed."""
+    """The transaction aborted, but a TCC branch ran `confirm`."""
     CANCEL_MISSING = "cancel_missing"
-    """Aborted, but the try of a TCC branch was not cancelled."""
+    """The transaction aborted, but a TCC branch that ran `reserve` never ran `cancel`."""
     ACTION_MISSING = "action_missing"
-    """Committed, but the action of a saga step is missing."""
+    """The saga committed, but there is no record that one of its steps ran its action."""
     COMPENSATION_MISSING = "compensation_missing"
-    """Aborted, but the action of a saga step was not compensated."""
+    """The saga aborted, but a step that ran its action was not compensated."""
     DECIDED_AFTER_COMMIT = "decided_after_commit"
     """A branch committed before the outcome was decided."""
     OUTCOME_CHANGED = "outcome_changed"
-    """The events contain no outcome, several outcomes, or one that differs from the row."""
+    """The transaction's event history has no outcome, several outcomes, or an outcome that differs
+    from the one in the transaction's row.
+    """
     HISTORY_GAP = "history_gap"
     """Some of the transaction's events are missing: their version numbers are not consecutive."""
 
@@ -105,8 +110,10 @@ class BranchEvidence:
     (aborted, a tombstone).
     """
     barriers: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
-    """Each TCC or saga branch's barrier rows, which keep a step from running twice. Maps the
-    operation (try, confirm or cancel) to the step that wrote its row.
+    """The TCC or saga steps that each branch has recorded in its database (its barrier rows).
+
+    Each inner dict maps a step ("try", "confirm" or "cancel") to the step that inserted its row.
+    The two differ when a cancel inserts the "try" row to block a late reserve.
     """
     prepared: frozenset[str] = frozenset()
 

@@ -22,7 +22,8 @@ class RecordState(StrEnum):
     VOTING = "voting"
     """The transaction is undecided.
 
-    Code that reads the record treats it as in doubt once a branch has been prepared for too long.
+    There is no separate state for "in doubt". Code that reads the record derives that from how long
+    a branch has been prepared.
     """
     APPLYING = "applying"
     """The outcome is commit, but not every branch has reported that it finished."""
@@ -31,7 +32,9 @@ class RecordState(StrEnum):
     COMMITTED = "committed"
     ABORTED = "aborted"
     HEURISTIC = "heuristic"
-    """Ended, with at least one branch finished against the outcome."""
+    """The transaction has ended, but at least one branch did, or may have done, the opposite of the
+    decided outcome.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -39,7 +39,10 @@ class RollUpBucket:
 
 
 WINDOWS_MS = {10: "window_10ms", 100: "window_100ms", 1_000: "window_1s", 10_000: "window_10s"}
-"""The upper bound of each histogram bin, and the field that counts it."""
+"""The histogram of the time from a transaction's decision until all its branches have finished.
+
+Maps each bin's upper bound, in milliseconds, to the `RollUpBucket` field that holds its count.
+"""
 
 
 def bucket_of(at: datetime) -> datetime:

@@ -22,10 +22,10 @@ from coordination.transactions.observe.checker import (
 )
 
 LEFT_PREPARED_S = 60
-"""How long a branch may stay prepared after its transaction has ended.
+"""How long after a transaction's end a still prepared branch is not yet reported as a violation.
 
-A duplicate message can prepare a branch again after its no vote. The sweeper rolls it back within
-seconds, and the transaction is not checked until then.
+A duplicate message can prepare a branch again after its no vote, and the sweeper rolls such a
+branch back within seconds. The atomicity check skips the transaction in the meantime.
 """
 
 

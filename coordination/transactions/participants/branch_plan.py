@@ -42,10 +42,10 @@ class Enlistment:
     inline: bool
     args_json: str
     undoable: bool = True
-    """Whether an abort can undo the branch; assumed true for participants of other nodes.
+    """Whether an abort can undo the branch. Assumed true for participants of other nodes.
 
-    A branch that cannot be undone must decide the outcome by its own commit (a last resource or a
-    saga's pivot), or be a saga step that runs after that decision.
+    If it cannot, the branch's own commit must decide the outcome, as for a last resource or a
+    saga's pivot. In a saga, the branch may also run after the pivot.
     """
 
 
@@ -187,10 +187,11 @@ def predecessors(
 def check_last_resource(
     enlistment: Enlistment, others: Sequence[Enlistment], *, protocol: Protocol, register: str
 ) -> None:
-    """Raise InvalidArgument if a participant that cannot be undone is not allowed here.
+    """Check that a participant that cannot be undone (a last resource) may join the transaction.
 
-    Such a participant must commit last and decide the outcome. That requires "2pc", the default
-    database register, and no other participant of its kind.
+    Such a participant must commit last, and its commit decides the outcome. Raises InvalidArgument
+    unless the protocol is "2pc", the outcome is stored in the coordinator's database, and there is
+    no other last resource. Does nothing for a participant that can be undone.
     """
     if enlistment.undoable:
         return

@@ -56,7 +56,9 @@ class OpenCircuit:
     """Why a participant is not tried now, and when it will be tried again."""
 
     name: str
-    """The name of the participant, or of the store that it shares with others."""
+    """The circuit breaker's name: that of a participant, or of a store whose counters and queues
+    share one breaker.
+    """
     reason: str
     retry_ms: int
 
@@ -84,9 +86,9 @@ class ParticipantBreakers:
     def check(self, names: Sequence[str], *, using: str) -> OpenCircuit | None:
         """Return the open circuit breaker among `names`, or None if all of them allow a call.
 
-        After None, the caller must report each call with `record_success` or `record_failure`, or
-        with `release_probe` if it was not made. `using` is the coordinator's database, which is
-        read to see whether an operator has reset the breakers.
+        If the result is None, the caller must report how the call went, with `record_success` or
+        `record_failure`. If it makes no call, it must call `release_probe` instead. `using` is the
+        coordinator's database, which is read to see whether an operator has reset the breakers.
         """
         if not any(name in self._failing for name in names):
             return None
@@ -108,7 +110,10 @@ class ParticipantBreakers:
                 self._fail(store, reason)
 
     def release_probe(self, *names: str) -> None:
-        """Record that `check` allowed a call that was not made, so another trial call may start."""
+        """Tell the circuit breakers `names` that a call that `check` allowed was not made.
+
+        A half-open breaker allows one trial call at a time, and can now allow the next.
+        """
         with self._lock:
             for name in names:
                 if name in self._failing:
@@ -171,8 +176,9 @@ class ParticipantBreakers:
     def _was_reset(self, name: str, using: str) -> bool:
         """Return whether an operator reset all circuit breakers after breaker `name` began to fail.
 
-        The coordinator's database is read at most once per `RESET_POLL_MS`; in between, the answer
-        is False. It is True if the breaker no longer has any recorded failure.
+        To limit queries, the coordinator's database is read at most once per `RESET_POLL_MS`, and
+        calls in between return False. Return True without a query if the breaker's failures have
+        already been cleared.
         """
         now_ms = _now_ms()
         with self._lock:
@@ -186,9 +192,10 @@ class ParticipantBreakers:
 
 
 def check(*works: BranchWork) -> OpenCircuit | None:
-    """Return the open circuit that blocks these branches, or None if they may run.
+    """Return the open circuit breaker that blocks these branches, or None if they may run.
 
-    After None, run each branch inside `track`.
+    If the result is None, run each branch inside `with track(work)`, so that its breaker learns the
+    result.
     """
     if _process_breakers.all_closed:
         return None
@@ -221,7 +228,10 @@ def track(work: BranchWork) -> Iterator[None]:
 
 
 def release_probe(work: BranchWork) -> None:
-    """Record that `check` allowed a branch that was not run, so another trial call may start."""
+    """Tell a branch's circuit breakers that the branch was not run, although `check` allowed it.
+
+    A half-open breaker allows one trial call at a time, and can now allow the next.
+    """
     if not _process_breakers.all_closed:
         _process_breakers.release_probe(*breaker_names(work))
 

@@ -34,8 +34,9 @@ class Context:
     remaining_ms: int | None = None
     refusal: str | None = None
     after_decision: bool = False
-    """Whether this saga step runs only after the commit is decided, because it follows the deciding
-    step (the pivot).
+    """Whether this is a saga step that follows the pivot (the step whose commit decides the saga).
+
+    Such a step runs only after the saga has committed.
     """
     signatures: list[dict[str, Any]] = field(default_factory=list)
     enlisted: "list[Enlistment]" = field(default_factory=list)

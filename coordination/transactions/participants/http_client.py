@@ -24,7 +24,10 @@ logger = logging.getLogger(__name__)
 
 NONCE_BYTES = 12
 DONE, REFUSED, NOT_YET = 200, 409, 425
-"""The HTTP statuses that the protocol defines. Any other status counts as no response."""
+"""The HTTP statuses of a participant service: success, rejection (a no vote) and "retry later".
+
+Any other status counts as no response.
+"""
 RETRY_AFTER_S_MAX = 60
 """The upper limit applied to a service's Retry-After header."""
 
@@ -37,7 +40,10 @@ class ServiceResponse:
     vote: str
     reason: str
     committed: bool
-    """Set if a rejected prepare committed its work anyway, which violates the protocol."""
+    """Whether the service reports that it committed its work although it voted no.
+
+    That violates the protocol.
+    """
 
 
 def call(

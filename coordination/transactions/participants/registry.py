@@ -26,7 +26,11 @@ LAST = "last"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ParticipantRoute:
-    """The database and mode for one call of a queue or counter participant, from its arguments."""
+    """Where and how a `tx.publish()` or `tx.add()` branch runs: its database and its mode.
+
+    Other participants have a fixed database and mode. For a queue or counter, both depend on the
+    call's arguments.
+    """
 
     using: str
     mode: Mode
@@ -49,25 +53,29 @@ class Participant:
     confirm: Callable[..., Any] | None = None
     cancel: Callable[..., Any] | None = None
     route: Callable[[Mapping[str, Any]], ParticipantRoute] | None = None
-    """Validates the arguments and derives the database and mode from them (queues and counters)."""
+    """Only for the built-in queue and counter participants: a function that validates a branch's
+    arguments, and returns the database and mode to use for them.
+    """
     autonomous: Collection[str] = ()
     """The aliases of other databases that the participant's function may write to.
 
     Those writes commit immediately, whatever the transaction's outcome.
     """
     external_store: bool = False
-    """Whether the steps write to a store outside the database transaction that records them.
+    """Whether the steps write to a store outside the Django database, such as Redis.
 
-    Such writes survive a rollback of that record (the barrier row), so `cancel` is called even if
-    no reserve was recorded.
+    Such a write survives even if the database transaction that records the step is rolled back.
+    After an abort, `cancel` is therefore called even if there is no record that `reserve` ran.
     """
     on_finished: Callable[..., Any] | None = None
-    """Called once the record of a confirm (its barrier row) has committed, and retried until it
-    returns. The participant can then delete the data that made its confirm idempotent.
+    """A hook that is called after the `confirm` step has committed, and retried until it succeeds.
+
+    The database then has a record that keeps `confirm` from running again, so the participant can
+    delete its own deduplication data.
     """
     on_committed: Callable[..., Any] | None = None
-    """Called with the arguments after an xa branch commits, on a best-effort basis, for example to
-    wake consumers. No transaction depends on it.
+    """A hook that is called with the branch's arguments after an XA branch commits, for example to
+    wake a queue's consumers. The call is best-effort: no transaction depends on it.
     """
 
     def notify_committed(self, args: Mapping[str, Any]) -> None:

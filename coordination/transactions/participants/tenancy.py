@@ -25,7 +25,10 @@ def reject_key(args: Mapping[str, Any], *, participant: str) -> None:
 
 
 def with_tenant(args: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the arguments with the current tenant, replacing any tenant that they name."""
+    """Return a copy of a branch's arguments with the current django-tenants schema added.
+
+    A schema that is already in the arguments is replaced, or removed if no tenant is active.
+    """
     own = {name: value for name, value in args.items() if name != KEY}
     return own | {KEY: schemas} if (schemas := tenants.schemas()) else own
 

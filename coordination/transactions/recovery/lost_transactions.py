@@ -33,7 +33,9 @@ class OutcomeEvidence:
     """
 
     decided: Outcome | None = None
-    """The quorum's decision, which overrides all other evidence."""
+    """The outcome stored in the transaction's Paxos quorum, if any. It overrides all other
+    evidence.
+    """
     committed: tuple[str, ...] = ()
     aborted: tuple[str, ...] = ()
     unreachable: tuple[str, ...] = ()

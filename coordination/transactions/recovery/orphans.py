@@ -39,9 +39,11 @@ QUORUM_MIN_AGE_S = 2
 This applies while the coordinator's database is down, when no message can finish a branch.
 """
 QUORUM_ABORT_AGE_S = 30
-"""How long a branch must have been prepared before the sweeper forces a decision in the Paxos
-quorum: an abort, or a commit if the branch has pre-committed. This stands in for the transaction's
-deadline while the coordinator's database, which stores the deadline, is unreachable.
+"""How long a branch may stay prepared before the sweeper makes the Paxos quorum decide.
+
+This replaces the transaction's deadline while the coordinator's database, which stores the
+deadline, is unreachable. The sweeper proposes an abort, or a commit if the branch has recorded that
+all votes were yes (three-phase commit).
 """
 # No LIMIT: branches that are left alone would hide the others. The server's own limit is low.
 PREPARED = """
@@ -149,8 +151,9 @@ def _finish(orphan: PreparedBranch, snapshot: TransactionSnapshot | None) -> boo
 def _finish_from_quorum(orphan: PreparedBranch) -> bool:
     """Commit or roll back a prepared branch according to the outcome in the Paxos quorum.
 
-    This is used while the coordinator's database is down. After `QUORUM_ABORT_AGE_S`, an undecided
-    quorum is made to decide. Return whether the branch was finished.
+    This is used while the coordinator's database is down. If the quorum has no outcome and the
+    branch has been prepared for `QUORUM_ABORT_AGE_S`, this call proposes one. Return whether the
+    branch was finished.
     """
     if orphan.quorum is None:
         return False

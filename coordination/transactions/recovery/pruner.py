@@ -2,8 +2,11 @@
 
 The rows that record how each branch finished (its witness and barrier rows) are deleted first, and
 the coordinator's rows last. A later transaction with the same idempotency key therefore cannot
-mistake an old branch's rows for its own. A late message is harmless: the remaining rows reject it,
-and once they are gone it finds nothing to do. Several pruners may run at once.
+mistake an old branch's rows for its own.
+
+A delayed Celery message for a pruned transaction is harmless. While the coordinator's rows exist,
+they show that the transaction has ended; afterwards, the worker finds nothing to run. Several
+pruners may run at once.
 """
 
 from __future__ import annotations
@@ -32,10 +35,12 @@ logger = logging.getLogger(__name__)
 
 PAGE = 200
 PEER_RETENTION_FACTOR = 3
-"""How many retention periods other nodes need to prune their branches of a transaction.
+"""How many retention periods to keep a transaction that has branches on other nodes.
 
-Another node starts counting the retention period only when it first sees a branch as old, which is
-at most one retention period after the branch was prepared.
+This applies only if the transaction has an idempotency key, which must not be reused until those
+nodes have pruned their rows for it. Another node needs longer than one period: it starts counting
+only when it first sees a branch as old, which is at most one retention period after the branch was
+prepared.
 """
 
 
@@ -45,9 +50,10 @@ class RetainReason(StrEnum):
     UNFINISHED = "unfinished"
     """Some of the transaction's branches have not finished."""
     YOUNG = "young"
-    """The retention period is not over. It starts when the transaction ends, but not before its
-    deadline, because a participant whose code was paused until then must still find the
-    transaction's rows.
+    """The transaction's retention period is not over.
+
+    That period starts when the transaction ends or when its deadline passes, whichever is later. A
+    participant that was paused until the deadline must still find the transaction's rows.
     """
     UNAUDITED = "unaudited"
     """The transaction's atomicity has not been checked yet.
@@ -55,9 +61,12 @@ class RetainReason(StrEnum):
     Either `concord observe` is not running, or it cannot reach one of the transaction's databases.
     """
     UNACKNOWLEDGED = "unacknowledged"
-    """The transaction has a heuristic outcome or other violation that no operator acknowledged."""
+    """The transaction violated atomicity, and no operator has acknowledged that yet.
+
+    This includes a branch that did the opposite of the decided outcome (a heuristic outcome).
+    """
     UNOBSERVED = "unobserved"
-    """The observer has not read all of the transaction's events."""
+    """The observer process (`concord observe`) has not read all of the transaction's events yet."""
     ELSEWHERE = "elsewhere"
     """Other projects may still store rows for the transaction's branches.
 

@@ -108,12 +108,12 @@ class StaleWitnessPruner:
 
 
 def has_finished(barrier: Mapping[str, str]) -> bool:
-    """Return whether a branch has finished, judging by the steps that it has recorded. Pure.
+    """Return whether a branch has finished, judging by the steps that it has recorded.
 
-    `barrier` maps the operation of each of the branch's barrier rows to the step that wrote the
-    row. A branch that has only reserved is still waiting to be finished. A branch with only a
-    three-phase pre-commit row counts as finished, because that row is of no further use after the
-    retention period.
+    `barrier` holds the branch's barrier rows. It maps each recorded step, such as "try", to the
+    step that inserted the row. The branch has finished if it was confirmed or cancelled, but not if
+    it has only reserved. A branch with only a three-phase pre-commit row counts as finished,
+    because that row is of no further use after the retention period.
     """
     if set(barrier) == {PRECOMMIT}:
         return True

@@ -14,19 +14,21 @@ from coordination.transactions.core.types import QUORUM_REGISTER, ROW_REGISTER
 
 DAY_S = 86_400
 MARGIN_DAYS = 2
-"""Extra days for which registers are kept. A transaction picks the day for its registers before its
-rows are written, so that day can be earlier than the rows show.
+"""Extra days for which outcomes are kept in external stores.
+
+Outcomes are stored by day. A transaction picks its day before its rows are inserted, so that day
+can be earlier than the creation time in its row.
 """
 OLDEST = "SELECT created_at FROM concord_transaction ORDER BY created_at LIMIT 1"
 NOW = "SELECT clock_timestamp()"
 
 
 def prune_registers() -> int:
-    """Delete the outcomes of old transactions from the external stores that hold registers.
+    """Delete the outcomes of old transactions from the stores outside the coordinator's database.
 
-    These are the configured register store and the Paxos quorum. Always return 0, which tells the
-    retention loop that the pass is complete. Raises the errors of `forget_before` and
-    `database.run`.
+    Those stores are the one that TRANSACTIONS["REGISTER"] names, and the Paxos quorum. Always
+    return 0, which tells the retention loop that the pass is complete. Raises the errors of
+    `forget_before` and `database.run`.
     """
     settings = conf.current()
     stores = {settings.transactions.register} - {ROW_REGISTER}

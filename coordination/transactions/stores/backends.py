@@ -1,4 +1,7 @@
-"""Access to the coordinator's tables (`store`), and this process's name in their history."""
+"""Provides `store()`, the object that reads and writes the coordinator's tables.
+
+`identity` gives the name under which this process appears in a transaction's history.
+"""
 
 from functools import lru_cache
 

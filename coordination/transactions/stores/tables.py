@@ -54,9 +54,12 @@ class Transaction(models.Model):
     then_signature = models.JSONField(null=True)
     continued_at = models.DateTimeField(null=True)
     register = models.CharField(max_length=100, default=ROW_REGISTER)
-    """Where the outcome is decided: in this row, or in external write-once registers."""
+    """Where the outcome is decided: "database" (this row), "paxos" (the quorum) or a store's alias.
+    """
     period = models.IntegerField(null=True)
-    """The day, counted from 1970, under which the external registers are stored and pruned."""
+    """The day, counted from 1970, under which the outcome is stored if it is decided outside this
+    row. Such outcomes are deleted one whole day at a time.
+    """
 
     class Meta:
         db_table = "concord_transaction"
@@ -111,7 +114,8 @@ class Branch(models.Model):
     args = models.JSONField(default=dict)
     after = models.JSONField(default=list)
     parent = models.SmallIntegerField(null=True)
-    """The number of the branch whose body enlisted this one, if any."""
+    """The number of the branch whose participant added this branch in a nested transaction, if any.
+    """
     vote = models.CharField(max_length=9, null=True, choices=_choices(Vote))
     reason = models.TextField(default="")
     actual = models.CharField(max_length=18, null=True, choices=_choices(ActualOutcome))

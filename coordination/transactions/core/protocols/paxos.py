@@ -14,10 +14,10 @@ from coordination.transactions.core.protocols import two_phase
 from coordination.transactions.core.types import ActualOutcome, BranchBallot, Outcome, Vote
 
 decision = two_phase.decision
-"""The outcome to propose is chosen as in two-phase commit.
+"""Paxos commit picks the outcome to propose by the same rule as two-phase commit.
 
-An abort is then carried out by storing a no vote in the Paxos register of each branch that has not
-voted.
+To carry out an abort, a process then stores a no vote in the Paxos quorum for each branch that has
+not voted.
 """
 to_prepare = two_phase.to_prepare
 to_finish = two_phase.to_finish

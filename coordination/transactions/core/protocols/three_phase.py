@@ -4,9 +4,10 @@ Before the decision, each participant learns that all have voted yes, and record
 database (the pre-commit). A participant that cannot reach the coordinator then knows which outcome
 to propose: commit if it has pre-committed, otherwise abort.
 
-In Skeen's protocol, each participant applies its own conclusion, so a network partition can make
-participants disagree. Here they only propose it to the register, where the first proposal wins.
-Several processes can therefore recover a transaction at once, without numbered leader terms.
+In Skeen's protocol, each participant applies that outcome by itself, so a network partition can
+make participants disagree. Here a participant only proposes the outcome to the register, where the
+first proposal wins. Several processes can therefore recover a transaction at once, without electing
+a leader.
 """
 
 from coordination.transactions.core.protocols import two_phase

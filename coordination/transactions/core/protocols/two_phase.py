@@ -1,8 +1,10 @@
-"""Two-phase commit with a write-once register (Gray 1978; register form after Gray & Lamport 2006).
+"""Two-phase commit, with the outcome stored in a write-once value (the register).
 
-The register is the place that stores the outcome, and the first outcome written to it is final.
-Abort is never presumed: a missing vote leads to an abort only by writing that outcome to the
-register, which also settles the race with a vote that arrives at the same time.
+The first outcome that is written to the register is final. A missing vote does not by itself mean
+that the transaction aborted: a process must write the abort to the register. If the vote arrives at
+the same time, the first write wins.
+
+Sources: Gray (1978); for the register, Gray & Lamport (2006).
 """
 
 from collections.abc import Sequence
@@ -37,7 +39,8 @@ def deadline_reason(
 ) -> str:
     """Return the reason text for a transaction that aborts because its deadline has passed.
 
-    `missing` are the branches that have not voted, and `requested` those that were due to prepare.
+    `missing` are the branches that have not voted. `requested` are the branches that should have
+    been preparing; if no worker started one of them, the text names the Celery queue to check.
     """
     names = ", ".join(branch.participant for branch in missing)
     reason = f"deadline {snapshot.deadline_ms / 1000:g} s passed before {names} voted"

@@ -110,11 +110,11 @@ class CoordinatorStore:
         self.resend_after_ms = resend_after_ms
 
     def begin(self, new: NewTransaction, *, maybe_applied: bool = False) -> BeginResult:
-        """Store a new transaction and its branches, or report the one that exists under its gid.
+        """Store a new transaction and its branches, or report the stored one if the gid exists.
 
-        Pass `maybe_applied` if an earlier attempt may have taken effect. A lost reply is retried
-        once. After a lost reply, any failure is raised as ConnectionLost, because the rows may have
-        been stored.
+        If the database's reply is lost, the statement is retried once. Any failure after that is
+        raised as ConnectionLost, because the rows may have been stored. Pass `maybe_applied` if an
+        earlier attempt may have stored the rows; failures are then raised in the same way.
         """
         return begin_result_of(
             self._commit(self._begin_statement(new), maybe_applied=maybe_applied)
@@ -133,9 +133,10 @@ class CoordinatorStore:
         return bool(isolation.atomic_is_read_committed(self.using))
 
     def today(self) -> int:
-        """Return the database's current day, counted from 1970.
+        """Return the current day by the database's clock, as a number of days since 1970.
 
-        Outcomes in external registers are stored and pruned by this day number.
+        Outcomes that are stored outside the coordinator's database are grouped and pruned by this
+        number.
         """
         day: int = self._query(TODAY)[0][0]
         return day
@@ -215,11 +216,11 @@ class CoordinatorStore:
     def vote_statement(
         self, gid: str, ballots: Sequence[BranchBallot], *, must_decide: bool, by: str
     ) -> Statement:
-        """Build the SQL statement that records votes, for a caller that executes the statement
-        itself.
+        """Build, but do not execute, the SQL statement that records branches' votes.
 
-        A branch that commits last sends the statement before its own COMMIT. With `must_decide`,
-        the server rejects the statement unless these votes commit the transaction.
+        A branch whose own commit decides the transaction executes this statement just before its
+        COMMIT. With `must_decide`, the server rejects the statement unless these votes commit the
+        transaction.
         """
         votes = [
             {
@@ -245,9 +246,12 @@ class CoordinatorStore:
     ) -> TransactionStatus | None:
         """Propose commit or abort, and return the transaction's status. An earlier outcome wins.
 
-        If another store holds the transaction's outcome (an external register), the status's `due`
-        is the outcome that the caller must propose there. The caller then calls this method again
-        with `from_register`, to copy that store's outcome into the transaction's row.
+        If another store holds the transaction's outcome (an external register), this takes two
+        calls. The first returns, in `status.due`, the outcome to propose to that store. The second,
+        with `from_register`, copies that store's outcome into the transaction's row.
+
+        `force` is for operators. It allows an abort even while the transaction waits for a branch
+        that may already have committed (its only branch, or a saga's pivot).
         """
         stored_reason, actor = _storable(reason), _storable(by)[:ACTOR_LENGTH_MAX]
         params = (gid, outcome, stored_reason, force, self.resend_after_ms, actor, from_register)
@@ -331,9 +335,9 @@ class CoordinatorStore:
     ) -> tuple[str, list[int]] | None:
         """Add the branches of a nested transaction that was opened inside branch `parent`.
 
-        Return a status and the branches' numbers, or None for an unknown gid. The status is
-        "enlisted", or the reason for a rejection: "differs" (from the branches that an earlier
-        attempt added), "late", or "full" (more than `max_branches`).
+        Return (status, branch numbers), or None for an unknown gid. The status is "enlisted" on
+        success. It is "differs" if an earlier attempt added other branches, "late" if `parent` has
+        voted or the transaction is decided, and "full" if there would be more than `max_branches`.
         """
         rows = self._query(ENLIST, gid, parent, json.dumps(branches), max_branches, _storable(by))
         return (rows[0][0], rows[0][1] or []) if rows else None

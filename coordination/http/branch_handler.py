@@ -1,9 +1,12 @@
-"""Prepare, commit or cancel a branch for a verified HTTP request, with the code that a worker runs.
+"""Handle another service's verified HTTP request to prepare, commit or cancel a branch.
 
-A caller can only address branches of its own transactions. If the participant is not registered in
-this process, or the caller may not use it, the response to a prepare is a no vote. The caller then
-sends a cancel, which marks the branch as aborted in the participants' databases. That stops another
-process, which does know the participant, from preparing the branch later.
+The branch runs through the same code as in a Celery worker. The calling service can only address
+branches of its own transactions.
+
+A prepare gets a no vote if the participant is not registered in this process, or if the calling
+service may not use it. That service then sends a cancel, which marks the branch as aborted in the
+participants' databases. The mark stops another process, in which the participant is registered,
+from preparing the branch later.
 """
 
 import json

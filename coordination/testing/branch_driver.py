@@ -1,7 +1,7 @@
 """Prepare, commit and cancel a participant's branches directly, for the contract tests.
 
-No rows are created in the coordinator's tables. A worker runs a branch the same way when the
-transaction belongs to another project.
+No rows are created in the coordinator's tables. This is still a real code path: a worker also runs
+a branch without those rows when another project began the transaction.
 """
 
 import json

@@ -43,8 +43,9 @@ class ParticipantContract:
     """The participant's name, as passed to `enlist`."""
 
     patience: ClassVar[float] = 20
-    """Seconds for which a failing or busy step is retried before the test fails. Workers retry
-    forever. A subclass can set this as `retry_timeout` instead.
+    """Seconds for which the test retries a step that fails or is busy, before the test fails.
+
+    Real workers retry forever. A subclass may set this attribute under the name `retry_timeout`.
     """
 
     def args(self) -> Mapping[str, Any]:

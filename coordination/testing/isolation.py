@@ -74,7 +74,8 @@ def _extended_cache_prefixes(suffix: str) -> Iterator[None]:
 def _extended(prefix: object, suffix: str) -> object:
     """Append a suffix to a cache's KEY_PREFIX.
 
-    A prefix that is not a str may depend on the current tenant, so the result stays lazy.
+    A prefix that is not a plain str may be a lazy string that depends on the current tenant. The
+    result is then a lazy string too.
     """
     return prefix + suffix if type(prefix) is str else format_lazy("{}{}", prefix, suffix)
 

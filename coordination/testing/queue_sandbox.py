@@ -34,7 +34,7 @@ class PublishedMessage:
     priority: int
     group: str | None
     delay: float
-    """In seconds; 0 if it had no `delay`."""
+    """The `delay` that the message was published with, in seconds; 0 if it had none."""
 
 
 class Sandbox:

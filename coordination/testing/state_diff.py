@@ -6,7 +6,9 @@ from typing import Any
 from coordination.kernel.reprs import short_repr
 
 StateDiff = Any
-"""A number, or numbers in the same structure as the observed value."""
+"""The change between two results of `observe()`: a number, or numbers in the same structure (dict
+or sequence) as those results.
+"""
 
 
 class IncomparableStates(TypeError):

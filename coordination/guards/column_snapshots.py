@@ -96,7 +96,10 @@ def is_comparable_in_sql(field: "models.Field[Any, Any]", vendor: str) -> bool:
 
 
 def stored_value(field: "models.Field[Any, Any]", value: Any) -> Any:
-    """Predict what the database returns after `value` is saved in `field`, or return UNKNOWN."""
+    """Predict the value that the database will return after `value` is saved in `field`.
+
+    Return UNKNOWN if that cannot be predicted, for example for an F() expression.
+    """
     if hasattr(value, "resolve_expression"):
         return UNKNOWN
     if type(field) is models.JSONField:

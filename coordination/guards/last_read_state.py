@@ -43,15 +43,16 @@ class Baseline:
     """The state of its row that a model instance last read or wrote, used to detect conflicts."""
 
     snapshot: Snapshot = field(default_factory=dict)
-    """The column values last read or written.
+    """The column values that the instance last read or wrote.
 
-    Kept for fenced rows and rows read without their version.
+    They are kept for a FencedModel, and for a VersionedModel that was loaded with its version field
+    deferred.
     """
     unconfirmed: Snapshot | None = None
-    """Values that a versioned row must still have before the instance's version is trusted.
+    """Column values that a save must find in the row before it trusts the instance's version.
 
-    If that version was rolled back, another writer may since have used the same number for
-    different data.
+    This is set when the version number alone proves nothing. For example, the write that produced
+    the number may have been rolled back, and another writer may since have reused the number.
     """
     undo: tuple[Undo, ...] = ()
 
@@ -71,7 +72,10 @@ def of(instance: models.Model) -> Baseline:
 
 
 def apply_outcomes(instance: models.Model) -> None:
-    """Restore the instance's version and snapshot if a save was rolled back. Sends no query."""
+    """Undo the effect of any rolled-back save on the model instance, without a query.
+
+    This restores the instance's version and the column values that it remembers from the row.
+    """
     baseline = getattr(instance._state, ATTRIBUTE, None)
     if baseline is not None and baseline.undo:
         _apply_outcomes(instance, baseline)
@@ -143,7 +147,10 @@ def is_versioned(instance: object) -> bool:
 
 
 def dump(instance: models.Model) -> dict[str, Any]:
-    """Return the instance's `Baseline` as built-in types, which older releases can unpickle."""
+    """Return the row state that the instance last read or wrote (its `Baseline`), for pickling.
+
+    The result uses only built-in types, so that older Concord releases can unpickle it.
+    """
     baseline = of(instance)
     undo = [(each.write.export(), *each[1:]) for each in baseline.undo]
     return {"snapshot": baseline.snapshot, "unconfirmed": baseline.unconfirmed, "undo": undo}

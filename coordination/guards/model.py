@@ -36,9 +36,9 @@ class GuardedModel(models.Model):
     def refresh_from_db(
         self, using: Any = None, fields: Any = None, *args: Any, **kwargs: Any
     ) -> None:
-        """Reload the instance.
+        """Reload the instance from the database.
 
-        The reloaded values become the ones that the next save is based on.
+        The next save checks for conflicts against the reloaded values.
         """
         loaded: list[Any] = []
         last_read_state.apply_outcomes(self)
@@ -67,11 +67,11 @@ class GuardedModel(models.Model):
         return instance
 
     def _refreshed(self, fresh: "GuardedModel") -> None:
-        """Update this instance's last read row state after `refresh_from_db`.
+        """Update the row state that this instance remembers, after `refresh_from_db`.
 
-        `fresh` is the temporary instance that Django loaded. After a full reload, its column
-        snapshot and pending rollback state replace this instance's. After a partial reload, only
-        the reloaded columns are merged in.
+        `fresh` is the temporary instance that Django loaded. After a full reload, this instance
+        takes over the column values that `fresh` remembers, and the state to restore after a
+        rollback. After a partial reload, only the reloaded columns are updated.
         """
         baseline, theirs = last_read_state.of(self), last_read_state.of(fresh)
         if self.get_deferred_fields() >= fresh.get_deferred_fields():
@@ -98,11 +98,11 @@ class GuardedModel(models.Model):
         return not self._state.adding and self._comes_from(using)
 
     def _lost_parent(self, parent: type[models.Model], using: str, guard: str) -> bool:
-        """Return whether the parent row was deleted, given that an UPDATE of it matched no row.
+        """Return whether an UPDATE of a parent table matched no row because that row was deleted.
 
-        `parent` is a parent model in multi-table inheritance. Without this check, Django would
-        insert the parent row again, and then the child rows without checking the fencing token or
-        version. `guard` is the name of that token or version field.
+        `parent` is a parent model in multi-table inheritance, and `guard` names the fencing token
+        or version field. Without this check, Django would insert the deleted parent row again, and
+        then insert the child rows without checking the token or version.
         """
         return self._was_read(using) and issubclass(table_of(type(self), guard), parent)
 

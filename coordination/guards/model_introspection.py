@@ -24,9 +24,9 @@ def has_column(model: type[models.Model], field: str) -> bool:
 def unfiltered(base_qs: Any, using: str) -> models.QuerySet[Any]:
     """Return the queryset for Django's `_do_update`, without the base manager's filters.
 
-    If `base_qs` is a plain QuerySet, it is returned unchanged. For a model that is both fenced and
-    versioned, such a queryset already carries the token or version filter that the other base class
-    added, and that filter must stay.
+    A plain QuerySet is returned unchanged. If a model inherits from both FencedModel and
+    VersionedModel, one of them passes such a queryset to the other, and its filter on the fencing
+    token or version must stay.
     """
     if type(base_qs) is models.QuerySet:
         return base_qs

@@ -72,7 +72,10 @@ _exported: "weakref.WeakValueDictionary[tuple[int, str], WriteGroup]" = (
     weakref.WeakValueDictionary()
 )
 _recently_exported: deque[WriteGroup] = deque(maxlen=1000)
-"""Strong references to recently pickled write groups, so they are not garbage-collected."""
+"""Keeps the `WriteGroup`s of recently pickled model instances from being garbage-collected.
+
+An unpickled instance needs its group to learn whether its last save was rolled back.
+"""
 
 
 def find_write(key: str) -> WriteGroup | None:
@@ -123,9 +126,10 @@ class WriteLog:
         self._current = None
 
     def roll_back_to(self, sid: str) -> None:
-        """Mark the writes since the savepoint as rolled back.
+        """Mark the writes since the savepoint `sid` as rolled back.
 
-        An unknown savepoint was created before the first tracked write, so all writes are marked.
+        If this log has no record of `sid`, the savepoint is older than every tracked write, so all
+        writes are marked.
         """
         position = self._savepoints.get(sid, 0)
         for write in self._writes[position:]:

@@ -63,9 +63,10 @@ def adopt(app: Any) -> None:
 
 
 def adopt_if_current(app: Any) -> None:
-    """Call `adopt` on a newly created Celery app. Celery runs this function as a fixup.
+    """Add Concord's routes to a new Celery app, and make it the default app (see `adopt`).
 
-    An app with `set_as_current=False` is skipped, because it is only a client of another broker.
+    Celery calls this function, as a fixup, for every app that is created. An app with
+    `set_as_current=False` is skipped, because such an app is only a client of another broker.
     """
     if app.set_as_current:
         adopt(app)
@@ -94,9 +95,10 @@ def has_broker() -> bool:
 
 
 def has_malformed_broker_url(app: Any) -> bool:
-    """Return whether any of the app's broker URLs is malformed, such as by an unescaped password.
+    """Return whether any of the app's broker URLs is malformed.
 
-    Celery would parse part of such a password as the host, and so reveal it.
+    One cause is a password with unescaped special characters. Celery would parse part of that
+    password as the host name, and so reveal it.
     """
     urls = app.conf.broker_write_url
     candidates = urls.split(";") if isinstance(urls, str) else urls or ()

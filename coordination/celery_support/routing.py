@@ -18,8 +18,10 @@ from coordination.exceptions import InvalidArgument
 _DESTINATION = ("queue", "exchange", "exchange_type", "routing_key")
 
 local_consumers: dict[str, Callable[[str, dict[str, Any]], None]] = {}
-"""For each queue that this process serves without a broker: the function that receives a task's
-name and keyword arguments.
+"""The queues that this process serves itself when no broker is configured.
+
+Maps a queue's name to the function that is called, with a task's name and keyword arguments, in
+place of sending a message.
 """
 
 
@@ -32,10 +34,10 @@ def send_direct(name: str, kwargs: dict[str, Any], *, queue: str, **options: Any
 
 
 def direct_to(name: str) -> dict[str, Any]:
-    """Return the options of `send_task` that deliver JSON to this queue and to no other.
+    """Return the `send_task` options that deliver a JSON message to the queue `name` only.
 
-    The queue is declared as in ``task_queues``, or else as Celery declares a missing one. Raises
-    OperationalError if there is no broker.
+    The queue's definition comes from Celery's ``task_queues`` setting. A queue that is not listed
+    there gets Celery's defaults. Raises OperationalError if there is no broker.
     """
     if not can_reach_workers():
         raise OperationalError(application.NO_BROKER)

@@ -287,9 +287,9 @@ def _copy_registers(
 ) -> None:
     """Copy all registers to a majority of the remaining acceptors, before one acceptor is wiped.
 
-    A value that was chosen with the wiped acceptor's vote could otherwise be lost. This covers
-    every register for which a remaining acceptor has accepted a value, and the number of the oldest
-    retention period still kept (`floor`).
+    A register's value is safe only while a majority has it, and the wiped acceptor may be part of
+    that majority. Every register for which a remaining acceptor has accepted a value is copied. So
+    is the number of the oldest retention period still kept, so that deleted registers stay deleted.
     """
     listed, floor, errors, copied = 0, 0, dict[str, str](), set[tuple[int, str]]()
     for acceptor in registers.acceptors:

@@ -45,10 +45,16 @@ class RegisterProposal:
     result: RegisterResult | None = None
     """The result for the caller, or None while it is not known."""
     advanced: bool = False
-    """Whether this round has moved the register to another phase, so no more replies are needed."""
+    """Whether the replies so far have completed this round's Paxos phase (read, prepare or accept).
+
+    If so, the round's remaining replies for this register are ignored.
+    """
     attempt: BallotAttempt | None = None
     offered: bool = False
-    """Whether the proposed value was sent with any ballot, and so may still be chosen."""
+    """Whether this call has asked any acceptor to accept `proposed_value`.
+
+    If so, that value may still become the register's value, even if this call fails.
+    """
     _use_opening: bool = field(init=False)
     _highest: BallotNumber = OPENING_BALLOT
     _reads: list[ReadReply] = field(default_factory=list)

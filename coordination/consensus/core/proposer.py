@@ -29,7 +29,7 @@ class ProposerPhase(StrEnum):
     LEARNED = "learned"
     """A majority has accepted the attempt's `value`, so that value is final."""
     EMPTY = "empty"
-    """The attempt is a read, and found that the register had no chosen value when it began."""
+    """This attempt only reads, and found that the register had no value when the attempt began."""
     PREEMPTED = "preempted"
     """Too many acceptors have promised a higher ballot for this attempt to succeed.
 
@@ -45,8 +45,9 @@ class BallotAttempt:
     acceptors: int
     """The total number of acceptors, including those that do not respond."""
     proposed_value: str | None
-    """The value to propose. None for a read, which only completes another proposer's interrupted
-    write.
+    """The value to propose, or None if this attempt is a read.
+
+    A read has no value of its own, but completes another proposer's interrupted write.
     """
     phase: ProposerPhase
     value: str | None = None
@@ -174,8 +175,8 @@ class ReadStatus(StrEnum):
     began.
     """
     UNCERTAIN = "uncertain"
-    """An acceptor has accepted a value. Only a full Paxos round can determine whether that value is
-    chosen.
+    """The register may have a value: some acceptor has accepted one, but no majority is known to
+    agree. Only a full Paxos round can find out.
     """
     WAITING = "waiting"
 
@@ -183,10 +184,11 @@ class ReadStatus(StrEnum):
 def evaluate_reads(
     replies: Iterable[ReadReply], *, acceptors: int
 ) -> tuple[ReadStatus, str | None]:
-    """Determine a register's status from the acceptors' read replies received so far.
+    """Work out whether a register has a value, from the acceptors' read replies so far.
 
-    Return the `ReadStatus` and the value that a majority has accepted with the same ballot, or None
-    in place of that value. `acceptors` is the total number of acceptors.
+    Return (status, value). The value is None unless the status is CHOSEN, which means that a
+    majority has accepted that value with the same ballot. `acceptors` is the total number of
+    acceptors.
     """
     accepted_values = [each.accepted for each in replies]
     majority = acceptors // 2 + 1

@@ -4,7 +4,7 @@ from coordination.exceptions import InvalidName
 from coordination.kernel.names import validate_name_keeping_type
 
 PAXOS = "paxos"
-"""The value of `using` that selects the quorum instead of a single store."""
+"""The `using` argument that stores a register in the Paxos quorum instead of a single store."""
 VIEW_PREFIX = "concord:view:"
 """The name prefix of the registers that store each version of the quorum's membership."""
 

@@ -30,8 +30,9 @@ class Unknown:
 
     reason: str
     offered: bool = False
-    """Whether the caller's value was sent to the acceptors, and so may still be chosen. If False,
-    this call will never write it.
+    """Whether the caller's value was sent to the acceptors, and so may still be written.
+
+    If False, this call will never write that value.
     """
 
 

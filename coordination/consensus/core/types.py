@@ -49,8 +49,9 @@ class BallotNumber:
 
 
 OPENING_BALLOT = BallotNumber(0, "0" * 16)
-"""Ballot 0, which skips the prepare phase. It only ever carries a register's fast-path value,
-`Register.opening`.
+"""Paxos ballot 0, which skips the prepare phase and so takes only one round trip.
+
+This ballot may propose only one value: the one declared in advance as `Register.opening`.
 """
 
 
@@ -67,8 +68,10 @@ class Register:
     The application assigns the periods, and all callers of one register must pass the same one.
     """
     opening: str | None = None
-    """The fast-path value: the only value that can be chosen in one round trip, with ballot 0. It
-    is part of the register's identity, so ballot 0 can never carry two different values.
+    """A value, declared in advance, that Paxos can write in one round trip instead of two.
+
+    That write uses ballot 0, which must never carry two different values. This field is therefore
+    part of the register's identity.
     """
 
     def __post_init__(self) -> None:

@@ -50,8 +50,7 @@ _open_quorums: list[PaxosRegisters] = []
 
 
 def _technology(settings: StoreSettings) -> str:
-    """Return the name of a store's technology, which is its key in `REGISTER_STORES` and
-    `ACCEPTORS`.
+    """Return a store's technology: its key in `REGISTER_STORES` and `ACCEPTORS`.
 
     For a database store, this is the database vendor. A BACKEND that is a dotted path counts as
     Redis, because it names a subclass of RedisStore.

@@ -28,7 +28,10 @@ class AcceptorCell(models.Model):
     period = models.IntegerField()
     key = models.TextField(db_collation="C")
     promised = models.TextField(db_collation="C")
-    """A ballot number. The C collation makes the strings sort in ballot order."""
+    """The highest Paxos ballot that this acceptor has promised; it rejects lower ones.
+
+    The C collation makes the strings sort in ballot order.
+    """
     ballot = models.TextField(null=True, db_collation="C")
     value = models.TextField(null=True)
 

@@ -1,8 +1,9 @@
-"""Send a request to all acceptors at once, and yield their responses as they arrive.
+"""Send a request to all Paxos acceptors at once, and yield their responses as they arrive.
 
-If a connection is idle, the calling thread sends the request itself and waits for all acceptors in
-one poll, because a handoff to other threads takes longer than the acceptors do. Anything that may
-need several steps, such as connecting, runs in a worker thread.
+If an acceptor has an idle connection, the calling thread sends the request itself, and then waits
+on all such sockets with one poll(). This is faster, because passing the work to another thread
+takes longer than an acceptor needs to reply. Work that may need several steps, such as connecting,
+runs in a worker thread.
 """
 
 import queue

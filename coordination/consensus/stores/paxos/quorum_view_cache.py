@@ -13,8 +13,10 @@ from coordination.exceptions import CoordinationError, StoreUnavailable
 from coordination.runtime import clock
 
 GRACE_S = 0.05
-"""Seconds to keep waiting for a membership version that is known to exist, after a majority has
-reported an older one.
+"""Extra seconds to wait for the remaining acceptors when reloading the quorum's membership.
+
+This applies if a majority has replied, but with an older membership version than one that is known
+to exist.
 """
 
 

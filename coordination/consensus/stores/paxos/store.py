@@ -36,7 +36,9 @@ from coordination.runtime import clock
 from coordination.runtime.retry import pause_ms
 
 BASE_MS, CAP_MS = 2, 200
-"""The initial and the maximum backoff after losing to a higher ballot."""
+"""The initial and the maximum pause before a retry, after a competing proposer's higher ballot has
+made a Paxos attempt fail.
+"""
 GRACE_S = 0.02
 """The minimum time to wait for the other acceptors after one has rejected a ballot."""
 
@@ -233,7 +235,10 @@ class _PaxosCall:
                     broadcast.until = min(broadcast.until, now + max(GRACE_S, now - started))
 
     def _after_round(self, view: QuorumView, proposals: Sequence[RegisterProposal]) -> None:
-        """Decide after a round whether each register continues, retries or fails."""
+        """Decide the next step for each register that has no result after a round of requests.
+
+        The register continues with its next Paxos phase, is retried with a higher ballot, or fails.
+        """
         can_continue = must_retry = False
         for each in proposals:
             if each.can_continue:

@@ -168,11 +168,11 @@ class ZooKeeperAcceptor:
         self._identity.cached = None
 
     def _read(self, stamp: RequestStamp, register: Register, send: DeadlineSender) -> AcceptorReply:
-        """Return the acceptor's reply to a read of one register: its accepted value, or a
-        rejection.
+        """Read one register, and return the acceptor's reply: its accepted value, or a rejection.
 
-        The read is sent after a version check on the acceptor's identity node. That check makes
-        ZooKeeper order the read after all earlier writes.
+        A ZooKeeper follower can serve stale reads. The read is therefore sent after a version check
+        on the node that stores the acceptor's identity, which makes ZooKeeper order the read after
+        all earlier writes.
         """
         while True:
             read = self._identity.read(send)
@@ -312,8 +312,8 @@ class ZooKeeperAcceptor:
 class _PlannedRequest(NamedTuple):
     """The ZooKeeper operations for one Paxos request, built from the register's cached state.
 
-    `reply` and `node` are the acceptor's reply and the register's new state if the write succeeds,
-    which it does only if the cached state is still current.
+    The write succeeds only if the cached state is still current. In that case, `reply` is the
+    acceptor's reply and `node` is the register's new state.
     """
 
     path: str

@@ -52,7 +52,10 @@ BODY_CHARS: Final = 20_000
 # Memory of one web process.
 RECENT_EVENTS: Final = 5_000
 VIEW_ROWS: Final = 400
-"""Rows that a live list holds in memory. The spare ones replace rows that leave the first page."""
+"""The maximum number of rows that a live list holds in memory.
+
+The rows beyond the first page replace rows that leave that page, without a new query.
+"""
 VIEWS: Final = 200
 UNFINISHED_ROWS: Final = 2_000
 CATCH_UP_EVENTS: Final = 2_000
@@ -84,7 +87,7 @@ SHARED_STATS_S: Final = 0.5
 STATS_POLL_S: Final = 1.0
 HEALTH_POLL_S: Final = 1.0
 HEALTH_STALE_S: Final = 10.0
-"""If the health or the coordinator's database could not be read for this long, pages say so."""
+"""Pages show a warning if the health or the coordinator's database is unreadable for this long."""
 SIDE_READ_S: Final = 2.0
 """How long the overview waits for an app's panel, or for the workers' heartbeats."""
 IDLE_STATS_POLL_S: Final = 2.0
@@ -95,7 +98,10 @@ STREAM_BATCH: Final = 500
 RECORDS_POLL_S: Final = 1.0
 
 LISTS_REREAD_MS: Final = 10_000
-"""The reload interval of the lock and counter lists. Violations and lease expiry emit no event."""
+"""The reload interval of the lock and counter lists.
+
+Reloading is needed because a new violation or an expired lease emits no event.
+"""
 
 QUEUES_REREAD_MS: Final = 2_000
 """The reload interval of the queue list. Queue statistics are sampled and emit no event."""
@@ -114,7 +120,7 @@ UNFLUSHED_MS: Final = 30_000
 A flusher normally writes each change within about a second.
 """
 CACHE_IDLE_MS: Final = 60_000
-"""Processes report while they read. A cache without a report for this long is idle."""
+"""A cache is displayed as idle if no process has reported reading it for this long."""
 NEAR_BOUND: Final = 0.5
 """A cache read is near its staleness bound if it is out of date by more than this fraction of the
 bound.
@@ -122,7 +128,7 @@ bound.
 Invalidations take a few milliseconds, so only a slow Redis server or process reaches this.
 """
 RECENT_BUCKETS: Final = 3
-"""The ten-second buckets from which a cache's current rates and shares are computed."""
+"""The number of ten-second intervals from which a cache's read rate and hit rate are computed."""
 CACHE_BUCKETS: Final = 30
 """The number of ten-second intervals of statistics that are loaded for a cache (five minutes)."""
 

@@ -19,11 +19,11 @@ Row = TypeVar("Row")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class MemoryTable(Generic[Row]):
-    """The columns of a page that takes the query parameters `sort` and `format`."""
+    """A short table that is sorted (`?sort=`) and exported (`?format=`) in memory."""
 
     route: str
     values: Mapping[str, Callable[[Row], Any]]
-    """The columns of the export. A value of None sorts last."""
+    """For each exported column, a function that returns a row's value. None values sort last."""
     sorts: Sequence[SortColumn]
     """The sortable columns. Each `by` is a key of `values`."""
 

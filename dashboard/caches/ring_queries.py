@@ -27,10 +27,10 @@ from ..format.timestamps import now_ms
 from ..package import reverse_page
 
 SEARCH_S: Final = 2.0
-"""How long one store is searched for ring names, and then how long its rings are read."""
+"""The time limit for finding the ring names in one store, and again for reading those rings."""
 REUSE_S: Final = 5.0
 REUSE_FACTOR: Final = 10
-"""A listing is reused for `REUSE_S`, or for this many times as long as it took to read."""
+"""The list of rings is cached for this multiple of its read time, and at least for `REUSE_S`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,7 +76,7 @@ class RingListing:
 
     rows: tuple[RingRow, ...]
     warnings: tuple[Text, ...]
-    """Why rings may be missing."""
+    """Messages that explain why the list may be incomplete, such as an unreachable store."""
     read_ms: int
 
 

@@ -1,7 +1,8 @@
 """Immutable rows that describe a cache, built from its record and its latest statistics.
 
-Timestamps are milliseconds since the epoch. Staleness and bounds are microseconds. Processes report
-only while they read, so a cache can be idle even though its Redis server is reachable.
+Timestamps are milliseconds since the epoch. Staleness and staleness bounds are microseconds. A
+process reports statistics only while it reads from the cache, so a cache can be shown as idle even
+though its Redis server is reachable.
 """
 
 from __future__ import annotations

@@ -154,8 +154,9 @@ def migrate(request: HttpRequest, alias: str) -> HttpResponse:
 @require_POST
 @viewer_required
 def drain(request: HttpRequest, alias: str) -> HttpResponse:
-    """Drain the posted node of a write-migrate cache: it releases all of its keys and takes no new
-    ones.
+    """Drain the write-migrate cache's node that the form names.
+
+    The node releases all keys that it owns, and takes no new ones.
     """
     username, url = authorize(request, CAN_MANAGE_CACHES), cache_url(alias)
     node = request.POST.get("node", "")

@@ -200,9 +200,9 @@ class TransactionDetailView:
         return self.events[-1].version if self.events else 0
 
     async def refresh(self) -> bool:
-        """Load the transaction and its events from the database, unless they are already complete.
+        """Load the transaction and its events from the database, unless already loaded.
 
-        Return True if they were loaded.
+        They are loaded again if an event was missed. Return True if this call loaded them.
         """
         if self.has_gap:
             self.invalidate()

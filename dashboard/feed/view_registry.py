@@ -46,13 +46,13 @@ EVENT_DRIVEN_QUERIES: Final[
     "lock": (lock_queries.get_row, lock_queries.history),
     "counter": (counter_queries.get_row, counter_queries.history),
 }
-"""The record query and the history query for each object type that events update."""
+"""For each type of object that feed events update, the queries for its record and its history."""
 POLLED_QUERIES: Final[dict[str, Callable[[str, int], DetailData | None]]] = {
     "queue": queue_detail_queries.queue_detail,
     "cache": cache_queries.cache_detail,
     "history": CHARTS.read,
 }
-"""The query for each object type that is polled, because its state emits no events."""
+"""The query for each type of detail page that must be polled, because no events update it."""
 
 ObjectDetailView = EventDrivenDetailView | PolledDetailView
 _DetailView = TypeVar("_DetailView", TransactionDetailView, ObjectDetailView)

@@ -1,4 +1,4 @@
-"""The descriptions of the guarantee behind each verdict."""
+"""The texts that describe each guarantee that Concord checks, such as atomicity."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class GuaranteeText:
     object: str
     """The type of object that can violate the guarantee, such as `transaction` or `lock`."""
     holds: Callable[[int], Text]
-    """Returns the sentence for a verdict that holds, with the placeholder `{count}`."""
+    """Given a count, returns the sentence that the guarantee holds, with `{count}` unfilled."""
     checked: Callable[[int], Text]
     """Returns a caption such as "{count} grants checked"."""
     compared: tuple[Text, ...]

@@ -30,7 +30,7 @@ class ProblemLink:
 
     label: Text
     page: str
-    """A route without arguments or, together with `key`, a type of object such as `queue`."""
+    """The page's URL name or, if `key` is set, the type of that object, such as `queue`."""
     suffix: str = ""
     key: str = ""
 
@@ -130,7 +130,10 @@ _ATTENTION_KINDS: Final = {
 
 
 def attention_json(health: Health) -> list[dict[str, Any]]:
-    """Return the problems as the overview topic's `attention` field, which older scripts read."""
+    """Return the problems in the format of the overview feed's `attention` field.
+
+    The field exists for browsers that still run the scripts of an older release.
+    """
     items: list[dict[str, Any]] = []
     for problem in with_symptoms(health):
         kind = _ATTENTION_KINDS.get(problem.cause, "unheard")

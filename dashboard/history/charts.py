@@ -30,7 +30,7 @@ RANGES_S: Final = {"5m": 300, "1h": 3_600, "24h": 86_400, "7d": 7 * 86_400, "30d
 GROUPS: Final = ("all", "markers", *Primitive)
 REUSE_S: Final = 3.0
 LONG_RANGE_REUSE_S: Final = 30.0
-"""How long a web process reuses the data of a chart with ten-second points, and of any other."""
+"""How long a web process caches a chart's data. Charts with ten-second points use `REUSE_S`."""
 CACHED_MAX: Final = 100
 
 _KEY: Final = re.compile(

@@ -25,7 +25,10 @@ from .markers import MARKERS_MAX, intervention_json
 MINUTE_MS: Final = 60_000
 CHART_MARGIN_MS: Final = 5 * MINUTE_MS
 TRANSACTION_MARGIN_MS: Final = MINUTE_MS // 2
-"""A problem is noticed some seconds after it affects the first transactions."""
+"""Transactions that began this long before an incident are listed with it too.
+
+A problem is detected only some seconds after it affects the first transactions.
+"""
 TRANSACTION_ROWS: Final = 20
 
 
@@ -35,7 +38,7 @@ class IncidentTransactions:
 
     rows: list[TransactionDisplayRow]
     list_url: str
-    """The URL of the list of all of them."""
+    """The URL of the transaction list, filtered to the incident's period."""
     error: str = ""
 
 

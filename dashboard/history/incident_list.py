@@ -21,7 +21,7 @@ from ..lists.views import ListPage
 from .incidents import IncidentRow, open_since
 
 _NEVER: Final = datetime(9000, 1, 1, tzinfo=UTC)
-"""Sorts an open incident after all that have ended."""
+"""The end time by which open incidents are sorted, so that they count as ending last."""
 
 
 def _records(using: str, row_filter: RowFilter, _now_ms: int) -> QuerySet[Incident]:

@@ -30,7 +30,7 @@ class IncidentRow:
     last_seen_ms: int
     ended_ms: int | None
     problem: Problem | None
-    """None if a newer version of Concord recorded a cause that this version does not know."""
+    """The incident's problem, or None if a newer Concord version stored an unknown cause."""
 
     @classmethod
     def of(cls, incident: Incident) -> Self:

@@ -17,14 +17,14 @@ from .incidents import get_incident
 @require_safe
 @viewer_required
 def history(request: HttpRequest) -> HttpResponse:
-    """Render the page with the charts of every primitive in use."""
+    """Render the history charts for each kind of object in use, such as locks and queues."""
     return render_page(request, "history.html", title=_("History"), current="history", data={})
 
 
 @require_safe
 @viewer_required
 def incident_detail(request: HttpRequest, incident_id: int) -> HttpResponse:
-    """Render an incident with the charts, interventions and transactions of its time."""
+    """Render an incident's page, with its period's charts, operator actions and transactions."""
     incident = get_incident(incident_id)
     if incident is None:
         raise Http404(_("There is no incident {id}. Old ones are deleted.").format(id=incident_id))

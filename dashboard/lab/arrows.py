@@ -32,7 +32,7 @@ class LabArrow:
     is_pending: bool = False
     """Whether the trace shows no arrival, because the recipient was down or the run had ended."""
     event: TraceEvent
-    """The event at which faults for this arrow are aimed."""
+    """The trace event at which a fault is injected if the user adds one to this arrow."""
 
 
 def message_names(protocol: str) -> dict[str, str]:
@@ -64,7 +64,7 @@ def message_names(protocol: str) -> dict[str, str]:
 
 
 def step_name(event: TraceEvent) -> str:
-    """Return the name of a step, without its error."""
+    """Return the name of a simulation step, without the error text that may follow a colon."""
     return event.what.partition(":")[0]
 
 

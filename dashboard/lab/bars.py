@@ -22,14 +22,20 @@ _DOUBT = ("prepared", "ready", "reserved", "pre-committed")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LabBar:
-    """A lane's state from `start_us` until `end_us`, or until the end if that is None."""
+    """A timeline bar that shows one lane's state from `start_us` until `end_us`.
+
+    If `end_us` is None, the state lasts until the end of the run.
+    """
 
     lane: str
     state: str
     start_us: int
     end_us: int | None
     blocked_us: int = 0
-    """If the participant is blocked in this state, the length of its whole wait."""
+    """How long the participant was blocked waiting for the outcome, or 0 if it was not blocked.
+
+    This is the length of the whole wait, which may span several bars.
+    """
     event: TraceEvent
 
 

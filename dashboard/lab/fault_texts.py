@@ -14,7 +14,7 @@ from .shared_faults import CRASH_US, OUTAGE_US, PARTITION_US, SharedFault
 
 
 def shared_fault_titles() -> dict[SharedFault, str]:
-    """Return the short name of each shared fault."""
+    """Return the short name of each fault that can be injected into both compared protocols."""
     return {
         SharedFault.PARTITION: _("A participant is cut off"),
         SharedFault.COORDINATOR_CRASH: _("The coordinator crashes"),

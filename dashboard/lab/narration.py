@@ -28,11 +28,11 @@ class LabLine:
     icon: str
     hue: str = ""
     event: TraceEvent
-    """The event at which faults for this line are aimed."""
+    """The trace event at which a fault is injected if the user adds one to this line."""
 
 
 def arrow_text(arrow: LabArrow) -> str:
-    """Describe an arrow from the point of view of its source."""
+    """Describe an arrow as a line of the event list, such as "“prepare” reaches Participant 1"."""
     if arrow.is_lost:
         text = _("“{message}” does not reach {target}")
     elif arrow.is_pending:

@@ -1,4 +1,7 @@
-"""Simulate a commit protocol with many random fault schedules, and shrink the first failing one."""
+"""Simulate a commit protocol with many random fault schedules.
+
+The first schedule that breaks a guarantee is reduced to a minimal set of faults.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from coordination.verification.simulation.run import SimulationRun
 from coordination.verification.simulation.shrinker import shrink
 
 SCHEDULES: Final = 1_000
-"""The simulated runs per protocol. They take about one second of CPU time for the slowest one."""
+"""The number of simulated runs per protocol. The slowest protocol needs about 1 s of CPU time."""
 _campaign_lock = threading.Lock()
 
 

@@ -20,13 +20,15 @@ from .lanes import CLASSIC_COORDINATOR, LOG
 
 CLASSIC: Final = "3pc-classic"
 CLASSIC_HOPS_US: Final = ((1_250, 2_500),)
-"""The latencies with which textbook three-phase commit collects its votes as fast as Concord's
-protocols, so that a fault can hit both at the same time.
+"""The simulated network latencies for textbook three-phase commit.
+
+They make it collect its votes as fast as Concord's protocols do, so that one fault can hit both
+compared protocols at the same time.
 """
 PARTITION_US, CRASH_US, OUTAGE_US = 300_000, 200_000, 16_000_000
 
 Aim = tuple[Fault, int]
-"""A fault at the start of its stage, and the time at which the stage ends."""
+"""A fault set to the start of the transaction stage that it targets, and that stage's end time."""
 
 
 class SharedFault(StrEnum):

@@ -21,7 +21,10 @@ POLL_STEP_PREFIXES: Final = ("sweep.", "orphan.")
 NO_CONNECTION: Final = "no connection"
 RESTARTED: Final = "up again"
 BLOCKED_FACTOR: Final = 2
-"""A participant is blocked if it is in doubt this many times as long as in a run without faults."""
+"""A participant counts as blocked if its time in doubt exceeds this multiple of the usual time.
+
+The usual time is the longest time in doubt in the same run without faults.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,7 +63,7 @@ class RunSummary:
     uncertain_us: int
     """The longest time that a participant held its locks without knowing the outcome."""
     blocked: tuple[DoubtPeriod, ...]
-    """The periods of doubt that a fault prolonged."""
+    """The periods in which a fault kept a participant in doubt much longer than usual."""
     ended_us: int
     messages: int
     statements: int

@@ -18,7 +18,7 @@ from ..package import reverse_page
 from ..web.page import render_page
 
 TIME_LIMIT_S: Final = 20
-"""No row is started after this long, so that the results arrive before a proxy's timeout."""
+"""A bulk action starts no further rows after this long, to respond before a proxy times out."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,7 +29,10 @@ class RowAction:
     url: str
     """The row's page, or an empty string if it has none."""
     run: Callable[[], tuple[bool, str]]
-    """Returns whether it changed anything, and a message. May raise CoordinationError."""
+    """Runs the action, and returns (whether anything changed, a message for the operator).
+
+    May raise CoordinationError.
+    """
 
 
 @dataclass(frozen=True, slots=True)

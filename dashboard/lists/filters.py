@@ -32,7 +32,10 @@ _TEXT: Final = re.compile(r'"([^"]*)"|“([^"”]*)”|([^\s"]+)')
 _SPACED_TIME: Final = re.compile(rf"(?:{SPACED_TIME})(?!\S)", re.IGNORECASE)
 _INVISIBLE: Final = re.compile("[\u200b\ufeff]")
 _TYPO_SIMILARITY: Final = 0.7
-"""`nmae` is this similar to `name`, but `order` is not to `owner`."""
+"""The `difflib` similarity from which a word counts as a misspelled filter key.
+
+At this value, `nmae` is a typo of `name`, but `order` is not a typo of `owner`.
+"""
 
 
 class FilterError(ValueError):
@@ -56,7 +59,7 @@ class FilterGrammar:
     keys: tuple[str, ...]
     choices: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     time: TimeSource | None = None
-    """Adds the keys `since:` and `until:`."""
+    """The timestamp that `since:` and `until:` filter on. If None, the list lacks those keys."""
 
     @property
     def all_keys(self) -> tuple[str, ...]:
@@ -85,7 +88,7 @@ class FilterTerm:
     time: TimeSource | None = None
     relative: bool = False
     similar_key: str = field(default="", compare=False)
-    """The key that the prefix of an unquoted text resembles, such as `name` for `nmae:x`."""
+    """For a plain-text term, the filter key it may misspell, such as `name` for `nmae:x`."""
 
     def __str__(self) -> str:
         sign = "-" if self.negated else ""

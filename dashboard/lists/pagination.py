@@ -32,8 +32,9 @@ _Cursor_contra = TypeVar("_Cursor_contra", contravariant=True)
 
 
 class PageQuery(Protocol[_Read_co, _Cursor_contra]):
-    """A query for the rows after a cursor, or before it with `backwards`. Without a cursor, the
-    first rows.
+    """A query for the rows after a cursor, or for the rows before it if `backwards` is set.
+
+    Without a cursor, the query returns the first rows of the list.
     """
 
     def __call__(

@@ -83,7 +83,11 @@ class ValueCursor:
     """A position in a sorted list: a row's sort value and primary key, as text."""
 
     now_ms: int
-    """The time of the first page. A value such as an age must not change between pages."""
+    """When the first page was read.
+
+    Later pages use the same time, so that a sort value such as an age does not change between
+    pages.
+    """
     value: str | None
     pk: str
 

@@ -39,15 +39,21 @@ class RecordTable(Generic[Row]):
     records: Callable[[str, RowFilter, int], QuerySet[Any]]
     """Returns the records that may match, given the database alias, the filter and the time."""
     to_row: Callable[[Mapping[str, Any]], Row]
-    """Builds a row from a record's columns. If it has `matches_term()`, that decides the match."""
+    """Builds a row from a record's columns.
+
+    If the row has a `matches_term()` method, the filter is also tested on the row in memory.
+    """
     fields: Sequence[str] = ()
-    """The fields and annotations that `to_row` needs, with the primary key. By default all."""
+    """The fields and annotations that `to_row` needs, including the primary key. Empty for all."""
     complete: Callable[[Sequence[Row], int], Sequence[Row]] | None = None
     """Adds data from other tables to a batch of rows, given the time."""
     sorts: Sequence[SortColumn] = ()
     exports: Mapping[str, ExportValue] = field(default_factory=dict)
     suggestions: Mapping[str, str | Callable[[Row], Iterable[str]]] = field(default_factory=dict)
-    """For each filter key, the text field with its values, or a function that reads a row's."""
+    """The source of each filter key's autocomplete values.
+
+    A source is the name of a text field, or a function that returns the values of one row.
+    """
 
     def sorted_queries(self, order: SortOrder) -> ListQueries[PositionedRow[Row], ValueCursor]:
         """Return the queries of the list in the given order."""

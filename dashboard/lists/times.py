@@ -44,7 +44,10 @@ class TimeContext:
     now_ms: int
     zone: tzinfo = UTC
     since_ms: int | None = None
-    """The start of the range. A time of day in `until:` is the first one after it."""
+    """The time of the filter's `since:` term, if any.
+
+    An `until:` time without a date means the first such time of day from `since_ms` on.
+    """
 
 
 def parse_ago_ms(text: str) -> int | None:

@@ -43,7 +43,7 @@ from .tables import PositionedRow, RecordTable
 
 _EXPORT_BATCH: Final = 2_000
 _EXPORT_S: Final = 20.0
-"""An export is cut after this long, so that it ends before a proxy's timeout."""
+"""An export is truncated after this long, so that the response is sent before a proxy times out."""
 _NO_FACETS: Final = Facets(items=())
 
 Row = TypeVar("Row")

@@ -1,4 +1,7 @@
-"""Reads that may hang, such as an app's panel, and that must not delay the health status."""
+"""Runs reads that may hang in background threads, so that they cannot block the overview page.
+
+An example is the data of a panel that another app has added to the page.
+"""
 
 from __future__ import annotations
 

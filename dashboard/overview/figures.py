@@ -36,9 +36,9 @@ class Figure:
     label: Text
     value: float | None
     unit: Literal["count", "rate", "percent", "micros"] = "count"
-    """Pages show every unit except `count` as unknown while their data is stale."""
+    """The value's unit. While the data is stale, the page shows only `count` values."""
     alarm: str = ""
-    """The hue of a value other than zero."""
+    """The colour (`bad` or `wait`) that highlights the value if it is not zero. Empty for none."""
 
 
 @dataclass(frozen=True, slots=True)

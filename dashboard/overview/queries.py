@@ -1,4 +1,4 @@
-"""Queries for the parts of the overview page that follow the health status."""
+"""Queries for the overview page: incidents, verdicts, rates, operator actions and app panels."""
 
 from __future__ import annotations
 
@@ -65,7 +65,9 @@ class OverviewData:
 
 
 def read_overview(as_of_ms: int) -> OverviewData:
-    """Read the overview's data, up to the time that the observer's records describe.
+    """Read the overview page's data.
+
+    `as_of_ms` is the time up to which the observer's records are complete.
 
     Raises:
         QueryTimeoutError: A query took too long.

@@ -1,4 +1,4 @@
-"""The texts that name an action on messages, and the messages that it acts on."""
+"""The titles and result texts of actions on queue messages, such as "Purge 5 dead letters"."""
 
 from __future__ import annotations
 

@@ -42,11 +42,15 @@ class DeadLetterSummary:
     """The dead-letter queue that a queue's page refers to, and the number of dead letters."""
 
     holder: str = ""
-    """The dead-letter queue, which may be the page's own queue. Empty if there is none."""
+    """The dead-letter queue's name, which may be the page's own queue. Empty if there is none."""
     sources: tuple[str, ...] = ()
     """The queues that dead-letter into `holder`."""
     count: int | None = 0
-    """None if `holder` has other messages too, and the records do not tell them apart."""
+    """The number of dead letters, or None if it is unknown.
+
+    It is unknown if `holder` also has other messages that the observer's records cannot tell apart
+    from these dead letters.
+    """
 
     def to_json(self) -> dict[str, Any]:
         """Return this object as JSON-serializable data."""
@@ -64,7 +68,7 @@ class QueueActivity:
     flight: tuple[MessageRow, ...]
     """The messages in flight, ordered by lease expiry."""
     letters: tuple[MessageRow, ...]
-    """The queue's dead letters, newest first, with the attempts that they had before."""
+    """The queue's dead letters, newest first, each with its attempt count from before it failed."""
     dead_letters: DeadLetterSummary
     latest: tuple[MessageRow, ...]
     sweeps: tuple[BulkOperationRow, ...]

@@ -60,7 +60,7 @@ class MessageBody:
     error: str = ""
     """Why the body is unavailable, for example because the store cannot be reached."""
     has_left: bool = False
-    """Whether the store shows that the message has left the queue, although its record does not."""
+    """Whether the message has left the queue, although the observer's record still lists it."""
 
 
 @require_safe

@@ -1,8 +1,9 @@
 """POST views that confirm, export and apply an action on a set of messages.
 
-Each takes the fields of a `Selection`. `scope` is `messages` for the queue's own messages,
+Each view takes the fields of a `Selection`. `scope` is `messages` for the queue's own messages,
 `dead_letters` for the messages that failed in it, or `held_dead_letters` for the dead letters that
-a dead-letter queue holds. `ids` and `last_seq` narrow the scope.
+a dead-letter queue holds. `ids` limits the action to those messages, and `last_seq` to the messages
+up to that sequence number.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ _OUTCOMES_KEY: Final = "concord_message_outcomes"
 @require_POST
 @viewer_required
 def confirm_view(request: HttpRequest, store: str, name: str = "") -> HttpResponse:
-    """Render the dialog of an action, with the messages that the store holds now."""
+    """Render an action's confirmation dialog, with the messages that it would affect now."""
     queue, verb = _queue(request, store, name), _posted_verb(request)
     authorize(request, CAN_PURGE if verb is BulkAction.PURGE else CAN_MANAGE_QUEUES)
     try:

@@ -65,7 +65,7 @@ class QueueListItem:
     """The age of the oldest ready message."""
     incoming: float | None
     acked: float | None
-    """Messages per second in the last bucket, or None if unknown."""
+    """Messages acked per second in the last ten-second interval, or None if unknown."""
 
     @classmethod
     def at(cls, row: QueueDisplayRow, now: int) -> QueueListItem:

@@ -43,7 +43,10 @@ _ID_PART: Final = re.compile(r"[a-z0-9_-]*[0-9a-f]{6}[0-9a-f-]*")
 _ID_TAIL: Final = re.compile(r"[0-9a-f]{6}")
 _INCIDENT_ID: Final = re.compile(r"(?:incident ?)?#?([0-9]{1,18})")
 _HEARTBEAT_OUTAGE: Final = RetryBackoff(OUTAGE_S, OUTAGE_S)
-"""Keeps an unreachable Redis from delaying every keystroke."""
+"""Pauses searching the workers' heartbeats after Redis has failed to return them.
+
+Otherwise an unreachable Redis would delay the results of every keystroke.
+"""
 
 
 def find_objects(text: str, limit: int) -> tuple[list[SearchResult], bool]:

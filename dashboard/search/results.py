@@ -19,7 +19,7 @@ class SearchResult:
     url: str
     detail: Text = ""
     exact: bool = False
-    """Whether the text is the whole name or id."""
+    """Whether the search text equals the result's whole name or id."""
 
     def to_json(self) -> dict[str, Any]:
         """Return the result as the palette receives it."""

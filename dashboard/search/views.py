@@ -85,7 +85,7 @@ def _find(query: str, limit: int) -> tuple[list[SearchResult], bool]:
 
 
 def _matching_lists(query: str, zone: tzinfo) -> Iterator[SearchResult]:
-    """Yield the lists that have rows for the query as a filter, such as `state:held`."""
+    """Yield a link to each list in which the query, read as a filter (`state:held`), finds rows."""
     for page in _LISTS:
         detail = _("all rows that match")
         try:

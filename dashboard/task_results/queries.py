@@ -91,7 +91,7 @@ def _condition(term: FilterTerm) -> Q:
 
 
 def count_by_status(using: str) -> dict[str, int]:
-    """Return the number of results with each status, or nothing if counting takes too long."""
+    """Return the number of results with each status, or an empty dict if the query times out."""
     counts = {status: Count("pk", filter=Q(state=status)) for status in STATUSES}
     try:
         with query_timeout():

@@ -94,7 +94,7 @@ class TransactionBranchRow:
 
     @property
     def is_heuristic(self) -> bool:
-        """Whether the branch's result contradicts the outcome."""
+        """Whether the branch's result contradicts the transaction's commit or abort decision."""
         return self.actual is not None and self.actual.startswith("heuristic_")
 
     @property

@@ -193,7 +193,7 @@ class TransactionDisplayRow:
 
     @property
     def sort_key(self) -> tuple[int, int, str]:
-        """The sort key: unfinished transactions from oldest, then finished ones from newest."""
+        """The sort key: unfinished transactions (oldest first), then the rest (newest first)."""
         if self.ended_ms is None:
             return (0, self.begun_us, self.gid)
         return (1, -self.begun_us, self.gid)

@@ -17,7 +17,10 @@ from .branch_rows import TransactionBranchRow
 
 _NAMED_MAX: Final = 2
 _ACKNOWLEDGEMENT: Final = "; acknowledged by "
-"""The text in `waits_for` before the operator and the reason, which no other column holds."""
+"""In a record's `waits_for` text, this precedes the acknowledging operator and their reason.
+
+Both are parsed from that text, because no other column holds them.
+"""
 
 
 class SummarizedTransaction(Protocol):

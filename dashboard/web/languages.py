@@ -21,7 +21,11 @@ import coordination
 LOCALE_FOLDER: Final = Path(coordination.__file__).with_name("locale")
 SHIPPED_LANGUAGES: Final = ("en", "zh-hans")
 _PLURAL_TABLE_SIZE: Final = 200
-"""Plural rules depend only on whether a count is below 100, and on its last two digits."""
+"""The number of counts, from 0, whose plural form is sent to the browser.
+
+That is enough for any count, because plural rules depend only on whether the count is below 100 and
+on its last two digits.
+"""
 
 
 @cache

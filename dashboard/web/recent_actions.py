@@ -16,7 +16,11 @@ _RETENTION_MS: Final = 10 * 60_000
 
 
 def remember_result(request: HttpRequest, kind: str, key: str, **result: Any) -> None:
-    """Save the JSON-serializable result of an action on an object, with the time as `at`."""
+    """Save an action's result in the user's session, for the next page to display.
+
+    `kind` and `key` identify the affected object. `result` must be JSON-serializable. The current
+    time is added to it as `at`.
+    """
     request.session[_SESSION_KEY] = {"object": [kind, key], "result": result | {"at": now_ms()}}
 
 

@@ -10,7 +10,7 @@ from coordination.health.types import Cause, Health, HealthStatus, Problem, Prob
 
 _ONGOING_MS: Final = 10_000
 _OUTCOME_AFTERMATH_MS: Final = thresholds.OUTCOME_WINDOW_MS + thresholds.RECONNECT_MS
-"""The aborts of an outage stay in the statistics for this long after it."""
+"""How long after an outage its aborted transactions can still raise the abort rate."""
 _FROM_RECORDS: Final = QUEUE_CAUSES | {Cause.DEADLOCK, Cause.CACHE_UNFLUSHED}
 
 

@@ -12,10 +12,13 @@ from coordination.runtime import clock
 logger = logging.getLogger(__name__)
 
 IDLE_S: Final = 30.0
-"""How long the thread and its connection outlast the last request."""
+"""The probe's thread exits and closes its connection after this long without a check."""
 RETRY_S: Final = 0.25
 HUNG_S: Final = 2 * DEADLINE_MS / 1000
-"""An attempt that takes this long has failed. Some have no deadline, such as a DNS lookup."""
+"""A check that runs longer than this counts as failed.
+
+The limit is needed because some steps, such as a DNS lookup, have no timeout of their own.
+"""
 ERROR_CHARS_MAX: Final = 300
 
 

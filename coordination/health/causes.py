@@ -24,33 +24,32 @@ class HealthStatus(StrEnum):
 class Cause(StrEnum):
     """The kinds of health problem.
 
-    Root causes are declared first, and problems with the same status are listed in this order. The
-    docstring of a member says what `Problem.subject` holds for that cause. For a member without a
-    docstring, the subject is empty.
+    Root causes are declared first, and problems with the same status are listed in this order.
+    `Problem.subject` is empty unless the member's docstring says what it holds.
     """
 
     DATABASE_UNREACHABLE = "database_unreachable"
-    """The alias in `DATABASES`."""
+    """The problem's subject is the database's alias in `DATABASES`."""
     BROKER_UNREACHABLE = "broker_unreachable"
     STORE_UNREACHABLE = "store_unreachable"
-    """The alias in `STORES`."""
+    """The problem's subject is the store's alias in `STORES`."""
     NOT_MIGRATED = "not_migrated"
-    """The alias in `DATABASES`."""
+    """The problem's subject is the database's alias in `DATABASES`."""
     ALL_PROCESSES_MISSING = "all_processes_missing"
     PREPARE_WORKER_MISSING = "prepare_worker_missing"
     FINISH_WORKER_MISSING = "finish_worker_missing"
     CALL_WORKER_MISSING = "call_worker_missing"
     PARTICIPANT_WORKER_MISSING = "participant_worker_missing"
-    """The Celery queue."""
+    """The problem's subject is the Celery queue that has no worker."""
     SWEEPER_MISSING = "sweeper_missing"
     OBSERVER_MISSING = "observer_missing"
     OBSERVER_LAGGING = "observer_lagging"
     FLUSHER_MISSING = "flusher_missing"
     TASK_WORKER_MISSING = "task_worker_missing"
     CONSUMER_MISSING = "consumer_missing"
-    """The queue's key, `store name`."""
+    """The problem's subject is the queue's key, `<store> <name>`."""
     VERDICT_VIOLATED = "verdict_violated"
-    """The verdict's name."""
+    """The problem's subject is the name of the violated guarantee, such as `atomicity`."""
     COMMITS_STOPPED = "commits_stopped"
     ABORTS_SPIKING = "aborts_spiking"
     IN_DOUBT = "in_doubt"
@@ -58,11 +57,11 @@ class Cause(StrEnum):
     HEURISTIC = "heuristic"
     DEADLOCK = "deadlock"
     CACHE_UNFLUSHED = "cache_unflushed"
-    """The alias in `CACHES`."""
+    """The problem's subject is the cache's alias in `CACHES`."""
     BACKLOG = "backlog"
-    """The queue's key."""
+    """The problem's subject is the queue's key, `<store> <name>`."""
     DEAD_LETTERS = "dead_letters"
-    """The key of the queue whose messages failed."""
+    """The problem's subject is the key of the queue in which the messages failed."""
 
 
 ROLE_CAUSES: Final = {
@@ -74,7 +73,7 @@ ROLE_CAUSES: Final = {
     Role.FLUSH: Cause.FLUSHER_MISSING,
     Role.TASKS: Cause.TASK_WORKER_MISSING,
 }
-"""The cause that reports each missing role of `concord run`."""
+"""For each kind of background process, the cause to report when no such process is running."""
 PROCESS_CAUSES: Final = frozenset({*ROLE_CAUSES.values(), Cause.ALL_PROCESSES_MISSING})
 SERVER_CAUSES: Final = frozenset(
     {Cause.DATABASE_UNREACHABLE, Cause.BROKER_UNREACHABLE, Cause.STORE_UNREACHABLE}

@@ -13,12 +13,16 @@ class ServerUse:
     """A database, store or broker, and what the project uses it for."""
 
     cause: Cause
-    """The cause that reports this server's outage."""
+    """The `Cause` to report when this server is down."""
     alias: str = ""
     address: str = ""
     """The host and port. Several aliases may share one server."""
     is_essential: bool = True
-    """False for a server that is only an acceptor, or only holds notifications and heartbeats."""
+    """Whether work stops when this server alone is down.
+
+    False for a store that is only a consensus acceptor (one member of a quorum), or that only holds
+    notifications and heartbeats.
+    """
     is_acceptor: bool = False
     is_coordinator: bool = False
     holds_heartbeats: bool = False
@@ -53,7 +57,7 @@ class ObjectSample:
 
     count: int = 0
     since_ms: int | None = None
-    """When the first of them entered that state."""
+    """The earliest time at which one of the counted objects entered the state."""
     objects: tuple[AffectedObject, ...] = ()
 
 
@@ -64,7 +68,7 @@ class RecentOutcomes:
     committed: int = 0
     aborted: ObjectSample = ObjectSample()
     timed_out: int = 0
-    """How many of `aborted` reached their deadline."""
+    """The number of aborted transactions that had reached their deadline."""
     streak: ObjectSample = ObjectSample()
     """The aborts since the last commit."""
     streak_timed_out: int = 0
@@ -89,7 +93,7 @@ class QueueFacts:
     depths: Sequence[int] = ()
     """The number of ready messages every ten seconds of the last minute, oldest first."""
     delivered: int | None = None
-    """The deliveries of the last half minute, if the store counts them."""
+    """The number of deliveries in the last half minute, or None if the store counts none."""
     published: int = 0
     """The messages that arrived in the last five minutes."""
     dead: int = 0
@@ -113,16 +117,19 @@ class CoordinatorFacts:
     heuristic: ObjectSample = ObjectSample()
     outcomes: RecentOutcomes = RecentOutcomes()
     unclaimed: Mapping[str, ObjectSample] = field(default_factory=dict)
-    """By node: the transactions whose requests no worker of that node has received."""
+    """For each node, the transactions whose requests no worker of that node has received."""
     violations: Mapping[str, ObjectSample] = field(default_factory=dict)
-    """By verdict: the violations that are not acknowledged."""
+    """For each guarantee, such as `atomicity`, the violations that are not acknowledged."""
     queues: Sequence[QueueFacts] = ()
     unflushed: Mapping[str, ObjectSample] = field(default_factory=dict)
-    """By cache: the write-back changes, if the oldest has waited too long."""
+    """The changes that each write-back cache has not yet written to the database.
+
+    A cache is listed only if its oldest change has waited longer than `thresholds.UNFLUSHED_MS`.
+    """
     has_unsampled_changes: bool = False
-    """Whether a cache had such changes in its last sample, and that sample is stale."""
+    """Whether a cache had overdue unflushed changes in a sample that is now too old to trust."""
     deadlocked: ObjectSample = ObjectSample()
-    """The locks in deadlocks that have lasted."""
+    """The locks in deadlocks that have lasted longer than `thresholds.DEADLOCK_MS`."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -133,10 +140,10 @@ class HealthFacts:
     needs: ProjectNeeds
     outages: Sequence[ServerOutage] = ()
     unanswered: frozenset[Cause] = frozenset()
-    """The causes of the servers whose probes have no conclusive result yet."""
+    """The outage causes of the servers that are not yet known to be either up or down."""
     heartbeats: Sequence[LastHeartbeat] | None = None
-    """None if the project has no heartbeats, or they cannot be read."""
+    """Each process's last heartbeat. None if heartbeats are not configured or cannot be read."""
     coordinator: CoordinatorFacts | None = None
-    """None if the coordinator's database is not PostgreSQL, or cannot be read."""
+    """The data from the coordinator's database. None if it is unreadable or not PostgreSQL."""
     lacks_tables: bool = False
     """Whether the coordinator's database responds, but lacks the tables that are queried."""

@@ -17,7 +17,10 @@ from coordination.supervisor.roles import CHECK_IDS, needed_roles
 
 CACHE_S: Final = 1.0
 WARM_S: Final = 8.0
-"""For this long after a read, the next one can fall back on the probes' previous results."""
+"""A read within this time of the previous one waits only `WARM_WAIT_S` for the server checks.
+
+If a check takes longer, the read uses that server's previous result.
+"""
 WARM_WAIT_S: Final = 0.1
 COLD_WAIT_S: Final = DEADLINE_MS / 1000 + 1
 

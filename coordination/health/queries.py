@@ -1,7 +1,7 @@
-"""Reads the facts in the coordinator's database, with one statement that returns JSON.
+"""Reads the health data from the coordinator's database, with one statement that returns JSON.
 
-Every part reads a bounded number of rows through an index. Transactions come from the
-coordinator's own tables, so they are right while no observer runs.
+Every subquery reads a bounded number of rows through an index. Transactions come from the
+coordinator's own tables, so their data is current even while no observer process runs.
 """
 
 # ruff: noqa: S608 - only constants are interpolated
@@ -27,9 +27,9 @@ from coordination.observing.event_log import BATCH_EVENTS_MAX, FEED_CURSOR
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
 
 MARKER: Final = "/* concord health */"
-"""How the statement begins, so that it can be recognized among the running ones."""
+"""The SQL comment that starts the health query and identifies it in `pg_stat_activity`."""
 ROWS_MAX: Final = 1_000
-"""Counts stop here, so that an outage does not make the statement slow."""
+"""The maximum number of rows to count, so that the query stays fast during an outage."""
 QUEUES_MAX: Final = 50
 _OBJECT_KINDS: Final = {
     "atomicity": "transaction",
@@ -189,7 +189,7 @@ WHERE waiting > 0 AND holding > 0 AND waiting_since < {sql_ago(thresholds.DEADLO
 ORDER BY waiting DESC, key LIMIT 100"""
 
 PING: Final = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_current_xact_id()::text END"
-"""Fails on a standby, which makes the pool try the other servers in HOST."""
+"""A query that fails on a PostgreSQL standby, so that the pool tries the other servers in HOST."""
 
 FACTS: Final = f"""{MARKER} WITH {_TRANSACTIONS}
 SELECT json_build_object(
@@ -255,7 +255,7 @@ def read_coordinator(
 
 
 def parse_observer(row: Mapping[str, Any]) -> ObserverProgress:
-    """Build the observer's progress from the result of `OBSERVER`."""
+    """Build an `ObserverProgress` from the JSON that the `OBSERVER` query returns."""
     now_ms, reported_ms = row["now_ms"], row["reported_ms"]
     if reported_ms is None:
         return ObserverProgress(is_stopped=True, is_lagging=False, as_of_ms=None, age_ms=None)

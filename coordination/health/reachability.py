@@ -4,9 +4,9 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, Self
 
 CONFIRM_S: Final = 3.0
-"""How long a server that worked must fail, in at least two attempts, to count as down."""
+"""A server that worked recently counts as down once checks have failed twice and for this long."""
 CURRENT_S: Final = 15.0
-"""How long the result of a successful probe is used while later ones fail or are pending."""
+"""How long a successful check's result stays in use while later checks fail or are pending."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

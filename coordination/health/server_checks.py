@@ -48,8 +48,10 @@ class ServerCheck:
 
     server: ServerUse
     run: Callable[[], Any]
-    """Contacts the server, and raises if it does not serve. The coordinator's database returns its
-    facts, and the store of the heartbeats returns those.
+    """Contacts the server, and raises an exception if the server is unavailable.
+
+    The check of the coordinator's database returns `CoordinatorFacts`, or None if Concord's tables
+    are missing. The check of the store that holds the heartbeats returns the heartbeats.
     """
     close: Callable[[], object] = lambda: None
 
@@ -67,7 +69,7 @@ def configured_checks() -> list[ServerCheck]:
 
 @conf.cached
 def database_pool(alias: str) -> PostgreSQLPool:
-    """Return the connections through which health is read and incidents are written."""
+    """Return the connection pool that is used to read health data and to write incidents."""
     return PostgreSQLPool(alias, store=alias)
 
 

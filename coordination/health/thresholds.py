@@ -3,16 +3,28 @@
 from typing import Final
 
 OBSERVER_STALE_MS: Final = 10_000
-"""Records that are older than this are not used. An idle observer reports every two seconds."""
+"""The observer's records are stale, and health checks ignore them, when older than this.
+
+Even an idle observer reports its progress every two seconds.
+"""
 OBSERVER_LAG_MS: Final = 30_000
-"""An observer that is this far behind is a problem. Until then, stale records are a notice."""
+"""An observer that lags by this much is reported as a problem.
+
+Records that are stale but lag by less are only a notice.
+"""
 SWEEP_OVERDUE_MS: Final = 10_000
 UNCLAIMED_MS: Final = 8_000
-"""How long a request for a participant may wait while its node's workers cast no vote."""
+"""A node's worker counts as missing once a request to that node has gone unreceived this long.
+
+The request is not counted if any participant on that node has voted within this time.
+"""
 IN_DOUBT_MS: Final = 15_000
-"""Longer than the default deadline, at which an undecided transaction aborts by itself."""
+"""An undecided transaction is reported as in doubt once a branch has been prepared this long.
+
+This exceeds the default transaction deadline, at which an undecided transaction normally aborts.
+"""
 PAST_DEADLINE_MS: Final = 10_000
-"""An undecided transaction is stuck this long after its deadline."""
+"""A transaction counts as stuck if it is still undecided this long after its deadline."""
 DEADLOCK_MS: Final = 10_000
 BACKLOG_MS: Final = 30_000
 UNFLUSHED_MS: Final = 30_000
@@ -23,15 +35,23 @@ OUTCOME_WINDOW_MS: Final = 60_000
 NO_COMMIT_MS: Final = 10_000
 STOPPED_TIMEOUTS: Final = 3
 STOPPED_ABORTS: Final = 20
-"""Commits have stopped after `NO_COMMIT_MS` with this many aborts, or `STOPPED_TIMEOUTS`
-timeouts.
+"""The number of consecutive aborts at which commits are reported as stopped.
+
+`STOPPED_TIMEOUTS` timeouts since the last commit are enough too. In both cases, nothing must have
+committed for `NO_COMMIT_MS`.
 """
 SPIKE_ABORTS: Final = 10
 SPIKE_SHARE, SPIKE_SHARE_TO_CLEAR = 0.5, 0.3
 
 NEW_DEAD_LETTERS, NEW_DEAD_LETTERS_TO_CLEAR = 5, 2
-"""How many dead letters in five minutes start a problem, and below how many it ends."""
+"""The thresholds for a queue's new dead letters in five minutes.
+
+A problem is reported at the first number, and clears below the second.
+"""
 
 RECONNECT_MS: Final = 12_000
-"""How long processes and transactions get to recover once the cause of their failure is gone."""
+"""How long the symptoms of a problem that has ended go unreported, so that they can clear.
+
+For example, workers need time to reconnect after a broker outage.
+"""
 AFFECTED_MAX: Final = 5

@@ -23,7 +23,11 @@ logger = logging.getLogger(__name__)
 
 OPEN_AFTER_MS: Final = 4_000
 RESTART_MS: Final = 30_000
-"""How long a process may take to start, after a clean shutdown or together with this one."""
+"""How long a background process that may still be starting can be missing without an incident.
+
+This replaces `OPEN_AFTER_MS` if the process went missing before this tracker started, or at an
+unknown time (a clean shutdown removes its heartbeat).
+"""
 CLOSE_AFTER_MS: Final = 15_000
 RETENTION_DAYS: Final = 35
 PRUNE_EVERY_MS: Final = 3_600_000
@@ -81,7 +85,7 @@ class TrackedProblem:
     first_ms: int
     last_ms: int
     root_since_ms: int | None
-    """Since when no other problem explains this one. None while it is a symptom."""
+    """When the problem became a root cause. None while it is a symptom of another problem."""
 
 
 class IncidentTracker:

@@ -31,9 +31,13 @@ class Problem:
 
     cause: Cause
     subject: str = ""
-    """Tells apart problems with the same cause. See `Cause`."""
+    """What the problem is about, such as a database alias or a queue's key. See `Cause`."""
     status: HealthStatus
-    """OK marks a notice, which is listed but neither changes the status nor opens an incident."""
+    """The problem's severity.
+
+    OK means that the problem is only a notice: it is listed, but neither changes the system's
+    status nor opens an incident.
+    """
     params: Mapping[str, Any] = field(default_factory=dict)
     """The JSON values from which the texts, `affected` and `symptoms` are built."""
     since_ms: int | None = None

@@ -10,7 +10,10 @@ from coordination.health.types import AffectedObject, Cause, HealthStatus, Probl
 from coordination.queues.core.events import queue_key
 
 _DEPTHS_MIN = 5
-"""How many samples must show growth if the store does not know the age of its messages."""
+"""The minimum number of queue length samples from which a growing backlog is inferred.
+
+The samples are used for this only if the store does not report the age of its oldest message.
+"""
 
 
 def find(facts: CoordinatorFacts, ongoing: Collection[ProblemKey]) -> Iterator[Problem]:

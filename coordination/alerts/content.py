@@ -17,7 +17,10 @@ AlertEvent = Literal["opened", "closed", "test"]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Alert:
-    """The opening or closing of an incident. Its texts are in the active language."""
+    """A notification that an incident has opened or closed.
+
+    Its texts are built in Django's active language.
+    """
 
     id: str
     """The delivery id, which is the same in every attempt."""

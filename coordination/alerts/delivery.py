@@ -31,9 +31,15 @@ POLL: Final = PollIntervals(busy_s=1.0, idle_s=1.0)
 PRUNE_EVERY_S: Final = 3_600
 BACKOFF_BASE_MS, BACKOFF_CAP_MS = 2_000, 300_000
 LEASE_MARGIN_MS: Final = 30_000
-"""How much longer a lease lasts than the longest send, to allow for recording the result."""
+"""The time added to a sender's lease on an alert, beyond the longest possible send.
+
+The margin lets the sender record the result before another sender may repeat the alert.
+"""
 STOP_WAIT_S: Final = 2.0
-"""How long a shutdown waits for the attempts in progress. The rest are repeated after the lease."""
+"""How long a shutdown waits for alerts that are being sent.
+
+An alert whose send does not finish in time is sent again once its lease has expired.
+"""
 
 SendAlert = Callable[[Alert], None]
 

@@ -12,9 +12,9 @@ class AlertNotSent(Exception):
 
 
 def describe_failure(error: BaseException) -> str:
-    """Return an error's class and the system's explanation, but not its message.
+    """Return the error's class name, with its SMTP code or OS error text if it has one.
 
-    The message of a client or backend may quote a URL, a login or the server's response.
+    The error's message is left out, because it may quote a URL, a login or the server's response.
     """
     if isinstance(error, SMTPException):
         detail = getattr(error, "smtp_code", None)

@@ -15,7 +15,10 @@ from coordination.kernel.settings.values import EmailSettings
 from coordination.runtime.threads import start_thread
 
 TIMEOUTS_PER_EMAIL: Final = 3
-"""The deadline of a whole e-mail, which takes several round trips, as a multiple of TIMEOUT."""
+"""The time limit for sending one e-mail, as a multiple of `ALERTS["TIMEOUT"]`.
+
+That setting limits one reply of the mail server, and an e-mail takes several.
+"""
 
 
 def send(alert: Alert, addresses: EmailSettings, *, timeout_s: float) -> None:

@@ -16,7 +16,10 @@ from coordination.connections.django_db.database import Statement
 from coordination.health.types import Cause, HealthStatus, Problem
 
 LOOKBACK_S: Final = 300
-"""How long after its end an incident is still announced. Older ones predate the channel."""
+"""An "opened" alert is created only for incidents that are open or ended within this time.
+
+A newly configured channel therefore gets no alerts about old incidents.
+"""
 EXPIRY_S: Final = 86_400
 """How long after an incident's end its alerts are still worth sending."""
 
@@ -76,7 +79,7 @@ class AlertClaim:
 
     alert: Alert
     attempt: int
-    """Counts from 1."""
+    """The number of this attempt to send the alert, starting at 1."""
 
 
 def create_missing(channel: str) -> None:

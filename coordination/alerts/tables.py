@@ -12,7 +12,7 @@ class AlertDelivery(models.Model):
     """The opening or closing of one incident, to be sent on one channel."""
 
     id = models.UUIDField(primary_key=True)
-    """The same in every attempt, so that a receiver can recognize a duplicate."""
+    """The delivery id. Every attempt sends the same id, so receivers can drop duplicates."""
     # No constraint, because a process that prunes incidents need not know this table.
     incident = models.ForeignKey(
         Incident,

@@ -7,18 +7,18 @@ from enum import StrEnum
 from typing import Final, NamedTuple
 
 BUCKET_S: Final = 10
-"""The length of the shortest bucket. It equals that of the queues' and caches' own buckets."""
+"""The length of the shortest bucket. It must match the buckets of queue and cache statistics."""
 RETENTION_S: Final[Mapping[int, int]] = {
     BUCKET_S: 3 * 3_600,
     60: 26 * 3_600,
     600: 8 * 86_400,
     3_600: 31 * 86_400,
 }
-"""How long the buckets of each length are kept. That is 4,536 buckets in all."""
+"""The retention period for each bucket length. One time series has 4,536 buckets in all."""
 OBJECTS_MAX: Final = 50
-"""How many queues, and how many caches, have a bucket of their own at any one time."""
+"""Only this many of the most active queues, and as many caches, get their own bucket per period."""
 TOTAL: Final = ""
-"""The key of the buckets that cover all objects of a primitive."""
+"""The `key` of a bucket that holds the totals for all objects of one kind, such as all queues."""
 
 SUMS: Final = (
     *("committed", "aborted", "decide_ms", "grants", "waits", "deadlocks", "stale_writes"),
@@ -26,11 +26,11 @@ SUMS: Final = (
 )
 """The measurements that are added when buckets are merged."""
 PEAKS: Final = ("decide_ms_max", "in_doubt", "backlog", "dead", "stale_us", "activity")
-"""The measurements of which the highest is kept when buckets are merged."""
+"""The measurements that keep their maximum, not their sum, when buckets are merged."""
 MEASUREMENTS: Final = (*SUMS, *PEAKS)
 
 Measurements = Mapping[str, int]
-"""Values by their names in `MEASUREMENTS`. A missing name means unknown, not zero."""
+"""A bucket's values, keyed by the names in `MEASUREMENTS`. A missing name means unknown, not 0."""
 
 
 class Primitive(StrEnum):
@@ -70,7 +70,7 @@ def merge(first: Measurements, second: Measurements) -> Measurements:
 
 
 def collect(parts: Iterable[tuple[BucketId, Measurements]]) -> Buckets:
-    """Merge the parts that belong to the same bucket."""
+    """Group (bucket id, measurements) pairs by bucket, and merge the measurements of each."""
     buckets: Buckets = {}
     for bucket, values in parts:
         buckets[bucket] = merge(buckets.get(bucket, {}), values)

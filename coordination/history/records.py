@@ -18,16 +18,19 @@ class HistoryBucket(models.Model):
     id = models.BigAutoField(primary_key=True)
     primitive = models.TextField()
     key = models.TextField()
-    """The key of a queue's or cache's record, or empty for the total of the primitive."""
+    """The key of a queue or cache. Empty if the row holds the totals for its kind of object."""
     length_s = models.IntegerField()
     start = models.DateTimeField()
     activity = models.BigIntegerField(null=True)
-    """Ranks queues and caches when there are too many to keep: their messages, or their reads."""
+    """How busy the queue (in messages) or the cache (in reads) was.
+
+    Only the rows of the most active queues and caches are kept.
+    """
 
     committed = models.BigIntegerField(null=True)
     aborted = models.BigIntegerField(null=True)
     decide_ms = models.BigIntegerField(null=True)
-    """The sum of the times from begin to decision."""
+    """The time from a transaction's start to its decision, summed over the decided transactions."""
     decide_ms_max = models.BigIntegerField(null=True)
     in_doubt = models.BigIntegerField(null=True)
     """The highest sampled number of transactions in doubt."""

@@ -37,17 +37,23 @@ from coordination.runtime import clock
 
 EVENT_CURSOR: Final = "history-events"
 TIME_CURSOR: Final = "history-time"
-"""Holds the time, in seconds since the epoch, up to which the history is complete."""
+"""The name of the cursor that holds the time (epoch seconds) up to which history is complete."""
 
 SETTLE_S: Final = 2
-"""How long after its end a bucket is read, so that the last writes to it have committed."""
+"""The delay between a bucket's end and reading its data, so that its last writes can commit."""
 EVENTS_MAX: Final = 20_000
 PERIOD_MAX_S: Final = 300
-"""The most events, and the longest period of stored samples, that one step adds."""
+"""One batch adds at most `EVENTS_MAX` events and `PERIOD_MAX_S` seconds of stored samples."""
 BACKFILL_EVENTS: Final = 1_000_000
-"""How many past events the first observer counts. More would delay the current charts."""
+"""The maximum number of past events that are counted when the history is first created.
+
+Counting more would delay the charts of the present.
+"""
 RECENT_S: Final = 30
-"""After a longer pause, a sample of the current state describes only the last bucket."""
+"""The longest gap in the history that is filled with a sample of the current state.
+
+After a longer gap, the sample is stored only in the newest bucket.
+"""
 
 _POSITION: Final = """
 SELECT extract(epoch FROM clock_timestamp())::float8,
@@ -132,7 +138,8 @@ class HistorySampler:
     def add_batch(self, position: HistoryPosition) -> bool:
         """Add the next measurements after `position`. Return whether the history has caught up.
 
-        Raises CursorMoved if another observer has added them, and the errors of `database.run`.
+        Raises CursorMoved if another observer has already added this batch. Also raises the errors
+        of `database.run`.
         """
         using, since_s = self._using, position.sampled_until_s
         seq = min(position.feed_seq, position.counted_seq + EVENTS_MAX)

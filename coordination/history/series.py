@@ -12,10 +12,16 @@ POINTS_MAX: Final = 360
 SPAN_MAX_S: Final = max(RETENTION_S.values())
 STEPS_S: Final = (10, 20, 30, 60, 120, 300, 600, 1_800, 3_600, 7_200, 10_800)
 UNFINISHED_MIN_S: Final = 60
-"""A point whose period has not ended is shown once it covers this long. Before, it is noisy."""
+"""A chart point whose period is still in progress is shown only once it covers this long.
+
+A value from a shorter time would be too noisy.
+"""
 
 _Formula = Callable[[Measurements, int], float | None]
-"""Computes a point from its measurements and its seconds. May raise KeyError or divide by zero."""
+"""Computes a chart point from its measurements and the number of seconds that they cover.
+
+May raise KeyError or ZeroDivisionError.
+"""
 
 
 def _per_second(name: str) -> _Formula:

@@ -17,7 +17,7 @@ from coordination.translatable import Text
 
 EMPTY: Final = "\N{EN DASH}"
 SHORT_CHARS_MAX: Final = 32
-"""Longer text may wrap at any character."""
+"""Text longer than this may wrap at any character, so that it does not widen the page."""
 
 ColumnFunction = Callable[[Any], Text]
 

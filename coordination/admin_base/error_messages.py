@@ -18,7 +18,7 @@ UNKNOWN: Final = (
 def describe_error(error: CoordinationError) -> str:
     """Return the error's message, followed by whether the action may have been applied.
 
-    Only the second part is translated.
+    The sentence about the action is translated. The error's own message is not.
     """
     message = str(error)
     if error.applied is None:

@@ -31,7 +31,10 @@ from coordination.translatable import Text
 
 SELECTED_MAX: Final = 100
 FROM_DETAIL_FIELD: Final = "from_detail"
-"""The form field that marks an action as started on a row's page, to which it then returns."""
+"""The form field that is present if an action was started on a row's detail page.
+
+The operator is then redirected back to that page after the action.
+"""
 
 if TYPE_CHECKING:
     ModelAdmin = admin.ModelAdmin[Any]
@@ -44,7 +47,11 @@ class ActionResult:
     """The message that reports the result of an action on one row."""
 
     text: Text
-    """Whole sentences. Lazy, because the history stores them untranslated."""
+    """The message, in whole sentences.
+
+    Use a lazy translation: the operator sees the message translated, but the admin's log stores it
+    untranslated.
+    """
     level: int = messages.SUCCESS
 
 
@@ -183,7 +190,7 @@ class InterventionAdmin(ReadOnlyAdmin):
 
     change_form_template = "admin/coordination/detail.html"
     count_format: Text
-    """A number of rows in words: the result of `ngettext_lazy(…, "count")`."""
+    """The text for a row count, such as "3 locks". Create it with `ngettext_lazy(…, "count")`."""
     confirmation_template: str
     """The template of the confirmation page."""
     confirmation_context: Mapping[str, Any] = MappingProxyType({})

@@ -1,5 +1,6 @@
-"""Read the health, and the other metrics in one database round trip and one Redis round trip.
+"""Reads the values of the Prometheus metrics.
 
+Apart from the health status, this takes one database round trip and one Redis round trip.
 Unfinished transactions are read from the coordinator's own tables instead of the observer's
 records, so that they are reported even while no observer is running.
 """
@@ -82,7 +83,7 @@ class UnfinishedTransactionMetrics(NamedTuple):
     in_doubt_s: float | None
     stuck: int
     overdue_s: float | None
-    """How far the sweeper is behind schedule."""
+    """The seconds by which the sweeper is late in handling the most overdue transaction."""
 
 
 class VerdictMetrics(NamedTuple):

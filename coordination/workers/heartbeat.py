@@ -20,9 +20,10 @@ logger = logging.getLogger(__name__)
 
 INTERVAL_S: Final = 2.0
 RETRY_AFTER_S, RETRY_AFTER_S_MAX = 0.5, 5.0
-"""How long to skip heartbeats after the first failure, and after many.
+"""The pause in heartbeats after the first failed write, and the longest pause after many.
 
-One slow write must not make the process look dead, and an unreachable Redis must not slow it much.
+The first pause is short, so that one slow write does not make the process look dead. Later pauses
+are longer, so that an unreachable Redis does not keep blocking the process.
 """
 
 

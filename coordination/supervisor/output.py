@@ -33,7 +33,7 @@ class LogRelay:
         self._selector = selectors.DefaultSelector()
 
     def log(self, text: str) -> None:
-        """Write a line of the supervisor itself."""
+        """Print a message from the supervisor itself, as opposed to a child process."""
         self._write(OWN_NAME, [text.encode()])
 
     def follow(self, name: str, pipe: IO[bytes]) -> None:

@@ -49,7 +49,7 @@ CHECK_IDS: Final = dict.fromkeys(Role, "concord.W180") | {
     Role.OBSERVE: "concord.W145",
     Role.SWEEP: "concord.W148",
 }
-"""The id of the warning about each missing role."""
+"""For each role, the id of the system check that warns when no such process is running."""
 _KINDS: Final = {
     Role.SWEEP: ProcessKind.SWEEP,
     Role.OBSERVE: ProcessKind.OBSERVE,

@@ -21,7 +21,10 @@ STABLE_AFTER_S: Final = 30.0
 delay.
 """
 SAME_SIGNAL_S: Final = 0.2
-"""Signals this close together count as one: a wrapper may forward what the terminal also sent."""
+"""Stop signals that arrive within this time count as one.
+
+A single Ctrl-C can arrive twice: from the terminal, and from a wrapper process that forwards it.
+"""
 
 
 @dataclass(slots=True, kw_only=True)

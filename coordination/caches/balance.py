@@ -30,7 +30,10 @@ class Balance:
 
     acknowledged: int
     database: int
-    """Flushed, or superseded by a later change of the same key that was flushed."""
+    """The number of writes that have been flushed to the database.
+
+    A write also counts if a later change of the same key was flushed in its place.
+    """
     journal: int
     dead: int
     """The number of writes that the cache's SOURCE rejected; see `dead_letters`.

@@ -33,7 +33,7 @@ QUERY_TIMEOUT_S: Final = 0.5
 KEY_MAX: Final = 500
 
 DeleteValues = Callable[[Sequence[bytes]], list[bool]]
-"""Deletes values, and returns for each key whether it had one."""
+"""A function that deletes cached values, and returns for each key whether it had a value."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,7 +56,7 @@ class KeyLocations:
     owner: str | None
     """The name of the process (node) that owns the key in a write-migrate cache, or None."""
     listeners: int
-    """The number of subscribed processes that were queried."""
+    """The number of processes that received the query about their local copy of the key."""
     copies: Sequence[Mapping[str, Any]]
     """One dict for each process that replied, describing its local copy of the key.
 

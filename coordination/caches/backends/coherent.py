@@ -187,9 +187,9 @@ class CoherentCache(AsyncCacheMethods):
         """Return the cached value. On a miss, compute it with `default` and store it.
 
         When several callers miss the same key, only one calls `default`. The others wait up to
-        `LEASE` for its result, or get a value that expired less than `SERVE_STALE_FOR` ago. Waiters
-        in the same process also get its exception. If the key is changed or deleted during the
-        computation, the result is returned but not stored.
+        `LEASE` for its result, or get a value that expired less than `SERVE_STALE_FOR` ago. If
+        `default` raises, the callers that wait in the same process get that exception too. If the
+        key is changed or deleted during the computation, the result is returned but not stored.
         """
         if not callable(default):
             return super().get_or_set(key, default, timeout, version)
@@ -230,16 +230,15 @@ class CoherentCache(AsyncCacheMethods):
         self.tiers.delete_many([self._name(key, version) for key in keys])
 
     def delete_on_commit(self, *keys: Any, version: int | None = None) -> None:
-        """Delete values when the current `atomic()` block commits, or at once outside a
-        transaction.
+        """Delete values when the current `atomic()` block commits, or now if there is none.
 
         Call this where you change the rows that the values are computed from. Until the commit,
         other callers still get the old values, and `get_or_set` in this transaction computes a
         value without storing it.
 
-        Even if this process dies, `get_or_set` stops returning the old values within MAX_STALENESS
-        of the commit. In that case, code that fills the cache with `get` and `set` can see an old
-        value until `concord sweep` deletes the key.
+        If this process dies after the commit, `get_or_set` still stops returning the old values
+        within MAX_STALENESS of the commit. However, code that fills the cache with `get` and `set`
+        can then see an old value until `concord sweep` deletes the key.
 
         Raises NotSupportedByStore if the database lacks Concord's tables, and InvalidArgument if
         the database connection has autocommit off.

@@ -44,7 +44,7 @@ from coordination.runtime.retry import pause_ms
 logger = logging.getLogger(__name__)
 
 RETRY_MS, RETRY_MS_MAX = 2, 100
-"""The backoff of a caller that waits for its changes to be flushed."""
+"""The first and the longest retry delay of a caller that waits for a flush to the database."""
 
 T = TypeVar("T")
 
@@ -168,9 +168,10 @@ class WriteBackTiers(Tiers):
             flusher.leave()
 
     def _flush_batch(self, flusher: Flusher, shards: Collection[int]) -> int:
-        """Write one batch of pending changes to the database, and return its number of entries.
+        """Write one batch of pending changes to the database, and return the number of changes.
 
-        The batch comes from those of the journal's `shards` that no other flusher has leased.
+        `shards` are the partitions of the journal to read from. A shard that another flusher has
+        leased is skipped.
         """
         step = partial(flusher.step, shards)
         # Use the public schema, as `concord flush` does: the journal has every tenant's changes.

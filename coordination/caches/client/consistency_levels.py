@@ -56,9 +56,10 @@ class ReadContext:
     ) -> None:
         """Record the versions that a read returned, so that later reads return nothing older.
 
-        `requested` is the number of keys that were read, so fewer `copies` means a cache miss. The
-        missing key may have been deleted by any change so far. In that case, the latest sequence
-        number of every shard (group of keys) is recorded, as returned by `numbers()`.
+        `copies` are the values found, and `requested` is the number of keys that were read. A key
+        that was not found has no version, and any earlier change may have deleted it. After a miss,
+        this therefore records `numbers()`, the latest sequence number of every shard (group of
+        keys).
         """
         for copy in copies:
             self.ticket.see(copy.shard, copy.number)
@@ -70,15 +71,17 @@ class ReadContext:
 ReadContextVar = ContextVar[ReadContext | None]
 
 request_writes: ContextVar[dict[object, SessionTicket] | None] = ContextVar("written", default=None)
-"""The writes of the current request, per cache. None outside the `read_your_writes` middleware."""
+"""For each cache, the sequence numbers of the writes that the current request has made.
+
+The `read_your_writes` middleware puts them in a cookie. Outside that middleware, the value is None.
+"""
 
 
 @contextmanager
 def read_level(
     current: ReadContextVar, level: str, ticket: SessionTicket | None = None
 ) -> Iterator[SessionTicket]:
-    """Set the consistency level of one cache's reads inside the block, and yield the session's
-    ticket.
+    """Set the consistency level of one cache's reads in the block, and yield a `SessionTicket`.
 
     `current` is the cache's context variable. `ticket` continues an earlier session. Raises
     InvalidArgument for an unknown level.

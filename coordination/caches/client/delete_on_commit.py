@@ -33,11 +33,11 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 MARK_MS = 10_000
-"""The longest time for which `delete_on_commit` blocks `get_or_set` from storing a key.
+"""The longest time for which `delete_on_commit` stops `get_or_set` from storing a key.
 
-The block starts just before COMMIT, so that a value computed from the old rows is not cached. If
-the commit takes longer than this, only the `CacheRemoval` row guarantees that such a value is
-deleted.
+This period starts just before COMMIT, so that a value computed from the old rows is not cached. If
+the commit takes longer, such a value can be cached. It is then removed by the second deletion after
+the commit, or by `concord sweep`.
 """
 COMMIT_WAIT_MS = 500
 """How long a commit waits for a cache that does not respond."""
@@ -112,8 +112,7 @@ _pending: WeakSet[PendingDeletion] = WeakSet()
 
 
 def delete_on_commit(tiers: Tiers, names: Sequence[bytes]) -> None:
-    """Delete cached values when this thread's open transaction commits, or at once if there is
-    none.
+    """Delete cached values when this thread's transaction commits, or now if there is none.
 
     If transactions are open on several databases, the values are deleted after each commit. Raises
     InvalidArgument if autocommit is off, because Django runs no hooks for manual commits.

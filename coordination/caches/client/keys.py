@@ -30,7 +30,7 @@ _pinned: ContextVar[Mapping[tuple[int, int, int], bytes] | None] = ContextVar(
 )
 """Redis key names that an async call computed before moving to another thread.
 
-They are indexed by the `id()` of the backend, the cache key and the version.
+Each dict key is `(id(backend), id(cache_key), id(version))`.
 """
 
 _base_prefixes: dict[int, tuple[object, str]] = {}
@@ -70,7 +70,7 @@ class KeyedCache(BaseCache):
     def name_of(self, key: Any, version: int | None = None) -> bytes:
         """Return the name under which a cache key is stored in Redis.
 
-        If `key` is the common start of several keys, the result is the start of their names.
+        `key` may also be a prefix of cache keys. The result is then the prefix of their names.
         """
         return self._name(key, version)
 

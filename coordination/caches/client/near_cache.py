@@ -25,17 +25,17 @@ from coordination.caches.core.types import NEVER, LocalCopy, expiry_time
 OVERHEAD_BYTES = 300
 """The approximate memory that a copy uses in addition to its key and value."""
 UNREAD_MAX = 3
-"""How many times a local copy is updated by notifications although it is not being read.
+"""The most times in a row that notifications update a local copy that is not being read.
 
-The next notification drops the copy instead. This applies only if NOTIFY is "auto".
+The next notification drops the copy instead of updating it. This applies only if NOTIFY is "auto".
 """
 
 
 class PendingFill:
-    """The Redis calls that are in flight for one key, and the oldest version they may still cache.
+    """Tracks the Redis calls in flight for one key, so that outdated results are not cached.
 
-    If the key changes while a call is in flight, the call's outdated result is not kept as a local
-    copy.
+    `calls` counts those calls. If the key changes meanwhile, `min_number` is raised to the new
+    version, and a result with an older version is not kept as a local copy.
     """
 
     __slots__ = ("calls", "min_number")
@@ -73,7 +73,10 @@ class NearCache:
         It is the time at which the last answered ping to Redis (sync probe) was sent, or `NEVER`.
         """
         self.clock_us = 0
-        """The approximate Redis time minus monotonic time, in microseconds."""
+        """The approximate offset of Redis's clock from the monotonic clock, in microseconds.
+
+        Add it to a monotonic time to get the Redis time.
+        """
         self.bytes = 0
         self.gaps = 0
         """How often a missed notification was detected."""
@@ -84,11 +87,12 @@ class NearCache:
         """
         self.staleness = StalenessTracker()
         self.removed_hits = 0
-        """Cache hits on local copies that have since been removed, or whose `hits` counter was
-        reset.
+        """The cache hits that are no longer included in any local copy's `hits` counter.
+
+        A copy's hits are added here when the copy is removed or its counter is reset.
         """
         self.fetched = self.absent = 0
-        """The number of reads that went to Redis, and of those that found no value."""
+        """`fetched` counts the reads that went to Redis, and `absent` those that found no value."""
         self._entries_max = entries_max
         self._bytes_max = bytes_max
         self._decode = decode
@@ -146,9 +150,11 @@ class NearCache:
         """Drop the key's local copy if it is older than version `number`.
 
         Redis calls that are still in flight are also prevented from caching an older version.
-        `at_us` is the Redis time at which version `number` was written, normally by this process.
-        `by_comparison` means instead that a spot check found that version in Redis although no
-        notification had announced it.
+        `at_us` is the Redis time at which version `number` was written.
+
+        This is normally called after this process's own write. Pass `by_comparison=True` if the
+        version was instead found by comparing the copy with Redis, and no notification announced
+        it.
         """
         with self._mutex:
             self._raise_min_number(key, number)
@@ -204,8 +210,9 @@ class NearCache:
             self.clock_us = reply.at_us - int(sent_at * 1_000_000)
 
     def read_since(self, moment: float) -> tuple[int, list[tuple[bytes, float]]]:
-        """Return the total number of hits, and the key and time of each copy read after
-        `moment`.
+        """Return the total number of cache hits, and the local copies read after time `moment`.
+
+        Each copy is given as its key and the time of its last read, in monotonic seconds.
         """
         with self._mutex:
             hits, read = self.removed_hits, []
@@ -217,9 +224,7 @@ class NearCache:
 
     @property
     def numbers(self) -> tuple[int, ...]:
-        """For each shard (group of keys), the sequence number of the latest change known to this
-        process.
-        """
+        """Return the latest sequence number that this process knows of each shard (key group)."""
         return tuple(self._numbers)
 
     def clear(self) -> None:
@@ -314,8 +319,10 @@ class NearCache:
             self._evict()
 
     def _evict(self) -> None:
-        """Evict the oldest copy, or give it a second chance if it was read (the CLOCK
-        algorithm).
+        """Evict the oldest local copy, unless it has been read (the CLOCK algorithm).
+
+        A copy that has been read gets a second chance: its hit count is reset, and it moves to the
+        end of the eviction order.
         """
         key, copy = next(iter(self.copies.items()))
         if copy.hits and len(self.copies) > 1:

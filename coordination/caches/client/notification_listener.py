@@ -30,9 +30,7 @@ from coordination.runtime.retry import pause_ms
 logger = logging.getLogger(__name__)
 
 POLL_S = 1.0
-"""How long to wait for a message before checking whether the connection is dead, or whether the
-local copies are no longer being read.
-"""
+"""How often the listener checks for a dead connection, and for local copies no longer in use."""
 IDLE_S = 60.0
 """The thread exits after this long without a read of a local copy."""
 BATCH_PAUSE_S = 0.003
@@ -111,9 +109,7 @@ class ChangeListener:
             subscription.shutdown()
 
     def reset_after_fork(self) -> None:
-        """Reset the state in a forked child, which has no thread and must not use the parent's
-        connection.
-        """
+        """Drop the listener thread's state and the parent's Redis connection in a forked child."""
         if self._subscription is not None:
             self._subscription.close()
         self._reset_after_fork()

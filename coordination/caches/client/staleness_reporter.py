@@ -23,14 +23,15 @@ logger = logging.getLogger(__name__)
 
 INTERVAL_S: Final = 2.0
 PAUSE_FACTOR: Final = 100
-"""The pause between reports is at least this many times as long as a report takes."""
+"""The pause after a staleness report is at least this many times as long as the report took.
+
+Reporting therefore takes only a small share of the listener thread's time.
+"""
 COMPARED_MAX: Final = 32
-"""The number of copies that each report compares with Redis."""
+"""The most local copies whose versions are compared with Redis for one staleness report."""
 BOUNDS_MAX: Final = 256
 LAG_SAMPLE_RATE: Final = 8
-"""One in this many change notifications has its delivery delay measured, because there can be very
-many.
-"""
+"""The delivery delay is measured for one in this many change notifications, to save time."""
 
 
 class StalenessReporter:
@@ -134,11 +135,10 @@ class StalenessReporter:
         staleness.reset_max()
 
     def _compare(self, keys: list[bytes]) -> None:
-        """Compare the versions of a sample of recently read local copies with the versions in
-        Redis.
+        """Check a sample of recently read local copies against the current versions in Redis.
 
         If Redis has a newer version whose notification should have arrived by now, the local copy
-        is dropped and its last read is checked for excess staleness.
+        is dropped. The copy's last read is then checked against the staleness bound.
         """
         sample = _sample(keys, COMPARED_MAX)
         if not sample:

@@ -114,14 +114,15 @@ class Tiers:
             keep_stale=options.on_stale is OnStale.SERVE,
         )
         self.names: defaultdict[object, dict[str, bytes]] = defaultdict(dict)
-        """Memoised key names, per prefix and version, because `make_key` is slow."""
+        """Memoised Redis key names, by key prefix and version, because `make_key` is slow."""
         self.reading: ContextVar[ReadContext | None] = ContextVar("reading", default=None)
         self.max_staleness_s = options.max_staleness_ms / 1000 if options.near else 0.0
-        """How long local copies may be read after the last answered ping to Redis (sync probe) was
-        sent.
+        """How long local copies stay usable after Redis last confirmed that they are current.
+
+        The time counts from when the last answered ping to Redis (sync probe) was sent.
         """
         self.probe_after_s = self.max_staleness_s / 2
-        """The time since the local copies were last confirmed after which a read pings Redis again.
+        """A read pings Redis if the local copies were last confirmed more than this long ago.
 
         It is half of MAX_STALENESS, so that the reply normally arrives before the copies become too
         stale to read.
@@ -461,11 +462,11 @@ class Tiers:
         self._advance_ticket(shard_of(key), version.number)
 
     def _advance_ticket(self, shard: int, number: int, *, is_own: bool = True) -> None:
-        """Record a write's sequence number, so that the caller's session reads nothing older.
+        """Record a write's sequence number, so that the caller's later reads return nothing older.
 
-        The number is recorded for the open `cache.reading()` block, if there is one. With `is_own`,
-        it also goes into the request's read-your-writes cookie. `is_own` is False for values that
-        `get_or_set` stores.
+        The number goes into the `SessionTicket` of the open `cache.reading()` block, if there is
+        one. With `is_own`, it also goes into the request's read-your-writes cookie. `is_own` is
+        False when `get_or_set` stores a computed value.
         """
         context, tickets = self.reading.get(), request_writes.get()
         if context is not None:

@@ -67,7 +67,7 @@ class CopyQuery(NamedTuple):
     """An operator's request that each process reports its version of a key."""
 
     id: str
-    """Identifies the Redis list that collects the replies."""
+    """The query's id, which names the Redis list that collects the processes' replies."""
     key: bytes
 
 

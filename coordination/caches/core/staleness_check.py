@@ -28,9 +28,7 @@ class CacheFinding:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReportDelta:
-    """The difference between the latest staleness reports of a cache's processes and the previous
-    ones.
-    """
+    """The changes in a cache's staleness reports since the auditor last read them."""
 
     increases: Mapping[str, int] = field(default_factory=lambda: dict.fromkeys(COUNTER_FIELDS, 0))
     maxima: Mapping[str, int] = field(default_factory=lambda: dict.fromkeys(MAXIMUM_FIELDS, 0))
@@ -42,8 +40,7 @@ class ReportDelta:
 def diff_reports(
     previous: Mapping[str, ProcessReport], reports: Mapping[str, ProcessReport]
 ) -> ReportDelta:
-    """Return the counter increases, maxima and violations that are new in `reports` since
-    `previous`.
+    """Return the counter increases, maxima and violations that are new since `previous`.
 
     Both arguments map a process to its staleness report.
     """

@@ -92,8 +92,9 @@ class OutdatedRead(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StaleReadEvidence:
-    """Evidence of a read that exceeded its staleness bound. The field names are stored JSON
-    keys.
+    """Evidence of a read that exceeded its staleness bound.
+
+    The field names are stored as JSON keys.
     """
 
     number: int
@@ -131,7 +132,7 @@ class StalenessTracker:
         self.violation_count = 0
         """The number of copies whose last read exceeded its staleness bound."""
         self.max_stale_us = self.max_stale_error_us = 0
-        """The highest staleness since `reset_max()`, and its measurement error."""
+        """The highest staleness since `reset_max()`, and the uncertainty of that measurement."""
         self.violations: deque[StaleReadEvidence] = deque(maxlen=VIOLATIONS_MAX)
         self._pending_reads: deque[OutdatedRead] = deque(maxlen=PENDING_READS_MAX)
         self._received_at: list[float] = []
@@ -144,10 +145,12 @@ class StalenessTracker:
     def record_probe(self, *, sent_at: float, received_at: float, at_us: int) -> None:
         """Process Redis's reply to a ping: refine the clock offset and check the queued reads.
 
-        Those are reads of local copies that turned out to be outdated, and each is compared with
-        its staleness bound. `sent_at` and `received_at` are the ping's times in monotonic seconds,
-        and `at_us` is the Redis time in the reply. Reads after `received_at` use copies that were
-        current at `sent_at`.
+        The queue holds reads of local copies that turned out to be outdated. Each is compared with
+        its staleness bound.
+
+        `sent_at` and `received_at` are the ping's times in monotonic seconds, and `at_us` is the
+        Redis time in the reply. The two times are saved for `bound_at`, because any copy that is
+        read after `received_at` was current at `sent_at`.
         """
         measured = ClockOffset.from_probe(at_us, sent_at, received_at)
         offset = measured if self.clock_offset is None else self.clock_offset.narrowed(measured)

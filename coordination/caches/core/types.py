@@ -27,8 +27,9 @@ class OnStale(StrEnum):
     SERVE = "serve"
     """Read from Redis, and return the stale copy if Redis does not respond."""
     RAISE = "raise"
-    """Read from Redis, but raise at once while a ping to Redis has gone unanswered for more than
-    MAX_STALENESS.
+    """Like "bypass", but fail fast with StoreUnavailable if Redis seems to be down.
+
+    Redis is not tried while a ping to it has gone unanswered for more than MAX_STALENESS.
     """
 
 
@@ -43,7 +44,7 @@ class ReadLevel(StrEnum):
     A session is a `cache.reading()` block, and any later block that is given its ticket.
     """
     LINEARIZABLE = "linearizable"
-    """The value that Redis has now."""
+    """The value is never out of date: it is the one that Redis has now."""
 
 
 class ValueVersion(NamedTuple):
@@ -85,9 +86,7 @@ class CacheEntry:
     read_at: float
     """The time of the read on this process's monotonic clock."""
     durability: str | None = None
-    """For write-back caches, the durability level reached so far: "db" once the value is
-    flushed.
-    """
+    """For write-back caches: "db" once the value is flushed, and the DURABILITY setting before."""
     owner: str | None = None
     """For write-migrate caches, the node that owns the key, if any."""
 

@@ -141,8 +141,10 @@ class _CacheAuditState:
     write-back cache's write counts (`Balance`).
     """
     last_hour: tuple[int, int, int, int]
-    """For the last hour: the cache hits, the highest staleness bound, the highest measured
-    staleness, and that measurement's error. Durations are in microseconds.
+    """The last hour's statistics, as `(hits, bound_us, stale_us, error_us)`.
+
+    These are the number of cache hits, the highest staleness bound, the highest measured staleness,
+    and that measurement's uncertainty.
     """
 
 

@@ -18,7 +18,7 @@ class CacheRecord(models.Model):
     name = models.TextField()
     """The name that identifies the cache within its Redis database."""
     policy = models.TextField()
-    """`write-notify`, `write-back` or `write-migrate`."""
+    """The kind of cache backend: `write-notify`, `write-back` or `write-migrate`."""
     address = models.TextField()
     """The address of the cache's Redis."""
     max_staleness_ms = models.IntegerField()
@@ -40,7 +40,7 @@ class CacheRecord(models.Model):
     gap_at = models.DateTimeField(null=True)
     """When a missed change notification was last detected."""
     processes = models.JSONField(default=dict)
-    """The latest report of each process."""
+    """The latest staleness report of each process that uses the cache, by process name."""
     # The `Balance` of a write-back cache, as a dict.
     journal = models.JSONField(null=True)
     found = models.IntegerField(default=0)
@@ -66,7 +66,7 @@ class CacheBucket(models.Model):
     fetched = models.BigIntegerField()
     absent = models.BigIntegerField()
     stale_us = models.BigIntegerField()
-    """The longest time after a change at which an outdated copy was still read."""
+    """The highest measured staleness: how long after a change an outdated copy was still read."""
     error_us = models.BigIntegerField()
     bound_us = models.BigIntegerField()
     """The highest staleness bound of a read."""

@@ -19,7 +19,7 @@ from coordination.runtime import clock
 from coordination.runtime.retry import pause_ms
 
 RETRY_MS, RETRY_MS_MAX = 5, 200
-"""The backoff of a write that waits for space in the journal."""
+"""The first and the longest retry delay of a write that waits for space in a full journal."""
 
 FlushKeys = Callable[[Sequence[bytes], float], bool]
 """A function that flushes the given keys' pending changes to the database.

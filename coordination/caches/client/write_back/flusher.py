@@ -55,7 +55,10 @@ ROW_ERRORS = (
     *(ConflictError, DataError, IntegrityError, ValidationError, ObjectDoesNotExist),
     *(ValueError, TypeError, LookupError, ArithmeticError, AttributeError),
 )
-"""Errors caused by one row. Any other error is treated as a temporary database problem."""
+"""The errors that mean that one row cannot be written, so that its change is rejected.
+
+Any other error is treated as a temporary database problem, and the whole batch is retried.
+"""
 
 
 ATTEMPTS_MAX = 10
@@ -396,11 +399,11 @@ def _transaction(using: str) -> Iterator[None]:
 
 
 def _is_flushed(entry: JournalEntry, watermark: "CacheWatermark") -> bool:
-    """Return whether the journal entry is already in the database, according to its shard's
-    watermark.
+    """Return whether a journal entry has already been written to the database.
 
-    The watermark row records the last flushed entry. A flushed entry is still in the journal if a
-    flusher died between committing the entry and removing it from Redis.
+    `watermark` is the row that records the last flushed entry of the entry's shard. A flushed entry
+    is still in the journal if a flusher died between committing the entry and removing it from
+    Redis.
     """
     # Compare the time too: a Redis that lost its last second of writes reuses sequence numbers.
     return entry.number <= watermark.number and entry.at_us <= watermark.at_us

@@ -37,11 +37,11 @@ class SourceAdapter:
         version.
         """
         self.version: str | None = None
-        """The version text to remove from a cache key, with the prefix, before SOURCE gets the key.
+        """The cache's key version, as text. It is stripped from keys before SOURCE gets them.
 
-        Keys have the form `prefix:version:key`. A key with other text in the version's place is
-        passed on whole, because an overridden `make_key` may put a tenant there. With None, any
-        text in that place is removed.
+        Keys have the form `prefix:version:key`. If a key has other text in the version's place,
+        nothing is stripped, because an overridden `make_key` may have put a tenant there. If this
+        attribute is None, any text in that place is stripped.
         """
         self.tenant_keys: re.Pattern[str] | None = None
         """The regex that splits a key into its django-tenants schema and the rest, or None if keys

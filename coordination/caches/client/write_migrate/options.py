@@ -19,9 +19,9 @@ class NonOwnerReads(StrEnum):
     """How a process reads a key that it does not own (`OPTIONS["READS"]`)."""
 
     SNAPSHOT = "snapshot"
-    """Read a key that another process owns from a local copy, at most MAX_STALENESS out of date."""
+    """Use a local copy, at most MAX_STALENESS out of date, for a key that another process owns."""
     FORWARD = "forward"
-    """Always read a key that another process owns from Redis."""
+    """Go to Redis for every read of a key that another process owns."""
     STEAL = "steal"
     """Take ownership of a key when reading it, so that later reads come from this process's
     memory.

@@ -54,7 +54,11 @@ class BulkUpsert:
         self._is_versioned = version_conflicts.is_versioned(model)
 
     def run(self, connection: BaseDatabaseWrapper, rows: Sequence[Sequence[Any]]) -> None:
-        """Write rows. Each row is the unique value followed by the values of the fields."""
+        """Update or insert the rows.
+
+        Each row holds the value of the field `unique`, followed by the values of the fields
+        `names`.
+        """
         if connection.vendor != "postgresql" or self._needs_row_by_row(connection):
             self._run_row_by_row(connection, rows)
             return
@@ -166,7 +170,10 @@ def _array(field: Field, values: Sequence[Any], connection: BaseDatabaseWrapper)
 
 
 def array(values: Sequence[Any]) -> str | list[Any]:
-    """Return the values as a PostgreSQL array literal, or as a list if psycopg must adapt them."""
+    """Return the values as a PostgreSQL array literal, which is faster than psycopg's conversion.
+
+    If a value's type has no literal form here, return a list for psycopg to convert.
+    """
     try:
         # Faster than psycopg, which inspects each value three times.
         return "{" + ",".join([_LITERALS[type(value)](value) for value in values]) + "}"

@@ -24,7 +24,7 @@ class LeaseStatus(StrEnum):
 
     ACQUIRED = "acquired"
     HELD_BY_OTHER = "held"
-    """Wait: another caller is computing the value."""
+    """Another caller has the lease and is computing the value, so this caller must wait."""
     BYPASS = "bypass"
     """The caller must compute the value without caching it.
 
@@ -32,7 +32,7 @@ class LeaseStatus(StrEnum):
     from, or Redis is out of memory.
     """
     VALUE_EXISTS = "exists"
-    """Read again: the key has a value now."""
+    """The key has a value now, so the caller must read it again instead of computing it."""
 
 
 class ComputeLease(NamedTuple):

@@ -22,7 +22,7 @@ from coordination.exceptions import CoordinationError
 
 ScriptCall = tuple[Sequence[Argument], Sequence[Argument]]
 NO_EXPIRY, MISSING = -1, -2
-"""Replies of PTTL."""
+"""The results of Redis's PTTL command for a key that never expires, and for a missing key."""
 _CONCORD_PREFIX = b"concord:"
 
 

@@ -25,12 +25,14 @@ from coordination.exceptions import CoordinationError
 logger = logging.getLogger(__name__)
 
 SHARDS = 16
-"""Keys are hashed into this many shards, each with its own sequence of changes. A process that
-misses a change drops its copies of one shard, not of the whole cache.
+"""The number of shards (groups of keys) in a cache. Each shard numbers its own changes.
+
+A process that misses a change notification drops its local copies of only that shard, not of the
+whole cache.
 """
 PAGE = 1_000
 HEADER_BYTES = 48
-"""The version header at the start of a value is always shorter than this."""
+"""An upper limit on the size of the version header that starts each value in Redis."""
 ABSENT, PRESENT = "absent", "present"
 _FRAGMENTS = ("set", "delete", "current_value", "allow_when_oom", "next_version")
 _HERE = Path(__file__).parent
@@ -227,9 +229,9 @@ class RedisValueStore:
     def clear(self) -> list[int]:
         """Delete every value of this cache. Other keys in the Redis database are not affected.
 
-        First, a marker in each shard (group of keys) makes all its existing values count as
-        missing. The values are then deleted to free the memory. Returns the sequence number of the
-        clear in each shard.
+        Each shard (group of keys) first records the sequence number of the clear, after which older
+        values count as missing. The values are then deleted to free the memory. Return those
+        sequence numbers, one for each shard.
         """
         calls = [
             (
@@ -352,7 +354,11 @@ def pages(keys: Sequence[bytes]) -> list[Sequence[bytes]]:
 def parse_stored(
     cleared: bytes | None, value: bytes | None, remaining_ms: int
 ) -> StoredValue | None:
-    """Parse a value from Redis. Return None if it is missing, expired or cleared."""
+    """Build a `StoredValue` from Redis's replies, or return None if the key has no value.
+
+    `remaining_ms` is the key's PTTL. `cleared` is the sequence number of the last `clear()` in the
+    key's shard. A value that was written before that counts as missing.
+    """
     # A PTTL of -2 or 0 means that the value expired between the two commands, or is expiring now.
     if value is None or remaining_ms in (-2, 0):
         return None

@@ -152,8 +152,7 @@ class WriteBackJournal:
         )
 
     def count_entries(self, numbers: Mapping[int, int]) -> list[ShardCounts]:
-        """Return, for each journal shard, how many entries were ever written and how many are
-        unflushed.
+        """Return the total and the unflushed number of entries of each journal shard.
 
         `numbers` maps each shard to the sequence number of its last flushed entry. Each result also
         has the age of the shard's oldest unflushed entry.

@@ -137,10 +137,12 @@ class MissLocation(NamedTuple):
     """Where to find the value of a key that is missing from Redis."""
 
     entry_number: bytes = b""
-    """The sequence number of its journal entry, if it has one."""
+    """The sequence number of the key's unflushed change in the journal, or empty if it has none."""
     load_token: bytes = b""
-    """Set if the value must be loaded from SOURCE. Redis caches the loaded value only while this
-    token is still valid.
+    """A token from Redis, set only if the value must be loaded from the cache's SOURCE.
+
+    Redis caches the loaded value only if the token is still valid, so that a slow load cannot
+    overwrite a newer write.
     """
     payload: bytes | None = None
     ttl_ms: int | None = None

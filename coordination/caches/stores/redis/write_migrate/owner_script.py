@@ -19,9 +19,9 @@ from coordination.runtime import clock
 from coordination.runtime.retry import pause_ms
 
 PAUSE_MS, PAUSE_MS_MAX = 1, 20
-"""The backoff between attempts while the owner has not released the key."""
+"""The first and the longest retry delay while waiting for a key's owner to release the key."""
 OWNERSHIP_TTL_MS = 600_000
-"""How long a key keeps its owner without being written, or read from Redis."""
+"""A key loses its owner after this long without a write or a read that reaches Redis."""
 LEASE_SAFETY_FACTOR = 0.99
 """The fraction of its ownership lease during which a process treats its keys as its own.
 

@@ -32,7 +32,7 @@ class OwnedKey:
         self.epoch = epoch
         self.is_owned = False
         self.until = NEVER
-        """When the ownership record in Redis may expire, in monotonic seconds."""
+        """The earliest time at which this key's ownership can expire, in monotonic seconds."""
         self.writes_in_flight = 0
         """The number of writes in flight."""
         self.number = 0

@@ -38,9 +38,9 @@ A process that was frozen or missed the Pub/Sub message finds the request when i
 lease.
 """
 UNCONTENDED_MS = 1_000
-"""How long one process must have owned a key for the next change of owner to count as normal.
+"""A key counts as contended if its owner changes again within this time.
 
-Quicker changes count as contention, and can leave the key unowned for a cooldown.
+After repeated quick changes, the key is left unowned for a cooldown; see `FREE_TRANSFERS`.
 """
 FREE_TRANSFERS, COOLDOWN_MS, COOLDOWN_MS_MAX = 3, 100, 10_000
 """After `FREE_TRANSFERS` quick changes of owner, a key stays unowned for a cooldown.
@@ -245,9 +245,7 @@ class OwnedValueStore(RedisValueStore):
         return NodeStatus(self._renew_lease(self._node_keys(self.ownership.node), (lease_ms,)))
 
     def is_drained(self) -> bool:
-        """Return whether this Redis database holds a request for this process to stop owning
-        keys.
-        """
+        """Return whether Redis has a request for this process to stop owning keys."""
         return bool(self.store.call("EXISTS", self._node_keys(self.ownership.node)[1]))
 
     def end_lease(self, *, deadline_ms: int | None = None) -> None:

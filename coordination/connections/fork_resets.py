@@ -24,7 +24,10 @@ _opened_by: weakref.WeakKeyDictionary[Any, int] = weakref.WeakKeyDictionary()
 A forked child uses this to recognize those that it inherited.
 """
 _inherited: list[object] = []
-"""The parent's connections and pools. Their finalizers must not run in a child."""
+"""The database connections and pools that a forked child inherited from its parent.
+
+They are kept here so that garbage collection does not run their finalizers in the child.
+"""
 
 
 def _note_connection(*, connection: Any, **_: Any) -> None:

@@ -40,7 +40,7 @@ class HttpReply:
 
     status: int
     headers: Mapping[str, str]
-    """Keyed by lowercase name."""
+    """The response headers, by lowercase name."""
     body: bytes
 
 
@@ -52,7 +52,7 @@ _CLOSED = (ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError)
 """The errors that mean that the server has closed the connection."""
 
 Origin = tuple[str, str, int, str | None]
-"""Scheme, host, port and CA file."""
+"""The key by which idle connections are pooled: scheme, host, port and CA file."""
 
 
 class _HttpConnection:

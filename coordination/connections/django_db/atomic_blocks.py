@@ -47,9 +47,11 @@ def keep_usable(using: str, *conflicts: type[Exception]) -> Iterator[None]:
 def guarded_save(
     model: type[models.Model], using: str, *conflicts: type[Exception]
 ) -> Iterator[None]:
-    """Wrap the save of a `model` row, so that nothing is written if one of `conflicts` is raised.
+    """Wrap the save of a `model` row, so that a rejected save writes nothing.
 
-    Raises OutcomeUnknown or StoreUnavailable if the server does not respond.
+    `conflicts` are the exception classes with which the save can be rejected. After one of them, an
+    enclosing `atomic()` block stays usable. Raises OutcomeUnknown or StoreUnavailable if the server
+    does not respond.
     """
     # With multi-table inheritance, one table may have been written before the conflict.
     concrete = model._meta.concrete_model

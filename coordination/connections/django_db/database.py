@@ -85,10 +85,10 @@ def start(
     deadline_ms: int = CALL_DEADLINE_MS,
     own_transaction: bool = False,
 ) -> StatementBatch:
-    """Send `statements` without waiting for the results, after any batch that is still pending.
+    """Send `statements` without waiting, and return the `StatementBatch` for their results.
 
-    Server errors are raised later, by the batch's `replies`. Any other user of the connection, such
-    as a Django cursor, first waits for the batch.
+    They run after any batch that is still pending. Server errors are raised later, by the batch's
+    `replies`. Any other user of the connection, such as a Django cursor, first waits for the batch.
 
     With `own_transaction`, the statements commit by themselves even though `atomic()` is open,
     provided that nothing has been sent inside that block yet.

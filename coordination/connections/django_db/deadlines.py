@@ -106,10 +106,10 @@ def atomic_with_commit_deadline(using: str) -> Iterator[None]:
 
 
 def statement_deadline(using: str) -> AbstractContextManager[None]:
-    """Limit each query on the alias to `STATEMENT_MS`.
+    """Limit each query on the database `using` to `STATEMENT_MS` during the block.
 
-    A late query fails like a lost connection: with Django's OperationalError, caused by
-    StatementTimeout.
+    A query that takes longer raises Django's OperationalError, as a lost connection does. The
+    error's cause is StatementTimeout.
     """
     return _replace_wait(connections[using], _wait)
 

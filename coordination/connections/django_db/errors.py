@@ -46,9 +46,9 @@ def sqlite_code(error: BaseException) -> int:
 def close_if_standby(connection: BaseDatabaseWrapper) -> bool:
     """Close the connection if its server is read-only, such as the old primary after a failover.
 
-    Return whether it was closed. This needs no query, because PostgreSQL reports `in_hot_standby`
-    and `default_transaction_read_only` whenever they change. A read-only transaction that the
-    caller opened changes neither.
+    Return whether it was closed. The check needs no query, because PostgreSQL tells the client
+    whenever `in_hot_standby` or `default_transaction_read_only` changes. A read-only transaction of
+    the caller's changes neither setting, so it is not mistaken for a standby.
     """
     raw = connection.connection
     reported = (b"in_hot_standby", b"default_transaction_read_only")

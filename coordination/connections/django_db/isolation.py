@@ -26,7 +26,7 @@ _defaults: "WeakKeyDictionary[psycopg.Connection[Any], bool]" = WeakKeyDictionar
 
 
 def default_is_read_committed(raw: psycopg.Connection[Any]) -> bool | None:
-    """Return whether the session's default is READ COMMITTED; None if it has not been read."""
+    """Return whether the session's default isolation level is READ COMMITTED; None if unknown."""
     return _defaults.get(raw)
 
 

@@ -89,9 +89,12 @@ def hook_backend_methods(
     """Wrap methods of a database backend's class, once and permanently.
 
     Models that check a fencing token or a version must learn of rollbacks, for which Django has no
-    hook. `hooks` maps method names to replacements. While a connection's `attribute` has a `value`
-    other than None, each named method calls `hook(method, connection, value, *args, **kwargs)`
-    instead. Other connections are unaffected.
+    hook.
+
+    `hooks` maps method names to replacements, and `attribute` names the connection attribute that
+    switches them on. If that attribute is missing or None, the original method runs. Otherwise
+    `hook(method, connection, value, *args, **kwargs)` runs instead, where `value` is the
+    attribute's value.
     """
     if backend in _hooked_classes:
         return

@@ -44,7 +44,10 @@ PREPARED_MAX = 100
 """The most statements that are prepared on one connection."""
 
 STALE_PREPARED_STATES = ("26000", "0A000")
-"""SQLSTATEs after which a statement must be prepared again: DISCARD or a schema change."""
+"""The SQLSTATEs that mean that a statement must be prepared again.
+
+The server returns them after DISCARD has removed the statement, or after a schema change.
+"""
 
 IN_BLOCK = (TransactionStatus.INTRANS, TransactionStatus.INERROR)
 STANDALONE = ("COMMIT PREPARED", "ROLLBACK PREPARED")
@@ -83,8 +86,10 @@ class StatementBatch:
     error: Exception | None = None
     results: list[StatementResult] = field(default_factory=list)
     expected: deque[bool | None] = field(default_factory=deque)
-    """One entry for each expected result: True for a statement of the caller's, False for an
-    internal one, and None for the query of the session's default isolation level.
+    """The kind of each result that is still to arrive, in order.
+
+    True stands for one of the caller's statements, False for a statement that the pipeline added,
+    and None for the query of the session's default isolation level.
     """
     preparing: list[PreparedKey] = field(default_factory=list)
 

@@ -39,7 +39,10 @@ Probes are needed because a connection can break without notice.
 PROBE_PAYLOAD = ""
 """The payload of the test notification that the listener sends itself to check delivery."""
 RETRY_S, RETRY_S_MAX, UNSUPPORTED_RETRY_S = 0.1, 2.0, 30.0
-"""The first and the longest delay before reconnecting, and the delay after ListenUnsupported."""
+"""Seconds to wait before reconnecting: at first, at most, and after ListenUnsupported.
+
+That error means that the server responds, but its notifications do not arrive.
+"""
 POLL_S = 0.25
 """How often the thread checks whether it should stop."""
 IDLE_S = 5.0

@@ -30,7 +30,10 @@ CONNECT_MS = 5_000
 DEADLINE_MS = 2_000
 TRIES = 3
 RETRYABLE = ("40001", "40P01")
-"""Serialization failure and deadlock: nothing was applied, and a retry is likely to succeed."""
+"""The SQLSTATEs of a serialization failure and a deadlock.
+
+After either, the statement was not applied, and a retry is likely to succeed.
+"""
 
 Value = str | int | None
 __all__ = [

@@ -39,7 +39,7 @@ SELECT pg_backend_pid() <> %(pid)s,
         THEN set_config('synchronous_commit', NULL, false) END"""
 
 Host = tuple[str, ...]
-"""One of the servers that HOST names: the values of `ADDRESS_KEYS`."""
+"""The `(host, hostaddr, port)` of one server. The database's HOST setting may list several."""
 
 
 class ConnectFailed(Exception):
@@ -56,8 +56,9 @@ class PostgreSQLSession:
     prepares: bool
     """Whether statements may be prepared by name."""
     behind_pooler: bool
-    """Whether a pooler such as PgBouncer is in between. The default isolation level is then
-    unknown, so each transaction sets its own.
+    """Whether the connection goes through a pooler such as PgBouncer.
+
+    The server's default isolation level is then unknown, so each transaction sets its own level.
     """
 
 

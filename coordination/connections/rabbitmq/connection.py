@@ -27,7 +27,7 @@ REFUSED_S = 5.0
 _READ_BYTES = 262_144
 _FRAME_END = 0xCE
 _CONTENT_HEADER = 2
-"""The type of the frame that holds a message's properties, after the size of its body."""
+"""The AMQP frame type of a content header, which holds a message's body size and properties."""
 _PROPERTIES_AT, _NO_PROPERTIES = 12, b"\0\0"
 _UNREADABLE = (ValueError, OverflowError, OSError, amqp.AMQPError)
 _CONNECTION_ERRORS = (OSError, amqp.AMQPError, ssl.SSLError, UnicodeError)
@@ -49,7 +49,7 @@ class RabbitMQConnection:
         self._browse_channel: Channel | None = None
         self._spare: list[Channel] = []
         self.declared: set[object] = set()
-        """Keys of the queues and exchanges that have been declared on this connection."""
+        """Identifies the queues and exchanges that were already declared on this connection."""
         self._outgoing, self._incoming = bytearray(), bytearray()
         # The type stub lacks the inherited members.
         connection_class: Any = amqp.Connection

@@ -16,7 +16,10 @@ _SENTINEL_PREFIX = "sentinel_"
 _SEPARATOR = re.compile(r"\s*[;,]\s*(?=[a-z+]+://)", re.IGNORECASE)
 _PORT = re.compile(r":\d+$")
 _URL = re.compile(r"(?:([^:/?#]+):)?(?://([^/?#]*))?([^?#]*)(?:\?([^#]*))?(?:#(.*))?", re.DOTALL)
-"""From RFC 3986, appendix B. urllib rejects a list of hosts that contains an IPv6 address."""
+"""The regex that splits a URL into its parts, from RFC 3986, appendix B.
+
+urllib cannot be used, because it rejects a list of hosts that contains an IPv6 address.
+"""
 _SENTINEL_SCHEMES = {"redis+sentinel": "redis", "rediss+sentinel": "rediss"}
 """Maps the scheme of a Sentinel URL to the scheme of the servers behind it."""
 
@@ -63,7 +66,7 @@ class SentinelLocation:
     """The parts of ``redis+sentinel://user:password@one,two:26380/SERVICE/0``."""
 
     service: str
-    """The Sentinels' name for the primary and its replicas."""
+    """The service name under which the Sentinels monitor the Redis primary and its replicas."""
     location: str
     """The URL of the primary, with the service name in place of its host."""
     sentinels: tuple[str, ...]

@@ -31,9 +31,12 @@ from coordination.runtime.wakeup import Wakeup, WakeupRegistry
 logger = logging.getLogger(__name__)
 
 IDLE_S = 10.0
-"""Seconds without a read after which the Pub/Sub connection is reopened, as it may be dead."""
+"""The Pub/Sub connection is reopened if it has been unused for this long, as it may be dead."""
 READ_TIMEOUT_S = 0.2
-"""How often the reader checks whether another thread woke it, or all waiters have left."""
+"""The longest that a thread blocks on one read of the Pub/Sub connection.
+
+Between reads, the thread checks whether it has been woken, and whether any waiters remain.
+"""
 RECONNECT_DELAY_S = 0.5
 
 
@@ -73,7 +76,7 @@ class RedisNotifier:
         This is a dict with the single key None, because `setdefault` is atomic.
         """
         self._thread_wakeup: Wakeup | None = None
-        """Wakes the background thread when a waiter stops reading."""
+        """Wakes the background thread to read the connection when a waiter stops reading it."""
         self._subscriptions = []
         # Close the connection when the notifier is garbage-collected.
         weakref.finalize(self, _close, self._subscriptions).atexit = False

@@ -48,7 +48,7 @@ class ConnectionOptions:
     """How to connect and log in to one Redis server."""
 
     scheme: str
-    """``redis``, ``rediss`` or ``unix``."""
+    """The URL's scheme: ``redis``, ``rediss`` or ``unix``."""
     socket: Mapping[str, Any]
     """Arguments for redis-py's connection class: the address and TLS."""
     database: int

@@ -26,7 +26,7 @@ class RedisServer:
     """One server of a store. `until` is always a deadline in monotonic seconds."""
 
     def __init__(self, alias: str, pool: RedisPool) -> None:
-        """No connection is opened before the first command."""
+        """Set up the client. No connection is opened before the first command."""
         self.alias = alias
         self.pool = pool
 

@@ -71,7 +71,8 @@ def slot_of(command: Sequence[Any]) -> int | None:
 def key_of(command: Sequence[Any]) -> Any | None:
     """Return the first key of a command, or None.
 
-    A channel counts as a key, so that publisher and subscribers meet on one server.
+    A Pub/Sub channel counts as a key, so that its publishers and subscribers are routed to the same
+    cluster server.
     """
     name = command[0]
     if name in _KEYLESS:

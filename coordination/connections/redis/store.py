@@ -304,7 +304,11 @@ class Script:
         *,
         deadline_ms: int | None = None,
     ) -> Any:
-        """Run the script. Raises like ``RedisStore.call``. One deadline covers EVALSHA and EVAL."""
+        """Run the script and return its reply. Raises like ``RedisStore.call``.
+
+        The script is called with EVALSHA, and then with EVAL if the server does not have it. Both
+        attempts share one deadline.
+        """
         store = self._store
         until = store._until(deadline_ms)
         tail = (len(keys), *keys, *arguments)

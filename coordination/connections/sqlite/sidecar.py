@@ -23,7 +23,7 @@ from coordination.runtime import clock
 
 DEADLINE_MS = 2_000
 FORK_TIMEOUT_S = 2.0
-"""How long a fork waits for a running call."""
+"""How long a fork waits for another thread to finish its transaction on the SQLite file."""
 PAUSE_S, PAUSE_S_MAX = 0.000_05, 0.001
 """The first and the longest retry delay, in seconds, while another process has the file locked.
 

@@ -70,7 +70,7 @@ class WakeupPipe:
     def start(self) -> bool:
         """Create the pipe and start its reader thread, unless the thread is already running.
 
-        Return True if it was not running, because earlier wakeups may then have been missed.
+        Return True if the thread was not running, which means that wakeups may have been missed.
         """
         runtime.check_fork()
         with self._mutex:

@@ -39,7 +39,10 @@ CONNECTION_ERRORS = (
 
 
 _CONFLICTS = frozenset({"NoNode", "NodeExists", "BadVersion", "NotEmpty"})
-"""The errors that describe a node's state. No other error says anything about the node."""
+"""The ZooKeeper errors that report a node's state, such as that it is missing or not empty.
+
+After any other error, the caller can conclude nothing about the node.
+"""
 _DENIALS = {
     "NoAuth": (
         "An ACL denies access. Concord does not authenticate: grant cdrw on the store's nodes to "
@@ -55,7 +58,10 @@ _DENIALS = {
     "NoChildrenForEphemerals": "The path in the store's LOCATION leads through an ephemeral node.",
     "EphemeralOnLocalSession": "Set localSessionsUpgradingEnabled=true on the server.",
 }
-"""Errors after which nothing was applied, with the fix for each."""
+"""Maps each ZooKeeper error that denies a request to advice for the error message.
+
+A denied request was not applied.
+"""
 
 
 def translate_error(

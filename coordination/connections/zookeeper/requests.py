@@ -50,7 +50,7 @@ class Stat(NamedTuple):
     length: int
     children: int
     pzxid: int
-    """The zxid of the last change to the node's children."""
+    """The ZooKeeper transaction id (zxid) of the last change to the node's children."""
 
 
 @dataclass(frozen=True, slots=True)

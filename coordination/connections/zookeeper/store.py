@@ -375,7 +375,7 @@ class _SessionClient:
         self._contact_at = -math.inf
         """When the most recent request that got a reply was sent."""
         self.last_unawaited: tuple[float, ReplySlot] | None = None
-        """The send time and reply of the latest request that was sent without waiting."""
+        """The send time and `ReplySlot` of the latest request whose caller did not wait for it."""
         self._wrap_handshake(connect_s=store._connect_ms / 1000)
         self.client.add_listener(self._on_state_change)
         # Not `start`, which blocks for up to a session timeout when it gives up.
@@ -447,10 +447,13 @@ class _SessionClient:
         Under load, kazoo does not notice such a server: it sends no pings while it sends requests,
         and it waits for replies forever.
 
-        The connection is broken two thirds of the session timeout after the last contact, so a lock
-        holder finds out before the server expires its session. The last contact is the last request
-        that got a reply or, if later, kazoo's last ping. That ping is assumed to have been a third
-        of the timeout before the replies stopped.
+        The connection is broken once two thirds of the session timeout have passed since the last
+        contact. A lock holder therefore learns of the problem before the server expires its
+        session.
+
+        The last contact is the later of two times: when the last answered request was sent, and
+        kazoo's last ping. The ping's time is estimated as a third of the session timeout before the
+        replies stopped.
         """
         since, third_s = self._silent_since, self._session_s / 3
         if since is None or not self.connected.is_set():

@@ -14,7 +14,7 @@ class HoldState(StrEnum):
     HELD = "held"
     """The capacity is reserved, by this call or an earlier one."""
     APPLIED = "applied"
-    """The reserved change has been applied, exactly once."""
+    """The transaction committed, and its counter change or messages were applied exactly once."""
     CANCELLED = "cancelled"
     """The reserved capacity was released, or the cancel arrived before anything was reserved.
 
@@ -23,7 +23,7 @@ class HoldState(StrEnum):
     LATE = "late"
     """The request arrived after the transaction's deadline, so nothing was reserved."""
     GONE = "gone"
-    """The store has no record of a hold that it confirmed earlier, so it has lost data."""
+    """The store confirmed the reservation earlier but has no record of it now: it has lost data."""
 
 
 class ActiveHold(NamedTuple):
@@ -32,6 +32,6 @@ class ActiveHold(NamedTuple):
     name: str
     """The name of the counter or queue."""
     branch: str
-    """The gid of the branch that owns the hold."""
+    """The id of the transaction branch (one participant's part) that reserved the capacity."""
     amount: int
     """The amount to add, or the number of messages to publish."""

@@ -50,7 +50,7 @@ class Breaker:
     failures: int = 0
     """The number of consecutive failed calls. The breaker opens when it reaches `FAILURES_MAX`."""
     pauses: int = 0
-    """How often the breaker has opened in a row. It stays open twice as long each time."""
+    """How many times in a row the breaker has opened. Each time, it stays open twice as long."""
     since_ms: int = 0
     """The time of the first of the consecutive failures."""
     until_ms: int = 0

@@ -16,7 +16,7 @@ class StoreEvent:
     object: str
     """The type of the object, such as ``transaction``."""
     name: str
-    """The object's name or id, such as the gid."""
+    """The object's name or id, such as a lock's name or a transaction's id."""
     version: int
     """The object's version after the event. Versions start at 1 and have no gaps."""
     at: datetime

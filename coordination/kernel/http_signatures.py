@@ -18,7 +18,10 @@ from coordination.kernel.signed_envelopes import SKEW_MS_MAX, Keys
 FROM, KEY, NONCE = "Concord-From", "Concord-Key", "Concord-Nonce"
 ISSUED, EXPIRES, SIGNATURE = "Concord-Issued", "Concord-Expires", "Concord-Signature"
 TTL_MS = 300_000
-"""How long a request is valid. Requests are not queued, so this only allows for clock skew."""
+"""How long a signed request is valid.
+
+HTTP requests are not queued, so the time only has to cover clock skew between the services.
+"""
 
 _REQUEST, _RESPONSE, _SCHEME = "concord-http-1", "concord-http-answer-1", "v1="
 _NUMBER = re.compile(r"[0-9]{1,16}")
@@ -39,7 +42,7 @@ class SignedRequest:
     nonce: str
     issued_ms: int
     expires_ms: int
-    """Milliseconds since the epoch, on the sender's clock."""
+    """When the request expires, in milliseconds since 1970 on the sender's clock."""
     body: bytes
 
     def headers(self, secret: str) -> dict[str, str]:

@@ -26,9 +26,10 @@ CHARACTER_BYTES_MAX = 4
 """The most bytes that a character takes in UTF-8."""
 
 _BUDGET_FACTOR = 2
-"""Validation gives up once a value's JSON would exceed this multiple of the size limit.
+"""Validation stops early once a value's JSON would exceed this multiple of the size limit.
 
-A small value that refers to the same list many times can expand to an enormous JSON text.
+Otherwise it could run for very long: a small value that refers to the same list many times can
+expand to an enormous JSON text.
 """
 
 T = TypeVar("T")
@@ -131,7 +132,7 @@ class _InvalidPart(Exception):
     def __init__(self, problem: str) -> None:
         self.problem = problem
         self.path: list[object] = []
-        """The keys and indexes that lead to the part, innermost first."""
+        """The dict keys and list indexes that lead to the invalid part, innermost first."""
 
     def located_in(self, subject: str) -> InvalidArgument:
         path = "".join(f" at [{short_repr(step)}]" for step in reversed(self.path))

@@ -9,22 +9,27 @@ from coordination.exceptions import InvalidName
 from coordination.kernel.reprs import short_repr
 
 Name = str | int | UUID | PurePath
-"""A name, op id, group or key in the public API. Concord uses its text, so 7 and "7" are equal."""
+"""The types that the public API accepts for a name, operation id, group or key.
+
+Concord converts the value to text, so 7 and "7" are the same name.
+"""
 
 NAME_BYTES_MAX = 200
 
 NODE_PATTERN = re.compile(r"[a-z0-9][a-z0-9_-]{0,15}")
-"""A node's name prefixes its gids and Celery queues, so it must be short and simple."""
+"""The valid names of a node, which is one service that uses Concord.
+
+The name must be short and simple, because it is part of transaction ids and Celery queue names.
+"""
 
 # Braces select a Redis hash slot and quote names in keys. The others are the wildcard and the
 # escape character of routes, filters and Redis ACL rules.
 _RESERVED = frozenset("{}*\\")
 _NOT_IN_IDENTIFIERS = frozenset(" ?[]")
 _INT_BITS_MAX = 1000
-"""The most bits of an int that is converted to text for use as a name.
+"""The size in bits of the largest int that is converted to text for use as a name.
 
-An int of this size is already too long for a valid name. Python refuses to convert a far larger int
-to text.
+A larger int is too long for a valid name anyway, and Python refuses to convert a huge int to text.
 """
 
 
@@ -66,8 +71,9 @@ def validate_name(name: object, *, what: str = "name") -> str:
 def validate_name_keeping_type(name: object, *, what: str) -> str:
     """Validate like `validate_name`, but return an instance of a str subclass unchanged.
 
-    Some existing keys in the stores were built from a member of `class Names(str, Enum)`, and so
-    contain "Names.ORDERS". Converting the name to its plain value would change those keys.
+    This keeps existing store keys valid. A key that was built from a member of
+    `class Names(str, Enum)` contains "Names.ORDERS", and would change if the member were converted
+    to its plain value.
     """
     text = validate_name(name, what=what)
     return name if isinstance(name, str) else text

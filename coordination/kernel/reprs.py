@@ -44,8 +44,9 @@ class _BoundedRepr(reprlib.Repr):
 def short_repr(value: object, length: int = 80) -> str:
     """Return at most `length` characters of the value's `repr`.
 
-    `repr` itself raises RecursionError for a deeply nested value, ValueError for a huge integer,
-    and needs exponential time for a list that holds the same list twice at each level.
+    Unlike the built-in `repr`, this is safe for extreme values. The built-in raises RecursionError
+    for deep nesting and ValueError for a huge integer, and it takes exponential time on lists that
+    hold the same list twice at each level.
     """
     if type(value) is str:
         return repr(value[:length])[:length]

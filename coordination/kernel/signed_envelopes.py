@@ -39,15 +39,15 @@ class Envelope:
     """A message from one service to another."""
 
     task: str
-    """The only task that may accept the message."""
+    """The name of the only Celery task that may accept the message."""
     sender: str
     receiver: str
-    """The node names of the sender and the receiver."""
+    """The node name of the receiving service. `sender` is that of the sending service."""
     nonce: str
-    """Unique to this message, for correlating the logs of both services."""
+    """An id that is unique to this message, for finding it in the logs of both services."""
     issued_ms: int
     expires_ms: int
-    """Milliseconds since the epoch, on the sender's clock."""
+    """When the message expires, in milliseconds since 1970 on the sender's clock."""
     arguments: Mapping[str, Any]
 
 

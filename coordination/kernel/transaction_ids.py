@@ -33,13 +33,14 @@ class QuorumSpec:
     """Identifies the Paxos registers (write-once values) that record a transaction's outcome."""
 
     branches: int
-    """The number of branches that each store their vote in a register, or 0 if a single register
-    holds the outcome.
+    """The number of branches, if each branch stores its vote in a Paxos register of its own.
+
+    It is 0 if a single register holds the whole transaction's outcome.
     """
     period: int
     """The day on which the transaction began, in days since 1970.
 
-    Old Paxos registers are deleted by this number.
+    Pruning uses the day to find the Paxos registers that are old enough to delete.
     """
 
 

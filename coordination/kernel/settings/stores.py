@@ -27,7 +27,7 @@ STORE_OPTIONS: Mapping[str, tuple[str, ...]] = {
     RABBITMQ: (*_TIMEOUTS, "USERNAME", "PASSWORD"),
 }
 CACHE_SERVER_OPTIONS = (*_TIMEOUTS, "DB")
-"""The OPTIONS of a Redis store whose USING names a cache."""
+"""The OPTIONS keys allowed for a Redis store that uses the server of an alias in CACHES."""
 
 _SYNONYMS = {"valkey": REDIS, "amqp": RABBITMQ, "pyamqp": RABBITMQ}
 _DATABASE_BACKEND = re.compile(r"postgres(ql)?|sqlite3?|db|django\.db\.backends\..*", re.IGNORECASE)

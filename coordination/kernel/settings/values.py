@@ -35,30 +35,43 @@ class TransactionSettings:
     using: str = "default"
     """The alias of the PostgreSQL database that holds the coordinator's tables."""
     register: str = DATABASE
-    """Where outcomes are recorded: ``database``, ``paxos`` or a store's alias."""
+    """Where each transaction's commit or abort decision is stored.
+
+    The value is ``database``, ``paxos`` (the CONSENSUS quorum) or a store's alias.
+    """
     mailbox: str | None = None
-    """The alias of the Redis store that notifies waiting callers and the dashboard's feed when a
-    transaction is decided. If None, they poll.
+    """The alias of the Redis store that notifies waiting callers when a transaction is decided.
+
+    If None, the callers poll. This store also holds the dashboard's event feed and the workers'
+    heartbeats.
     """
     deadline_ms: int = 10_000
-    """The default time within which a transaction must be decided."""
+    """The default time within which a transaction must be decided (committed or aborted)."""
     resend_after_ms: int = 2_000
-    """The PATIENCE setting: how long the sweeper waits before it resends a branch's message."""
+    """The PATIENCE setting: how long `concord sweep` waits for a response to a message.
+
+    After this time, it sends the message to the transaction's participant again.
+    """
     poll_ms: int = 1_000
-    """How often a waiter polls the transaction's row, in case the notification is lost."""
+    """How often a caller that waits for a transaction's outcome polls the database.
+
+    Normally a notification ends the wait. Polling covers a lost notification.
+    """
     arguments_bytes_max: int = 64 * 1024
-    """The size limit for one branch's arguments, in bytes of JSON."""
+    """The size limit for the arguments of one participant call (branch), in bytes of JSON."""
     branches_per_message: int = 64
-    """The maximum number of branches that are sent to a node in one Celery message.
+    """The most participant calls (branches) that are sent to a service in one Celery message.
 
     One worker runs the branches of a message in sequence. With a limit of 1, branches run in
     parallel, but each needs its own prepare, vote and finish messages.
     """
     stuck_ms: int = 30_000
-    """How long after its decision an unfinished transaction counts as stuck."""
+    """A transaction counts as stuck if it is still unfinished this long after it was decided."""
     retention_ms: int = 604_800_000
-    """How long a finished transaction, and its rows in the participants' databases, are kept. It
-    must be longer than any message for the transaction can be delayed.
+    """How long a finished transaction, and its rows in the participants' databases, are kept.
+
+    This must exceed the longest delay of a message, or a late message could arrive after its
+    transaction was pruned.
     """
 
     @property
@@ -73,7 +86,7 @@ class LockSettings:
 
     ttl_ms: int = 30_000
     wait_ms: int | None = 10_000
-    """None means no limit."""
+    """How long a caller waits to acquire a lock by default. None means no limit."""
     max_hold_ms: int = 3_600_000
 
 
@@ -84,7 +97,7 @@ class QueueSettings:
     visibility_ms: int = 30_000
     max_attempts: int = 5
     backoff_ms: int = 1_000
-    """The delay after the first failed attempt. It doubles with each further one."""
+    """The delay before a failed message is delivered again. It doubles with each failure."""
     backoff_max_ms: int = 600_000
     dedup_window_ms: int = 300_000
     """How long messages with the same `dedup_id` count as duplicates."""
@@ -97,7 +110,10 @@ class ConsensusSettings:
     """The values of COORDINATION["CONSENSUS"]: the stores that form the Paxos quorum."""
 
     acceptors: tuple[str, ...] = ()
-    """The aliases of an odd number of stores, at least three. Empty if there is no quorum."""
+    """The aliases of the stores that vote in Paxos: an odd number of them, at least three.
+
+    Empty if no quorum is configured.
+    """
     deadline_ms: int = 2_000
     """The default deadline of a call, including its retries."""
 
@@ -130,7 +146,7 @@ class HttpCaller:
 
     keys: Mapping[str, str]
     participants: tuple[str, ...]
-    """Patterns of the participant names that the service may call."""
+    """Glob patterns for the names of the participants that the service may call."""
 
     def may_call(self, name: str) -> bool:
         """Return whether the service may call this participant."""
@@ -142,9 +158,9 @@ class WebhookSettings:
     """The endpoint that receives alerts."""
 
     url: str = field(repr=False)
-    """Chat services put a secret in the path."""
+    """The webhook's URL. It is left out of `repr`, because chat services put a secret in it."""
     keys: tuple[bytes, ...] = field(repr=False)
-    """The decoded secrets. A request carries one signature for each."""
+    """The signing secrets, decoded from base64. A request carries one signature for each secret."""
     ca: str | None
     """A file of trusted CA certificates, or None for the system's."""
 
@@ -155,7 +171,7 @@ class EmailSettings:
 
     recipients: tuple[str, ...]
     sender: str | None
-    """None means Django's SERVER_EMAIL."""
+    """The From address, or None to use Django's SERVER_EMAIL."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -165,7 +181,7 @@ class AlertSettings:
     webhook: WebhookSettings | None
     email: EmailSettings | None
     dashboard_url: str | None
-    """The address of the dashboard's overview, with a trailing slash."""
+    """The URL of the dashboard's overview page, with a trailing slash, for links in alerts."""
     timeout_ms: int
     """The deadline for one webhook request, and for each reply of the mail server."""
     max_attempts: int
@@ -181,7 +197,10 @@ class Settings:
     default: str
     transactions: TransactionSettings
     participants: tuple[tuple[str, str], ...]
-    """Pairs of a name pattern and the node that runs those participants. The first match wins."""
+    """Pairs of a participant name pattern and the service (node) that runs those participants.
+
+    The first match wins.
+    """
     locks: LockSettings
     queues: QueueSettings
     consensus: ConsensusSettings
@@ -196,9 +215,12 @@ class Settings:
     envelope_ttl_ms: int
     """How long a signed message is valid."""
     http_participants: tuple[tuple[str, HttpService], ...]
-    """Pairs of a name pattern and the service for those participants. The first match wins."""
+    """Pairs of a participant name pattern and the HTTP service that runs those participants.
+
+    The first match wins.
+    """
     http_callers: Mapping[str, HttpCaller]
-    """The services that may call this node, by node name."""
+    """The services that may call this service's participants over HTTP, by their node name."""
     continuations: tuple[str, ...]
     failpoints: bool
     metrics_token: str | None
@@ -207,7 +229,7 @@ class Settings:
     """
     alerts: AlertSettings
     given: frozenset[str] = field(default=frozenset(), compare=False)
-    """The top-level keys that the project has set."""
+    """The top-level keys of COORDINATION that the project has set explicitly."""
 
     @property
     def history_days(self) -> float:

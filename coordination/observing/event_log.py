@@ -160,8 +160,8 @@ class EventLog:
     def history(self, object_type: str, name: str, ids: Sequence[int] = ()) -> list[StoreEvent]:
         """Return one object's events in version order.
 
-        The result has the events that are already in the ordered feed, and those whose id is in
-        `ids`.
+        Events that the observer has not yet given a sequence number are left out, unless their id
+        is in `ids`.
         """
         statement = Statement(HISTORY, (object_type, name, list(ids)))
         return [event_from_row(row) for row in database.run(self.using, statement)[0].rows]

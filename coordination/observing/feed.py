@@ -49,8 +49,9 @@ class AppendStatus(StrEnum):
 
     OK = "ok"
     GAP = "gap"
-    """The stream ends before the entry that should precede the first new message, so appending
-    would leave a gap. Nothing was appended.
+    """Earlier entries are missing from the end of the stream, so nothing was appended.
+
+    Appending would have left a gap in the sequence numbers.
     """
     LOST = "lost"
     """The stream was lost or restarted: its epoch id is not the expected one.

@@ -1,4 +1,4 @@
-"""The audit log of operators' actions. Observers write one row per action, next to the records."""
+"""The audit log of operators' actions. The observer writes one row for each action's event."""
 
 from __future__ import annotations
 

@@ -26,8 +26,10 @@ from coordination.observing.projections import (
 )
 
 LIST_ITEMS_MAX = 10_000
-"""Limits the size of a batch to about a second's work. The size is the total number of list items
-in the events' data, such as the messages of a bulk publish.
+"""The most list items that the events of one batch may have in their data, in total.
+
+An example of such items is the messages of a bulk publish. The limit keeps a batch to about a
+second's work.
 """
 
 

@@ -16,8 +16,9 @@ from coordination.observing.records import Violation
 def acknowledge(violations: Sequence[int], *, actor: str, reason: str) -> int:
     """Acknowledge violations by id. Return how many of them had not been acknowledged before.
 
-    The violations stay on record, but stop making the verdict VIOLATED from the auditor's next
-    pass. Raises InvalidArgument without an actor, or without a reason of at least ten characters.
+    The violations stay on record. From the auditor's next pass, they no longer make the verdict
+    VIOLATED. Raises InvalidArgument without an actor, or without a reason of at least ten
+    characters.
     """
     require_actor(actor)
     require_reason(reason)

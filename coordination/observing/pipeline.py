@@ -76,4 +76,7 @@ class ObserverPipeline:
 
     make_projection: Callable[[], Projection]
     make_loops: Callable[[str], Sequence[ObserverLoop]]
-    """Returns the primitive's loops, given the alias of the event log's database. Does no I/O."""
+    """A function that returns the primitive's background loops, and does no I/O.
+
+    Its argument is the alias of the database that holds the event log.
+    """

@@ -21,8 +21,9 @@ from coordination.runtime.retry import pause_ms
 logger = logging.getLogger(__name__)
 
 LOST_RACE_PAUSE_S = 0.5
-"""Seconds that the loop pauses after `CursorMoved`, which means that another process committed the
-same batch of events first.
+"""Seconds that the loop pauses after another process committed the same batch of events first.
+
+The loop learns of that from `CursorMoved`.
 """
 BACKOFF_BASE_MS, BACKOFF_CAP_MS = 100, 3_000
 OUTAGE_ERRORS = (CoordinationError, StatementError, django.db.Error)

@@ -34,8 +34,9 @@ class Projection(Protocol):
 
     @property
     def pruned(self) -> bool:
-        """Whether old events of this object type are deleted. If so, an object's oldest stored
-        event can have any version instead of 1.
+        """Whether old events of this object type are deleted.
+
+        If so, an object's oldest stored event can have any version instead of 1.
         """
 
     def load(self, using: str, names: Sequence[str]) -> Mapping[str, Any]:

@@ -16,7 +16,7 @@ class VerdictState(StrEnum):
     VIOLATED = "VIOLATED"
     """There is a violation that no operator has acknowledged."""
     UNPROVEN = "UNPROVEN"
-    """There is no evidence: the auditor is overdue, or could not read all that it needs."""
+    """The guarantee is unverified: the auditor is overdue, or lacks the data to check it."""
     CHECKING = "CHECKING"
     """The auditor is behind and catching up."""
 

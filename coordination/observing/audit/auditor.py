@@ -55,11 +55,12 @@ from coordination.observing.verdict_state import VerdictState
 PASS_EVENTS_MAX = 2_000
 """The most events of the feed, of any object type, that one audit pass covers."""
 FINDINGS_MAX = 50
-"""The most violations that one pass saves. A corrupt store produces more than anyone can read."""
+"""The most violations that one audit pass saves. A corrupt store can produce far more."""
 LAG_MAX = timedelta(seconds=2 * PERIOD_S)
 UNIMPORTED_MAX = 2_000
-"""The largest backlog of events not yet imported from the stores that is normal. With more, the
-audit counts as lagging.
+"""If more events than this still have to be imported from the stores, the audit is lagging.
+
+The verdict is then CHECKING.
 """
 GAP_REPORTED_FOR = timedelta(seconds=60)
 EVIDENCE_AGE_MAX = timedelta(hours=1)
@@ -78,19 +79,21 @@ class AuditSpec:
     verdict: str
     cursor: str
     records_table: str
-    """The table with one row per audited object, such as `concord_lock_record`. The auditor copies
-    the description of an object's unacknowledged violation to its `disputed` column.
+    """The table with one row per audited object, such as `concord_lock_record`.
+
+    If an object has an unacknowledged violation, the auditor writes the violation's description to
+    the `disputed` column of the object's row.
     """
     failpoint: str
     """The name of the fault injection point that is hit before an audit pass commits."""
     checked_count: str
     """The key of `PassResult.counts` that is added to `Verdict.checked`, such as "grants"."""
     activity: str
-    """The kind of activity, "grant" or "change", without a recent instance of which the auditor
-    does not report that the guarantee holds.
+    """The kind of activity that the auditor checks: "grant" or "change".
 
-    The time of the latest instance is `last_<activity>_us` in `PassResult.counts`, and
-    `last_<activity>_at` in the verdict's evidence.
+    The verdict is HOLDS only if such activity has happened recently. The time of the latest
+    activity is `last_<activity>_us` in `PassResult.counts`, and `last_<activity>_at` in the
+    verdict's evidence.
     """
 
 
@@ -112,7 +115,7 @@ class AuditPass:
     imports: ImportStatus
     oldest_unsequenced_at: datetime | None
     extra_results: Sequence[StatementResult]
-    """The results of `HistoryAuditor.extra_statements`."""
+    """The results of the subclass's additional SQL queries, `HistoryAuditor.extra_statements`."""
 
     @property
     def is_caught_up(self) -> bool:
@@ -133,9 +136,9 @@ class PassResult(Generic[StateT]):
     """
     findings: list[Finding]
     evidence: dict[str, Any] = field(default_factory=dict)
-    """Extra entries for the verdict's evidence.
+    """Extra entries for the statistics that are saved with the verdict (`Verdict.evidence`).
 
-    They replace the previous values instead of adding up.
+    Unlike `counts`, they replace the previous values instead of being added to them.
     """
 
 

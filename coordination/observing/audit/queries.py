@@ -12,12 +12,13 @@ from coordination.observing.event_import.repository import cursor_name
 PERIOD_S = 7.5
 """The longest normal time between an auditor's verdicts, in seconds.
 
-A verdict older than twice this is shown as UNPROVEN. Auditors run every second, and the margin
-keeps verdicts steady on a busy machine.
+A verdict older than twice this is shown as UNPROVEN. Auditors run every second. The value is much
+higher so that a delay on a busy machine does not make verdicts UNPROVEN.
 """
 IMPORT_OVERDUE_S = 2 * PERIOD_S
-"""If no importer has read a store's events for this many seconds, auditors treat the events as
-missing and cannot report that a guarantee holds.
+"""A store's events count as missing if no importer has read them for this many seconds.
+
+Auditors then cannot report that a guarantee holds.
 """
 
 CREATE_CURSOR = (
@@ -64,9 +65,9 @@ class ImportStatus:
     remaining: int
     """The number of events that the importer has still to copy."""
     problems: dict[str, str]
-    """By store alias: why the store's events are missing. Healthy stores are left out."""
+    """For each store whose events are not being imported, the reason, by store alias."""
     lost: bool
-    """Whether a store lost events and has not been resynced yet."""
+    """Whether a store has lost events, and the read models have not been repaired yet."""
 
 
 def import_status_query(object_type: str) -> Statement:

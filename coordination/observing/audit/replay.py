@@ -18,15 +18,19 @@ class ReplayResult:
     """The result of checking all retained events, or the current state of the stores."""
 
     counts: Mapping[str, int]
-    """How much was checked, by category."""
+    """The number of items that were checked, by kind, such as "queues" and "messages"."""
     findings: Sequence[Mapping[str, Any]]
     """The violations as JSON objects with `key`, `kind`, `sentence` and `evidence`."""
     skipped: Mapping[str, Sequence[str]] = field(default_factory=dict)
-    """What could not be checked, and why. Each key becomes a top-level key in the result of
-    `as_json()`.
+    """Lists of messages, each naming a store or object that could not be checked and the reason.
+
+    Each key, such as "unread", becomes a top-level key in the result of `as_json()`.
     """
     unproven: bool
-    """Whether missing evidence may hide a violation."""
+    """Whether the check was incomplete, so that it may have missed a violation.
+
+    That is the case if events were lost, or a store or object could not be checked.
+    """
 
     def as_json(self) -> dict[str, Any]:
         """Return the result as a JSON object."""

@@ -65,8 +65,10 @@ class ImportRow:
     actor: str
     data: Mapping[str, Any]
     position: int = 0
-    """The event's position in the store's stream. It is used to insert snapshots of an object's
-    state at the right place among the events.
+    """The event's position in the store's stream.
+
+    The importer uses it to insert snapshots of an object's state at the right place among the
+    events.
     """
 
 

@@ -77,8 +77,9 @@ class SnapshotResync(GapHandler, ABC, Generic[NameT, SnapshotT]):
         self._pending: dict[NameT, None] = {}
         """The objects whose current state must still be read from the store, as an ordered set."""
         self._listed: dict[int, int] = {}
-        """For each shard, the stream generation (a counter of event losses) for which its objects
-        were already queued for snapshots.
+        """For each shard, the latest loss of events for which snapshots have been queued.
+
+        A loss is identified by the stream generation, a counter that increases with each loss.
         """
         # The state of the current batch.
         self._unlisted: dict[int, int] = {}

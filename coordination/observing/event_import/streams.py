@@ -35,9 +35,9 @@ class StreamEntry(Generic[EventT]):
     checksum: str
     """A short hash of the entry. It shows whether a position was reused for another event."""
     event: EventT | None
-    """None if the entry cannot be parsed."""
+    """The parsed event, or None if the entry cannot be parsed."""
     ignored: bool = False
-    """Whether the event concerns no named object, so that the importer skips it."""
+    """Whether the importer skips this event, because it is about the store and not an object."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -60,17 +60,20 @@ class StreamCursor:
 
     position: int = 0
     generation: int = 0
-    """Increases each time events are lost. Stored events and records call it `era`."""
+    """A counter that increases each time the shard loses events.
+
+    In stored events and read models, its name is `era`.
+    """
     missing: bool = False
-    """Whether events were lost and the shard has not been resynced yet."""
+    """Whether the shard has lost events, and the read models have not been repaired yet."""
     checksum: str = ""
     """The checksum of the entry at `position`, or empty if it is unknown."""
     newest_us: int = 0
     """The latest timestamp of any imported event."""
     floor_us: int = 0
-    """Events up to this time have already been imported.
+    """Events with a timestamp up to this time are skipped, because they are already imported.
 
-    Used while a stream is read again from its start, after the store lost its newest events.
+    It is set while a stream is read again from its start, after the store lost its newest events.
     """
 
     def text(self) -> str:
@@ -135,10 +138,10 @@ class EventSource(Protocol[EventT]):
     shards: int
 
     def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, StreamPage[EventT]]:
-        """Return each stream shard's entry at its position in `after`, and up to `limit` more.
+        """Read from each shard the entry at its position in `after`, and up to `limit` more.
 
-        The entry at that position is read again on purpose: if it still exists, no later event was
-        trimmed.
+        The entry at that position was already imported. It is read again to detect lost events: if
+        it still exists, no later event has been trimmed.
         """
 
 

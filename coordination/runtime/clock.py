@@ -16,7 +16,7 @@ from typing import Any
 
 # freezegun replaces `time.monotonic` in every module, but leaves `clock_gettime` alone.
 monotonic: Callable[[], float] = partial(time.clock_gettime, time.CLOCK_MONOTONIC)
-"""Return seconds on the clock of `time.monotonic`."""
+"""A replacement for `time.monotonic` that reads the same clock, but that freezegun cannot stop."""
 
 
 def time_ns() -> int:

@@ -12,7 +12,10 @@ from types import FrameType
 from typing import Any
 
 SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
-"""SIGHUP arrives when the terminal is closed, unless `nohup` ignores it."""
+"""The signals that request a graceful shutdown.
+
+SIGHUP arrives when the terminal is closed, unless the process was started with `nohup`.
+"""
 POLL_S = 1.0
 """How often the main thread wakes up to handle a signal that another thread received."""
 

@@ -96,10 +96,10 @@ def _check_not_partly_patched() -> None:
 def start_thread(
     target: Callable[[], object], name: str, *, joined: bool = True
 ) -> threading.Thread:
-    """Start a daemon thread. Unless `joined` is False, `paused()` waits for the thread to end.
+    """Start a daemon thread, and return it.
 
-    Raises:
-        ImproperlyConfigured: uWSGI runs with threads disabled.
+    Before gevent's patching or a fork by uWSGI, `paused()` waits for the thread to end, unless
+    `joined` is False. Raises ImproperlyConfigured if uWSGI runs with threads disabled.
     """
     if not getattr(sys.modules.get("uwsgi"), "has_threads", True):
         raise ImproperlyConfigured(

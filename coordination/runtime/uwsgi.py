@@ -15,9 +15,10 @@ from typing import Any
 from coordination.runtime import hooks, threads
 
 SETTLE_S = 0.05
-"""How long to wait before a fork, so that threads that cannot be stopped can go back to sleep.
+"""How long uWSGI's master waits before a fork, so that ZooKeeper's threads can become idle.
 
-This applies only while the process holds leases, when its ZooKeeper sessions stay open.
+This applies only while the master holds a lock or a hash ring membership. Its ZooKeeper sessions
+must then stay open, so their threads cannot be stopped.
 """
 
 

@@ -74,8 +74,9 @@ class WakeupRegistry:
     def __init__(self) -> None:
         self._wakeups: dict[str, Wakeup] = {}
         self._early: OrderedDict[str, bytes | None] = OrderedDict()
-        """Notifications that arrived before their waiter registered. That can happen because a
-        waiter registers only after the store has queued it.
+        """Notifications that arrived before their waiter registered, by request id.
+
+        That can happen because a waiter registers only after the store has queued its request.
         """
         runtime.register(after_fork=self._drop_parents_waiters)
 

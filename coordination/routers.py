@@ -11,9 +11,12 @@ EVERYWHERE = frozenset(
     {"witness", "barrier", "outboxmessage", "cacheremoval", "cachewatermark", "cachedeadletter"}
 )
 LOCKS = frozenset({"lockrow", "lockclaim", "lockanswer", "lockfloor"})
-"""Tables in each PostgreSQL database that stores locks. Lock events are written there too."""
+"""The lock models. They exist in each PostgreSQL database of a store or the coordinator.
+
+Those databases also get the event table, because lock events are written there.
+"""
 CONSENSUS = frozenset({"registerrow", "acceptorcell", "consensusseat"})
-"""Tables in each PostgreSQL database that is a store."""
+"""The consensus models. They exist in each PostgreSQL database of a store or the coordinator."""
 QUEUES = frozenset(
     {
         "queuerow",
@@ -25,13 +28,16 @@ QUEUES = frozenset(
         "taskrow",
     }
 )
-"""Tables in each database that stores queues, whether PostgreSQL or SQLite."""
+"""The queue models. They exist wherever the lock models do, and in each SQLite store."""
 OF_STORES = frozenset({"optimisticvalue", "counterrow", "counteranswer"})
-"""Tables in every database that COORDINATION["STORES"] names."""
+"""The models that exist in every database that COORDINATION["STORES"] names.
+
+They also exist in the coordinator's database.
+"""
 
 
 OF_SQLITE = frozenset({"counterevent", "queueevent", "counterhold", "queuehold"})
-"""Tables in each SQLite file that is a database store."""
+"""The models that exist only in SQLite databases that are used as a store."""
 PORTABLE = frozenset(
     {"outboxmessage", "taskrow", "cacheremoval", "cachewatermark", "cachedeadletter"}
 )
@@ -104,7 +110,10 @@ def _store_databases() -> set[str]:
 
 
 def has_locks(db: str) -> bool:
-    """Return whether the alias is a PostgreSQL database that stores locks."""
+    """Return whether the alias is a PostgreSQL database of a store or of the coordinator.
+
+    Those databases have the lock tables.
+    """
     # The coordinator's database always has the lock tables: it may become a store later.
     settings = conf.current()
     used = {settings.transactions.using} | {

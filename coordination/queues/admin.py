@@ -42,7 +42,10 @@ BULK_ACTIONS = MappingProxyType(
 )
 """The admin actions that affect messages, and what each does to them."""
 CONFIRMATION_FIELD = "asked"
-"""Form field that identifies a confirmation page, so that submitting it twice is idempotent."""
+"""The name of the hidden form field that holds a unique id of the confirmation page.
+
+The action's idempotency key derives from this id, so submitting the page twice acts only once.
+"""
 _NUMBER_DIGITS_MAX = 18
 
 QUEUE = AdminColumns(
@@ -175,7 +178,10 @@ class QueueToConfirm:
 
     record: QueueRecord
     preview: SelectionPreview | None = None
-    """The messages that the action would affect. The form submits their count and bounds."""
+    """The messages that the action would affect.
+
+    The form submits their count and last sequence number, so that later messages are not affected.
+    """
     error: str = ""
     """Why the messages could not be counted."""
 

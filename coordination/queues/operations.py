@@ -66,7 +66,10 @@ class BulkRequest:
     to: str = ""
     """For a move, the target queue in the same store."""
     last_seq: int | None = None
-    """The sequence number of the last message to affect. By default, the first step decides."""
+    """The sequence number of the last message to affect.
+
+    With None, the operation covers the messages that are in the queue when it starts.
+    """
 
 
 # Reading

@@ -31,9 +31,13 @@ from coordination.queues.operations import BulkRequest, QueueRef
 from coordination.queues.stores.declaration_cache import get_declaration
 
 SCAN_MAX: Final = 20_000
-"""The length of the longest queue whose messages are exported, or filtered by their source."""
+"""The maximum length of a queue whose messages may be read one by one.
+
+A longer queue cannot be exported, and its dead letters cannot be filtered by the queue in which
+they failed.
+"""
 PICK_MAX: Final = BATCH_MAX
-"""The maximum number of messages that one request handles one by one."""
+"""The maximum number of messages that one action moves or deletes individually, by id."""
 _PREVIEW_SALT: Final = "coordination.queues.selection"
 
 
@@ -50,12 +54,13 @@ class Selection:
     ids: tuple[str, ...] = ()
     """If not empty, exactly these messages are included."""
     last_seq: int | None = None
-    """The sequence number of the last message that is included. None if the store has none."""
+    """The sequence number of the last included message. None if the store does not number them."""
     previewed: str = ""
-    """The sequence numbers that `preview` found, as text for a form. Empty if not recorded.
+    """The sequence numbers of the messages that `preview` found, encoded for a hidden form field.
 
-    PostgreSQL numbers a message before its transaction commits, so a message below `last_seq` can
-    appear after the preview. `apply` then raises an error.
+    Empty if they were not recorded. `last_seq` alone is not enough on PostgreSQL, which numbers a
+    message before its transaction commits: a message with a lower number can still appear after the
+    preview. `apply` uses this list to detect such a message, and raises InvalidArgument.
     """
 
     def includes(self, message: PeekedMessage) -> bool:
@@ -73,19 +78,19 @@ class Selection:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SelectionPreview:
-    """What an action would affect, read from the store."""
+    """The messages that a redrive, move or purge would affect, for the operator to confirm."""
 
     selection: Selection
     count: int
     """The number of selected messages that are ready or delayed."""
     has_delayed: bool = False
     remaining: int = 0
-    """Further messages that match, but exceed `PICK_MAX`."""
+    """The number of matching messages left out because an action handles at most `PICK_MAX`."""
     can_export: bool = False
 
 
 class PickOutcome(StrEnum):
-    """What happened to one message."""
+    """The result of moving, redriving or deleting one message by its id."""
 
     DONE = "done"
     GONE = "gone"
@@ -317,9 +322,10 @@ def _count_by_source(selection: Selection, survey: _Survey) -> dict[str, int]:
 def _require_only_selected(selection: Selection, verb: BulkAction) -> None:
     """Raise InvalidArgument if a purge or move of dead letters could affect unselected messages.
 
-    Used when the queue cannot be scanned, so that the action would cover the whole queue. That is
-    allowed only for a ".dlq" queue and, if the selection names a source queue, only if no other
-    queue dead-letters into it. A redrive is always allowed, because the store checks each message.
+    Called when the queue's messages cannot be listed, so the action would cover the whole queue.
+    That is safe only if the queue's name ends in ".dlq". If the selection names a source queue,
+    that must also be the only queue whose dead letters go there. A redrive is always allowed,
+    because the store checks each message's source.
     """
     name = selection.queue.name
     if verb is BulkAction.REDRIVE or not selection.dead_letters:

@@ -105,8 +105,10 @@ def _settle(
 
 
 def _require_portable_receipts(target: Queue) -> Queue:
-    """Return the queue, or raise NotSupportedByStore if only the process that reserved a message
-    can ack it. The reserve and ack tasks may run in different workers.
+    """Return the queue if its store lets one process ack a message that another one reserved.
+
+    Otherwise raise NotSupportedByStore, because the reserve and ack tasks may run in different
+    workers.
     """
     if Capability.PORTABLE_RECEIPTS not in target.store.capabilities:
         raise NotSupportedByStore(

@@ -48,8 +48,9 @@ logger = logging.getLogger(__name__)
 IDLE_S = 1.0
 BACKOFF_MS, BACKOFF_MS_MAX = 1_000, 30_000
 ABANDONED_AFTER = timedelta(seconds=60)
-"""An unfinished step that started longer ago than this counts as abandoned by its process, because
-no store call has such a long deadline.
+"""How long a step of a bulk operation may stay unfinished before its process is presumed dead.
+
+No store call has a timeout this long.
 """
 ERROR_LENGTH_MAX = 500
 ABANDONED_ERROR = (
@@ -119,7 +120,10 @@ class _BulkStepOutcome:
 
 
 def _step(op: str) -> _BulkStepOutcome | None:
-    """Run one step. Return None if the operation has ended or another process is running it."""
+    """Run the next step (one batch of messages) of the bulk operation `op`.
+
+    Return None if the operation has ended or another process is running it.
+    """
     using = _using()
     rows = QueueSweep.objects.using(using).filter(op=op, state=BulkState.RUNNING)
     current = rows.first()

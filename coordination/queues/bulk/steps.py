@@ -23,7 +23,10 @@ from coordination.runtime.process_identity import identity
 from coordination.runtime.retry import retry_if_unknown
 
 STEP_SIZE = 200
-"""The number of messages per step. A step is atomic and blocks other calls to the store."""
+"""The number of messages that one step of a move, redrive or purge handles.
+
+It is small because a step is atomic and blocks other calls to the store.
+"""
 METADATA_LENGTH_MAX = 500
 
 ProgressCallback = Callable[[int], None]

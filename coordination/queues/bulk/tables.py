@@ -13,7 +13,7 @@ class BulkAction(StrEnum):
     """What a bulk operation does to the messages."""
 
     REDRIVE = "redrive"
-    """Move the queue's dead letters back to it."""
+    """Move the messages that failed in a queue from its dead-letter queue back into that queue."""
     PURGE = "purge"
     """Delete the messages."""
     MOVE = "move"
@@ -27,7 +27,10 @@ class BulkState(StrEnum):
     """Not finished. If `error` is set, the last step will be retried."""
     DONE = "done"
     STOPPED = "stopped"
-    """Stopped by an operator, or because the last step's outcome is unknown. It can be resumed."""
+    """Stopped by an operator, or because it is unknown whether the store applied the last step.
+
+    The operation can be resumed.
+    """
     FAILED = "failed"
     """Failed permanently."""
 

@@ -126,7 +126,10 @@ def try_settle(
 def extend(
     store: QueueStore, declared: Declaration, receipts: Sequence[str], *, lease_ms: int
 ) -> None:
-    """Extend leases. Raises StaleReceipt, listing those that could not be extended."""
+    """Extend the leases of the messages with these `receipts` to `lease_ms` from now.
+
+    Raises StaleReceipt, which lists the receipts that are no longer valid.
+    """
     if not receipts:
         return
     extended = retry_if_unknown(

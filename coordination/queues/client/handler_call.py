@@ -39,10 +39,11 @@ def call_handler(function: Callable[[], T], *, what: str) -> T:
 
 
 def _clean_up_connections() -> str | None:
-    """Roll back any transaction or stream that the handler left open on this thread's database
-    connections. Return a description of the problem, or None if there was none.
+    """Clean up what a message handler left open on this thread's database connections.
 
-    Without the rollback, the thread's later writes would never be committed, or would block.
+    Open transactions are rolled back, and unfinished psycopg `copy()` or `stream()` calls are
+    ended. Otherwise the thread's later writes would never be committed, or would block. Return a
+    description of the handler's mistake, or None if there was none.
     """
     used = connections.all(initialized_only=True)
     open_cursors = [each.alias for each in used if close_if_streaming(each)]

@@ -31,11 +31,13 @@ def publish(  # noqa: PLR0913
 ) -> list[str]:
     """Publish a batch of messages atomically and return their ids.
 
-    A message with a repeated `dedup_id` gets the id of the original. Inside `atomic()`, the batch
-    is published if and only if the transaction commits; if the store cannot join that transaction,
-    the batch goes through the outbox. The queue's `name` and `given` (the options passed to
-    `queue()`) are saved with the outbox rows, so the batch can be written there while the store is
-    down. Raises the same errors as `QueueStore.publish`.
+    A message with a repeated `dedup_id` gets the id of the original. Raises the same errors as
+    `QueueStore.publish`.
+
+    Inside `atomic()`, the batch is published if and only if the transaction commits. If the store
+    cannot join that transaction, the batch is written to the outbox table and relayed after the
+    commit. The outbox rows hold the queue's `name` and `given` (the options passed to `queue()`),
+    so writing them works even while the store is down.
     """
     check_batch_bytes(batch)
     using, batch = _joined_database(within, store), with_trace_context(batch)

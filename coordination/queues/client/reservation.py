@@ -15,7 +15,10 @@ from coordination.runtime.retry import retry_if_unknown
 
 POLL_INTERVAL_S = 1.0
 WAITER_TTL_MS = 3_000
-"""How long a store keeps a waiter registered. It must exceed the polling interval."""
+"""How long a store remembers to notify a consumer that is waiting for a message.
+
+Each poll renews the registration, so this must be longer than `POLL_INTERVAL_S`.
+"""
 
 
 class ReservedBatch(NamedTuple):

@@ -1,1 +1,1 @@
-"""The pure part of queues: value types, retry rules, declarations and events. No I/O."""
+"""Queue logic without I/O: value types, retry rules, queue options and events."""

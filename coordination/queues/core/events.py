@@ -1,8 +1,10 @@
 """The events that queue stores record, and their names in the event table.
 
-Each store call emits one event with the ids of all affected messages. The event table identifies an
-event by an object name and a version number, but only Redis numbers the events of a queue. Each
-event therefore gets a unique object name, ``<store> <queue> <time.number>``, and version 1.
+Each store call emits one event with the ids of all affected messages.
+
+The event table's key is an object name plus a version number. The queue's name and the event's
+number cannot serve as that key, because only Redis numbers a queue's events. Each event therefore
+gets its own object name, ``<store> <queue> <time.number>``, and version 1.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 OBJECT: Final = "queue"
-"""The object type of queue events."""
+"""The value of the event table's `object` column for queue events."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,7 +33,7 @@ class QueueChange:
     at_us: int
     """When the change happened, by the store's clock."""
     node: str
-    """The node that called the store."""
+    """The name of the service (its NODE setting) whose call made the change."""
     op: str
     version: int
     """This event's number among the queue's events, counted without gaps. It is 0 if the store does

@@ -24,7 +24,7 @@ class QueueCounts:
     at_us: int
     totals: QueueTotals
     held: int
-    """The number of messages in the queue, counted individually."""
+    """The number of messages that the queue stores, counted one by one unless `exact` is False."""
     deliverable: int
     """How many of the queue's messages (`held`) are ready, delayed or in flight. The rest can never
     be delivered.

@@ -1,7 +1,8 @@
-"""Digests that detect an op id being reused for different messages.
+"""Hashes (digests) that detect an op id (idempotency key) reused for different messages.
 
-A store appends the digest to the result that it saves for the op id. A call without a
-caller-supplied op id has no digest, because its random id cannot be reused.
+A store saves the result of each publish call under the call's op id, and appends the hash of the
+messages. If the caller passed no op id, Concord generates a random one. That id cannot be reused,
+so the call needs no hash.
 """
 
 import hashlib
@@ -43,8 +44,8 @@ def check_result(saved: str, digest: str, *, queue: str, store: str) -> str:
     """Return a publish call's saved result without the digest (message hash) appended to it.
 
     Raises InvalidArgument if the saved digest differs from `digest`, which means that the op id was
-    reused for different messages. The check is skipped if either digest is empty, as it may be in
-    the store's reply to the first call.
+    reused for different messages. The check is skipped if either digest is empty. A store may omit
+    the digest from its reply to the first call, for example.
     """
     result, _, saved_digest = saved.partition("\n")
     if saved_digest and digest and saved_digest != digest:

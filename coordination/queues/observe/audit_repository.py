@@ -94,10 +94,10 @@ WHERE key = %s AND state IN ('waiting', 'in_flight') ORDER BY id LIMIT %s
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueueAuditPosition:
-    """The starting point of an audit pass.
+    """The starting point of an audit pass (the check of one batch of events).
 
-    It holds the auditor's position in the event feed (the numbered sequence of all events), and the
-    backlog of events that have not been added to the feed yet.
+    It says how far the auditor has read the event feed, which is the numbered sequence of all
+    events. It also describes the backlog of events that have not reached the feed yet.
     """
 
     after: int
@@ -107,8 +107,9 @@ class QueueAuditPosition:
     published: int
     """The total number of published messages when the queues were last counted."""
     stores: Mapping[str, tuple[int, float]]
-    """For each imported store: the events left to import, and the seconds since it was last
-    read.
+    """The import backlog of each store whose events are copied to the event table, by alias.
+
+    Each value is (events left to copy, seconds since the importer last read the store).
     """
     oldest_unsequenced: datetime | None
     """The time of the oldest event that the observer has not yet numbered and added to the feed."""

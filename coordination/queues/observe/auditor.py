@@ -36,13 +36,16 @@ from coordination.queues.stores.protocol import IDS_MAX, MessageCounter
 from coordination.runtime import clock
 
 QUEUES_MAX: Final = 50
-"""The maximum number of queues counted per store and pass."""
+"""The maximum number of queues per store whose messages are counted in one audit pass."""
 FINDINGS_MAX: Final = 50
 """The maximum number of violations saved per pass: a corrupt store can produce thousands."""
 IDENTIFY_WITHIN_S: Final = 5.0
-"""How long to wait for `MessageRecord` rows to catch up and show which messages are missing."""
+"""How long to keep trying to find the ids of lost messages after a count shows a loss.
+
+The ids come from the `MessageRecord` rows, which may lag behind the store.
+"""
 EVENTS_OVERDUE_S: Final = 15.0
-"""Events that a store has numbered but that have not arrived after this long count as lost."""
+"""The seconds after which events count as lost if a store reports them but they never arrive."""
 
 
 @dataclass
@@ -53,8 +56,9 @@ class _StoreCountProgress:
     schedule: PollSchedule = field(default_factory=PollSchedule)
     pending: set[str] = field(default_factory=set)
     counted: dict[str, bool] = field(default_factory=dict)
-    """For each queue counted so far, whether its messages were counted individually
-    (`QueueCounts.exact`).
+    """The names of the queues whose messages were counted so far.
+
+    The value is False if the queue was too large to count message by message (`QueueCounts.exact`).
     """
     error: str = ""
 
@@ -66,7 +70,7 @@ class _QueueAuditPass:
     counts: QueueCheckCounts = field(default_factory=QueueCheckCounts)
     findings: list[Finding] = field(default_factory=list)
     gaps: set[str] = field(default_factory=set)
-    """Keys of the queues that lost events."""
+    """The keys ("<store> <queue>") of the queues for which events were found to be missing."""
 
 
 class QueueAuditor:
@@ -85,10 +89,11 @@ class QueueAuditor:
 
         Args:
             using: the database alias that holds the events and the audit state.
-            counters: one counter for each store whose queues can be counted.
-            imported: stores whose events arrive through the importer.
-            uncounted: stores whose queues cannot be counted. The verdict excludes them.
-            unmonitored: stores whose events are not read. Their queues are only counted.
+            counters: a `MessageCounter` for each store that can count its messages atomically.
+            imported: aliases of the stores whose events the importer copies to the database.
+            uncounted: aliases of the stores that cannot count. The audit's result excludes them.
+            unmonitored: aliases of the stores whose events are not read. Only their message
+                counts are checked.
         """
         self._repository = QueueAuditRepository(using)
         self._stores = [_StoreCountProgress(counter) for counter in counters]

@@ -41,13 +41,16 @@ class QueueViolationKind(StrEnum):
 
 @dataclass(slots=True, kw_only=True)
 class QueueCheckCounts:
-    """How many events and messages were checked. The field names are stored as evidence."""
+    """How many events and messages were checked.
+
+    The field names are stored as JSON keys in the audit's saved result.
+    """
 
     events: int = 0
     taken: int = 0
     acked: int = 0
     refused: int = 0
-    """Stale receipts that the store correctly rejected."""
+    """The number of receipts that the store correctly rejected as no longer valid."""
     gaps: int = 0
     unreadable: int = 0
 
@@ -77,7 +80,7 @@ class QueueAuditState:
     key: str
     era: int = 0
     version: int = 0
-    """The number of the last event, if the store numbers them."""
+    """The store's number for the last checked event; 0 if the store does not number events."""
     found: int = 0
     """The number of violations found so far."""
     missing: int = 0
@@ -86,15 +89,23 @@ class QueueAuditState:
     """
     misplaced: int = 0
     came: int = 0
-    """The number of messages that had entered the queue at the last count; 0 before the first."""
+    """How many messages had ever entered the queue when the auditor last counted its messages.
+
+    It is 0 until the first count.
+    """
     published: int = 0
     """How many of the messages that had entered the queue (`came`) were published to it directly,
     not moved or redriven.
     """
     generation: int = 0
-    """Incremented when events are lost, which invalidates the saved message states."""
+    """A number that is incremented whenever some of the queue's events are lost.
+
+    Per-message state that was saved under an earlier number may be wrong, and is ignored.
+    """
     messages: dict[str, MessageAuditState] = field(default_factory=dict)
-    """By message id, the audit state of the messages that the caller loaded from the database. Only
+    """The checker's state of individual messages, by message id.
+
+    It holds only the messages that the auditor has loaded from the database or seen since. Only
     reserved and acked messages have such state.
     """
 

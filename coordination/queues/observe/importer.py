@@ -1,8 +1,8 @@
 """Copies queue events from Redis and SQLite stores into the database's event table.
 
-Under heavy load a store may delete old events before the importer has read them. The importer then
-increments a counter (the stream generation, stored as `era`) on the events that follow in that
-event stream, so that the auditor knows that events are missing.
+Under heavy load a store may delete old events before the importer has read them. Every imported
+event carries a number, `era`, which the importer increments after such a loss. A change in `era`
+tells the auditor that events are missing.
 """
 
 from __future__ import annotations

@@ -7,11 +7,14 @@ from dataclasses import dataclass
 from typing import Final
 
 BUSY_S: Final = 1.0
-"""The polling interval for a queue that has changed."""
+"""The seconds between polls of a queue whose statistics changed since the previous poll."""
 IDLE_S: Final = 10.0
 """The polling interval for an idle queue."""
 TIME_SHARE_MAX: Final = 0.05
-"""The maximum share of time spent polling one queue. Counting a million messages is slow."""
+"""The maximum fraction of time that may be spent polling one queue.
+
+A queue that is slow to count, such as one with a million messages, is thus polled less often.
+"""
 
 
 @dataclass(slots=True)

@@ -21,8 +21,9 @@ from coordination.observing.projections import ProjectedEvent
 from coordination.queues.core.events import queue_key_of_event
 
 HISTORIES_PER_CALL: Final = 20
-"""The most messages of one publish, reserve or ack call for which a new `MessageRecord` row is
-created.
+"""How many of the messages in one publish, reserve or ack call get a new `MessageRecord` row.
+
+Only the first messages of a larger batch get one.
 """
 HISTORY_LENGTH: Final = 40
 """The number of most recent events kept in a message's history."""
@@ -65,7 +66,10 @@ class MessageHistory:
     update_only: bool = True
     """If True, only update the message's existing `MessageRecord` row, and never create one."""
     uncounted_attempts: int = 0
-    """The number of attempts to subtract, because the message was released unprocessed."""
+    """How much to subtract from the attempt count, because a consumer released the message.
+
+    Releasing returns a message unprocessed, so that delivery does not count as an attempt.
+    """
     columns: dict[str, Any] = field(default_factory=dict)
     entries: list[dict[str, Any]] = field(default_factory=list)
 
@@ -179,9 +183,12 @@ class MessageRecordState(StrEnum):
     """The state of a message in one queue, according to its last observed event."""
 
     WAITING = "waiting"
-    """Ready or delayed. No event marks the end of a delay."""
+    """Ready or delayed. The two are one state, because no event is emitted when a delay ends."""
     IN_FLIGHT = "in_flight"
-    """Reserved. An expired lease is only recorded when a consumer next asks for messages."""
+    """Reserved by a consumer.
+
+    The lease may have expired: a store notices that only when a consumer next asks for messages.
+    """
     ACKED = "acked"
     DEAD = "dead"
     """Moved to the dead-letter queue, where it has a separate record."""

@@ -1,12 +1,13 @@
 """The monitoring tables of queues: one row per queue, per time interval, and per message.
 
-`concord observe` writes these tables, and an operator's action refreshes a queue's statistics. No
-queue operation bases a decision on them.
+`concord observe` writes these tables, and an operator's action refreshes a queue's statistics.
+Queue operations never depend on them.
 
-Data derived from events (message records, `events`, `event_at`) can be deleted and rebuilt from the
-events. Data polled from the store (the columns dated by `sampled_at`, and the `QueueBucket` rows)
-cannot be rebuilt, and starts again with the next poll. All times are on the clock of the queue's
-store, except for `seen_at`.
+Message records and event counts are derived from events, so they can be deleted and rebuilt.
+Statistics that were polled from the store, including the `QueueBucket` rows, cannot be rebuilt. If
+they are deleted, collection starts again with the next poll.
+
+Times are on the clock of the queue's store, unless a field says otherwise.
 """
 
 from __future__ import annotations
@@ -24,27 +25,39 @@ class QueueRecord(models.Model):
     """The last observed state of a queue. A dead-letter queue has a record like any other queue."""
 
     key = models.TextField(primary_key=True)
-    """``<store> <name>``."""
+    """The store alias and the queue's name, separated by a space."""
     store = models.TextField()
     name = models.TextField()
 
     # Sampled from the store in one atomic read.
     sampled_at = models.DateTimeField(null=True)
-    """The store's time of the sample; null if the queue is known only from events."""
+    """When the queue's statistics were last read from its store, by the store's clock.
+
+    Null if they were never read, and the queue is known only from its events.
+    """
     seen_at = models.DateTimeField(null=True)
     """When the queue was last sampled, on this database's clock. Used to compute the sample's
     age.
     """
     ready = models.BigIntegerField(db_default=0)
-    """Messages that can be delivered now, or once the earlier ones of their group are done."""
+    """The number of messages that are due and not reserved.
+
+    This includes messages that must still wait for an earlier message of their group.
+    """
     grouped = models.BigIntegerField(db_default=0)
     """How many of the `ready` messages are waiting for an earlier message of their group."""
     delayed = models.BigIntegerField(db_default=0)
     """Messages that are not due yet."""
     in_flight = models.BigIntegerField(db_default=0)
-    """Messages that are reserved and not settled. 0 on RabbitMQ, where only each consumer knows."""
+    """The number of messages that consumers have reserved and not yet acked, nacked or rejected.
+
+    Always 0 on RabbitMQ, where each consumer process knows only its own reservations.
+    """
     dead = models.BigIntegerField(db_default=0)
-    """Messages in the queue's dead-letter queue, including those from other queues."""
+    """The number of messages in this queue's dead-letter queue.
+
+    If several queues share the dead-letter queue, the dead letters of all of them are counted.
+    """
     oldest_at = models.DateTimeField(null=True)
     """When the oldest ready message was published; null if there is none or it is unknown."""
     publishing_paused = models.BooleanField(db_default=False)
@@ -54,7 +67,7 @@ class QueueRecord(models.Model):
     dead_letter = models.TextField(db_default="")
     """The name of the dead-letter queue; empty if there is none."""
     options = models.JSONField(db_default=_NOTHING)
-    """The declaration: `visibility_ms`, `max_attempts`, `dead_letter` and `max_length`."""
+    """The queue's options: `visibility_ms`, `max_attempts`, `dead_letter` and `max_length`."""
     extra = models.JSONField(db_default=_NOTHING)
     """Statistics specific to the store's technology, as JSON values."""
     # Totals since the queue was first used. They are exact even if events were lost, and null if
@@ -75,7 +88,7 @@ class QueueRecord(models.Model):
     """Messages moved out of this queue. In a dead-letter queue, this includes redriven messages."""
     redriven = models.BigIntegerField(null=True)
     delivered = models.BigIntegerField(null=True)
-    """Delivery attempts."""
+    """The number of times that a message was delivered to a consumer, including redeliveries."""
     lapsed = models.BigIntegerField(null=True)
     """Deliveries whose lease expired without an ack, nack or reject."""
 
@@ -95,11 +108,15 @@ class QueueRecord(models.Model):
 
     # Written by the auditor.
     gap_at = models.DateTimeField(null=True)
-    """When lost events were last detected, on this database's clock. Message histories may be
-    incomplete.
+    """When the auditor last found that events of this queue were lost, on this database's clock.
+
+    If this is set, the histories in the queue's `MessageRecord` rows may be incomplete.
     """
     disputed = models.TextField(db_default="")
-    """The summary of an unacknowledged invariant violation; empty if there is none."""
+    """The description of a violation that the auditor found and no operator has acknowledged yet.
+
+    Empty if there is none.
+    """
 
     class Meta:
         db_table = "concord_queue_record"
@@ -127,13 +144,13 @@ class QueueBucket(models.Model):
     """
 
     key = models.TextField()
-    """The queue's key."""
+    """The queue's `QueueRecord.key`: the store alias and the queue's name."""
     start = models.DateTimeField()
     """The start of the interval, on this database's clock. It lasts `sampler.BUCKET_S` seconds."""
     published = models.BigIntegerField(null=True)
     """Messages that were published, moved or redriven to the queue."""
     delivered = models.BigIntegerField(null=True)
-    """Delivery attempts."""
+    """The number of deliveries to consumers during the interval, including redeliveries."""
     acked = models.BigIntegerField(null=True)
     died = models.BigIntegerField(null=True)
     expired = models.BigIntegerField(null=True)
@@ -163,7 +180,7 @@ class MessageRecord(models.Model):
     """
 
     key = models.TextField()
-    """The queue's key."""
+    """The queue's `QueueRecord.key`: the store alias and the queue's name."""
     message = models.TextField()
     """The message id. A message that changes queues keeps its id and has a row for each queue."""
     state = models.TextField(choices=[(state.value, state.value) for state in MessageRecordState])
@@ -174,9 +191,9 @@ class MessageRecord(models.Model):
     group = models.TextField(db_default="")
     """The message's group; empty if it has none or it is unknown."""
     taker = models.TextField(db_default="")
-    """The op id of the last `reserve` call, which is also part of the receipt."""
+    """The op id of the `reserve` call that last leased the message. It is part of the receipt."""
     node = models.TextField(db_default="")
-    """The node whose process last reserved the message."""
+    """The name of the service (its NODE setting) that last reserved the message."""
     published_at = models.DateTimeField(null=True)
     """When the message entered this queue; null if that was not observed."""
     due_at = models.DateTimeField(null=True)
@@ -241,8 +258,10 @@ class WatchedMessage(models.Model):
     key = models.TextField()
     message = models.TextField()
     generation = models.IntegerField()
-    """Must match the generation in `QueueWatch`. An older row is invalid, because events were
-    lost.
+    """The queue's generation (see `QueueWatch`) when this row was saved.
+
+    The generation increases whenever events are lost. A row with an older one may be wrong, and is
+    ignored.
     """
     acked = models.BooleanField()
     attempt = models.IntegerField()

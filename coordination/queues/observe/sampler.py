@@ -39,11 +39,12 @@ logger = logging.getLogger(__name__)
 
 BUCKET_S: Final = 10
 SAMPLE_GAP_MAX_S: Final = 30
-"""If two samples are further apart than this, the increase between them is not added to a
-bucket.
+"""The longest time between two samples of a queue from which throughput is still recorded.
+
+After a longer break, it is unknown in which interval (`QueueBucket`) the messages were processed.
 """
 SAMPLES_MAX: Final = 100
-"""The maximum number of queues sampled per store and step."""
+"""The maximum number of queues per store whose statistics one `QueueSampler.step` reads."""
 RETRY_S, RETRY_S_MAX = 1.0, 10.0
 
 _COUNTS: Final = ("delivered", "acked", "died", "expired", "lapsed")
@@ -174,8 +175,11 @@ def resample(using: str, alias: str, names: Collection[str]) -> None:
     """Refresh the saved statistics (`QueueRecord`) of the queues `names` from their store now.
 
     Called after an operator's action, so that the result shows before `concord observe` next polls.
-    The queues' dead-letter queues, and the queues that dead-letter into any of these, are refreshed
-    too. Only existing records are updated, and only on PostgreSQL. A failure is only logged.
+    Related queues are refreshed too: the dead-letter queues of `names`, and every queue whose dead
+    letters go to one of those or to one of `names`.
+
+    Creates no records, and does nothing unless the database `using` is PostgreSQL. A failure is
+    only logged.
     """
     if connections[using].vendor != "postgresql":
         return

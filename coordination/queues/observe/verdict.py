@@ -14,8 +14,9 @@ from coordination.observing.verdict_state import VerdictState
 LAG_MAX: Final = timedelta(seconds=15)
 IMPORT_AGE_MAX_S: Final = 15.0
 IMPORT_BACKLOG_MAX: Final = 2_000
-"""The number of events that may await import before the verdict becomes CHECKING. A backlog up to
-this size is normal and is cleared within moments.
+"""The largest backlog of events awaiting import with which the audit counts as up to date.
+
+Such a backlog is normal and is cleared within moments. With a larger one, the verdict is CHECKING.
 """
 GAP_REPORTED_FOR: Final = timedelta(seconds=60)
 
@@ -38,7 +39,7 @@ class QueueAuditCoverage:
     read.
     """
     pending: int
-    """The number of queues that this auditor has not counted yet."""
+    """The number of queues whose messages this auditor has not counted yet."""
     too_large: Sequence[str]
     """Redis queues with too many messages to count in one atomic step."""
     published: int

@@ -38,7 +38,7 @@ from coordination.runtime.retry import pause_ms
 logger = logging.getLogger(__name__)
 
 BATCH_SIZE = 100
-"""The maximum number of publications relayed in one database transaction."""
+"""The maximum number of publish calls whose messages are relayed in one database transaction."""
 ROUNDS_MAX = 10
 ALL_QUEUES = ""
 """Used instead of a queue name to mean every queue of a store."""
@@ -67,9 +67,9 @@ def relay(using: str, op: str | None = None) -> int:
 def _relay_groups(using: str, groups: Iterable[tuple[str, str, str]]) -> int:
     """Publish the due outbox messages of these message groups in order, and return their number.
 
-    Each group is a (store, queue, group name) tuple. This includes messages that other transactions
-    wrote later. Those transactions may have skipped their own messages on commit, because an
-    earlier message of the group was locked.
+    Each group is a (store, queue, group name) tuple. Messages that later transactions added to
+    these groups are published too. Such a transaction may have been unable to relay its own
+    messages after its commit, because an earlier message of the group was locked in the outbox.
     """
     in_groups = Q()
     for store, queue, group in groups:

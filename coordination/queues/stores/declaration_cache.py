@@ -25,7 +25,7 @@ from coordination.runtime import clock
 logger = logging.getLogger(__name__)
 
 MAX_AGE_S = 5.0
-"""How long a process may keep using a declaration after it was changed elsewhere."""
+"""The seconds for which a queue's cached options are used before they are read again."""
 REFRESH_DEADLINE_MS = 250
 """The timeout for rereading a queue's cached options from the store. It is short, because the
 refresh delays the caller's own store call.
@@ -48,7 +48,7 @@ class _CachedDeclaration:
 
 
 _cache: dict[tuple[str, str], _CachedDeclaration] = {}
-"""Keyed by store alias and queue name, so the size is limited by the number of queues."""
+"""The cached options of each queue, by (store alias, queue name). It has one entry per queue."""
 conf.when_changed(_cache.clear)
 per_test_namespace.on_switch(_cache.clear)
 

@@ -1,8 +1,8 @@
 """The types for reading queue events that a store keeps outside the database's event table.
 
-If events are lost, the state of locks is reloaded from the store, but the state of queues is not.
-Queue statistics are polled every second anyway, and the history of individual messages cannot be
-reconstructed.
+Unlike for locks, there is no interface for reloading a queue's state after events were lost. None
+is needed: queue statistics are polled every second anyway, and the history of individual messages
+cannot be reconstructed.
 """
 
 from __future__ import annotations

@@ -51,7 +51,7 @@ class QueueStore(Protocol):
 
     alias: str
     deadline_ms: int
-    """The deadline of a call that does not pass its own."""
+    """The default timeout of a call, in milliseconds, used if the call passes no `deadline_ms`."""
     capabilities: frozenset[Capability]
     database: str | None
     """The Django database alias whose open transaction `publish` joins, or None if it joins
@@ -102,10 +102,11 @@ class QueueStore(Protocol):
         """Lease up to `count` messages for the visibility timeout, by priority and then by age.
 
         This call counts the delivery attempt, before any handler starts. A message whose previous
-        lease expired is returned alone, because it may have crashed its consumer. If there is no
-        message, the caller is notified through `wakeup` of one published within `waiter_ttl_ms` (0:
-        never). A retry with the same `op` returns the same messages, except those acked, nacked or
-        released since.
+        lease expired is returned alone, because it may have crashed its consumer. A retry with the
+        same `op` returns the same messages, except those acked, nacked or released since.
+
+        If no message is available and `waiter_ttl_ms` is not 0, the caller is registered for that
+        long, and is notified through `wakeup` when a message is published.
         """
 
     def cancel_wait(self, queue: Declaration, *, op: str) -> None:
@@ -263,10 +264,10 @@ class QueueHolds(Protocol):
     def apply(
         self, queue: Declaration, batch: Sequence[OutgoingMessage], *, branch: str
     ) -> HoldState:
-        """Publish the messages that `hold` reserved capacity for, once, and return APPLIED. Return
-        CANCELLED or GONE, without publishing, if the reservation was cancelled or does not exist.
+        """Publish the messages that `hold` reserved capacity for, once, and return APPLIED.
 
-        Delays and expiry times start now. A paused queue accepts the messages.
+        Delays and expiry times start now. A paused queue accepts the messages. Publish nothing and
+        return CANCELLED if the reservation was cancelled, or GONE if it does not exist.
         """
 
     def cancel(

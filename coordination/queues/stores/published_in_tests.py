@@ -17,8 +17,10 @@ class LoggedPublication(NamedTuple):
     queue: str
     message: OutgoingMessage
     op: str | None
-    """The op id of the publish call if the store is a database, where a rollback can still undo the
-    call. Otherwise None.
+    """The op id of the publish call if the store is a database, and otherwise None.
+
+    A rollback can undo a publish to a database. The test helpers detect that by looking up the op
+    id.
     """
 
 

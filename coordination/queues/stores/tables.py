@@ -18,9 +18,7 @@ class MessageStage(IntEnum):
     READY = 0
     DELAYED = 1
     ARRIVED = 2
-    """The message has a group, and the store has not yet checked whether it is the group's
-    first.
-    """
+    """Newly added to a message group, and not yet checked for an earlier message of that group."""
     WAITING_FOR_GROUP = 3
     """Waiting for an earlier message of its group, which is ready, delayed or in flight."""
     IN_FLIGHT = 4
@@ -156,7 +154,10 @@ class QueueAnswer(models.Model):
 
 
 class QueueDedup(models.Model):
-    """The first message that was published with a dedup id."""
+    """The id of the first message that was published with a given `dedup_id`.
+
+    Until `until_us`, later messages with the same `dedup_id` are dropped.
+    """
 
     pk = models.CompositePrimaryKey("queue_id", "dedup")
     queue_id = models.BigIntegerField()

@@ -55,7 +55,7 @@ from coordination.runtime.wakeup import Wakeup, WakeupRegistry
 POLL_WITHOUT_LISTEN_MS = 250
 """The polling interval while LISTEN is not working."""
 WAIT_SHARE = 0.8
-"""The share of the deadline that a call may spend waiting for other publishers' transactions."""
+"""The fraction of a call's timeout that it may spend waiting for locks held by other publishers."""
 CLEANUP_SHARE = 0.01
 """The fraction of calls that also delete expired rows.
 
@@ -64,7 +64,7 @@ Each cleanup deletes more rows than the calls in between create.
 
 NAMES = "SELECT name FROM concord_queue ORDER BY name"
 FIRST_USE = "SELECT set_config('concord.first_use', %s, true)"
-"""Marks an op id as never used before, so that `publish` does not look for its saved result.
+"""SQL that marks an op id as new, so that `publish` does not look up a saved result for it.
 
 Under SERIALIZABLE, that lookup would conflict with concurrent publishers. See
 `migrations/sql/0025_queue_answers.sql`.

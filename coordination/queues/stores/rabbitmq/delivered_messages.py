@@ -29,8 +29,9 @@ from coordination.runtime import clock
 from coordination.runtime.wakeup import WakeupRegistry
 
 IDLE_S = 5.0
-"""After this long without a `reserve`, prefetched messages are requeued. The channel closes
-later.
+"""The seconds without a `reserve` call after which prefetched messages go back to the broker.
+
+The AMQP channel is closed later, once nothing uses it.
 """
 PREFETCH_WAIT_S = 0.25
 """The seconds to wait for ready messages that RabbitMQ has not yet pushed to this process."""
@@ -76,9 +77,10 @@ class Inbox:
     ) -> list[UnackedMessage]:
         """Remove and return up to `count` messages from this process's prefetch buffer.
 
-        `op` is the op id of the `reserve` call. If the buffer is empty, that caller is notified of
-        a message that arrives within `waiter_ttl_s`. If an earlier call with the same `op` timed
-        out, return the messages that `claim` set aside for the retry. Raises StoreUnavailable.
+        `op` is the op id of the `reserve` call. If the buffer is empty, register that call for
+        `waiter_ttl_s`, so that it is notified when a message arrives. If an earlier call with the
+        same `op` timed out, return the messages that were set aside for this retry (see `claim`).
+        Raises StoreUnavailable.
         """
         with self._mutex:
             self._reserved_at = clock.monotonic()
@@ -185,8 +187,8 @@ class Inbox:
     def pop_leased(self, receipt: str, id_: str) -> UnackedMessage | None:
         """Stop tracking a leased message and return it, or return None if this process lacks it.
 
-        The message is looked up by `receipt`. Failing that, return the copy with the id `id_` that
-        RabbitMQ redelivered during the lease and that `withhold` set aside.
+        The message is looked up by `receipt`, and then by `id_`. The second lookup finds a copy
+        that RabbitMQ redelivered to this process while the lease was still valid (see `withhold`).
         """
         with self._mutex:
             entry = self._leased.pop(receipt, None) or self._leased.pop(_withheld_key(id_), None)

@@ -22,8 +22,8 @@ from coordination.queues.stores.rabbitmq import topology
 ATTEMPTS_TTL_MS = 14 * 86_400_000
 """How long a message's attempt count is kept after its last attempt.
 
-The fact that a message was completed is kept for `OP_ID_TTL` instead. Both are kept at least until
-the message's last retry delay has passed.
+The record that a message was completed is kept for the time in the OP_ID_TTL setting instead.
+Neither expires before the message's last retry delay has passed.
 """
 
 
@@ -88,7 +88,7 @@ class AttemptOutcome(NamedTuple):
     id: str
     attempt: int
     reserved_by: str
-    """The op id of the `reserve` call."""
+    """The op id (idempotency key) of the `reserve` call that started this attempt."""
     action: SettleAction
     error: str = ""
     delay_ms: int = 0
@@ -108,7 +108,7 @@ class AttemptRef(NamedTuple):
     id: str
     number: int
     reserved_by: str
-    """The op id of the `reserve` call."""
+    """The op id (idempotency key) of the `reserve` call that started this attempt."""
 
 
 def parse_receipt(receipt: str) -> AttemptRef:

@@ -17,7 +17,11 @@ logger = logging.getLogger(__name__)
 
 HEADERS, AT, SOURCE, ERROR = "concord-headers", "concord-at", "concord-source", "concord-error"
 COPY = "concord-copy"
-"""The header that distinguishes a message published twice from one delivered twice."""
+"""The header with an id for each published copy of a message.
+
+If two deliveries have the same message id, this header shows whether RabbitMQ redelivered one copy
+or the message was published twice.
+"""
 _COPIED_HEADERS = (HEADERS, AT)
 _VALID_ID = re.compile(r"[!-~]{1,255}")
 

@@ -31,12 +31,13 @@ from coordination.runtime import clock
 logger = logging.getLogger(__name__)
 
 PARTIAL_CALLS_MAX = 1_000
-"""The maximum number of publish calls, each only partly confirmed by RabbitMQ, for which the
-confirmed message ids are remembered so that a retry can skip them.
+"""How many partly confirmed publish calls this process remembers.
+
+For each call it keeps the ids of the messages that RabbitMQ confirmed, so a retry can skip them.
 """
 
 INSPECT_DEADLINE_MS = 500
-"""The deadline for inspecting a queue that rejected a message."""
+"""The timeout for asking RabbitMQ whether a queue that rejected a message is full or down."""
 
 Setup = Callable[[RabbitMQConnection], Steps[str]]
 """A function that declares the exchanges, queues and bindings that a publish call needs on a

@@ -20,8 +20,9 @@ from coordination.queues.stores.rabbitmq.delivery_state import (
 
 _HERE = Path(__file__).parent / "lua"
 _GRACE_MS = 500
-"""How long after its retry is due a message still counts as delayed. It needs this time to return
-from RabbitMQ's delay queue.
+"""How long a message still counts as delayed in the statistics after its retry is due.
+
+RabbitMQ needs this time to move the message from the delay queue back to its own queue.
 """
 
 

@@ -63,7 +63,10 @@ from coordination.runtime.wakeup import Wakeup, WakeupRegistry
 
 POLL_AFTER_MS = 1_000
 LEASE_RECHECK_S = 5.0
-"""How often to recheck whether the previous consumer of a redelivered message still holds it."""
+"""The seconds between checks of whether another consumer's lease on a message has ended.
+
+If RabbitMQ redelivers a message that is still leased, it is not processed until then.
+"""
 
 
 class RabbitMQQueues(UnsupportedOperations):

@@ -106,8 +106,10 @@ def encode_settlements(batch: Sequence[Settlement], *, dead_letter: str) -> list
 
 
 def decode_reserved(reply: Sequence[Any], op: str) -> list[ReservedMessage]:
-    """Decode the messages in a reply of `reserve.lua`. After two status values, the reply has
-    either blocks (several messages packed together) or five values per message.
+    """Decode the reply of `reserve.lua` into the reserved messages.
+
+    The reply starts with two status values. The rest is either blocks (several messages packed into
+    one value), or five values per message.
     """
     if len(reply) > _BLOCK_HEADS_INDEX and reply[2] == b"block":
         return list(_decode_blocks(reply[_BLOCK_HEADS_INDEX], reply[_BLOCK_HEADS_INDEX + 1 :], op))

@@ -1,4 +1,8 @@
-"""Reads queue events from Redis: one stream per shard, with entry ids as positions."""
+"""Reads queue events from Redis streams.
+
+The queues are spread over a fixed number of groups (shards), each with its own stream. A position
+in a stream is an entry id, packed into an integer.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,7 @@ from coordination.queues.stores.event_source import QueueEventEntry, QueueEventP
 from coordination.queues.stores.redis.keys import SHARDS, events_key
 
 STREAM_LENGTH = 20_000
-"""The minimum number of events that `lua/prelude.lua` keeps per shard."""
+"""The minimum number of events that a Redis stream keeps when `lua/prelude.lua` trims it."""
 NUMBER_BITS = 20
 """The number of low bits that hold the sequence number when a Redis stream entry id
 (`<milliseconds>-<sequence number>`) is packed into one integer. The sequence number stays below

@@ -16,26 +16,27 @@ RESULT_KEY_INDEX = len(_QUEUE_KEY_KINDS)
 
 
 def shard_of(name: str) -> int:
-    """Return the number of the shard that holds a queue's Redis keys, from a hash of its name.
+    """Return the number of the key group (shard) that holds a queue, from a hash of its name.
 
-    A ".dlq" dead-letter queue is on the same shard as its source queue.
+    The keys of a shard share one Redis Cluster hash tag. A ".dlq" dead-letter queue is in the same
+    shard as its source queue.
     """
     # CRC-32 only spreads names over shards and has no security role.
     return zlib.crc32(name.removesuffix(DEAD_LETTER_SUFFIX).encode()) % SHARDS
 
 
 def shard_prefix(number: int) -> str:
-    """Return the prefix of a shard's keys."""
+    """Return the Redis key prefix, with its Cluster hash tag, of the key group (shard) `number`."""
     return f"concord:{{queue-{number}}}:"
 
 
 def names_key(number: int) -> str:
-    """Return the key of the set of a shard's queue names."""
+    """Return the key of the Redis set that lists the queues in the key group (shard) `number`."""
     return f"{shard_prefix(number)}names"
 
 
 def events_key(number: int) -> str:
-    """Return the key of a shard's event stream."""
+    """Return the key of the Redis stream for the events of the key group (shard) `number`."""
     return f"{shard_prefix(number)}events"
 
 

@@ -1,4 +1,4 @@
-"""Reads queue events from SQLite: a single shard, with row ids as positions."""
+"""Reads queue events from SQLite, as a single stream whose positions are the row ids."""
 
 from __future__ import annotations
 
@@ -39,7 +39,10 @@ class SqliteQueueEvents:
         self._using = settings.using
 
     def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, QueueEventPage]:
-        """Read the events from the given position, in one transaction."""
+        """Return a page of queue events, starting at the row id that `after` gives.
+
+        Both `after` and the result are keyed by stream number. SQLite has only one stream.
+        """
         try:
             # The transaction makes both queries read the same snapshot.
             with transaction.atomic(using=self._using), connections[self._using].cursor() as cursor:

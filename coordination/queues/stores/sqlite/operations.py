@@ -19,7 +19,7 @@ from coordination.queues.stores.sqlite.transaction import QueueTransaction, Row
 from coordination.queues.stores.tables import MessageStage
 
 IDLE_MS = 60_000
-"""The time until the next poll when no delay or lease is pending."""
+"""The poll interval suggested to a consumer if the queue has no delayed or leased message."""
 
 DECLARE = """
 INSERT INTO concord_queue (name, declaration, publishing_paused, consuming_paused)
@@ -110,9 +110,9 @@ def publish(
 ) -> str:
     """Publish a batch, and return the result as a string for `result_codes` to parse.
 
-    The result is 'paused' or 'full' if the queue rejects the batch. Otherwise it is 'as <id> <id>
-    ...' followed by `suffix`. A message dropped for a repeated `dedup_id` is listed with the id of
-    the earlier message.
+    The result is 'paused' or 'full' if the queue rejects the batch. Otherwise it is
+    `as <id> <id> ...` with one id per message, followed by `suffix` (the batch's hash, if any). A
+    message dropped for a repeated `dedup_id` is listed with the id of the earlier message.
     """
     if (saved := tx.saved_result()) is not None:
         return saved

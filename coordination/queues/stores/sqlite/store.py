@@ -49,7 +49,7 @@ POLL_WITHOUT_PIPE_MS = 250
 """The polling interval when the notification pipe cannot be created."""
 EVENT_LOG_LENGTH = 100_000
 CLEANUP_SHARE = 0.01
-"""The share of calls that also delete expired rows."""
+"""The fraction of queue calls that also delete expired rows."""
 
 # Start with a write, which waits for the write lock. If the transaction read first, SQLite would
 # fail its first write at once instead of waiting.

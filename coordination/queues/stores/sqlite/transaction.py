@@ -19,9 +19,9 @@ from coordination.runtime import clock
 CLEANUP_BATCH_SIZE = 1_000
 """The maximum number of expired leases, due messages or expired messages handled per query."""
 CLEANUP_ROUNDS_MAX = 20
-"""The most batches of expired messages that one call deletes.
+"""The maximum number of batches of expired messages that one store call deletes.
 
-Expired messages block other messages, so one call may delete several batches.
+Several are allowed, because an expired message blocks the rest of its group until it is deleted.
 """
 COLUMNS = (
     *("queue_id", "stage", "sort", "seq", "message", "body", "headers", "priority", "grp"),
@@ -124,8 +124,9 @@ class QueueTransaction:
         return [dict(zip(COLUMNS, row, strict=True)) for row in cursor]
 
     def length(self) -> int:
-        """Return the length that counts towards `max_length`: all messages, plus reserved
-        capacity.
+        """Return the queue length that counts towards `max_length`.
+
+        This is the stored messages plus those that prepared transactions will publish on commit.
         """
         ((number, reserved),) = self.db.execute(
             "SELECT count(*), (SELECT coalesce(sum(messages), 0) FROM concord_queue_hold "

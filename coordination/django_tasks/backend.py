@@ -43,15 +43,20 @@ T = TypeVar("T")
 logger = logging.getLogger(__name__)
 
 PREFIX: Final = "tasks."
-"""The prefix of task queue names, which keeps other messages away from the task workers."""
+"""The prefix that turns a task's `queue_name` into the name of a Concord queue.
+
+It keeps task queues apart from the project's other queues, so task workers receive only tasks.
+"""
 OPTIONS: Final = ("USING",)
 DEFAULT_MESSAGE_PRIORITY: Final = 4
 """The message priority of a task with the default priority."""
 
 
 class QueueBackend(BaseTaskBackend):
-    """Enqueues tasks in one store: OPTIONS["USING"], or else the store of the queue
-    `tasks.default`.
+    """A backend for Django's `TASKS` setting that enqueues each task as a Concord queue message.
+
+    All its queues are in one store: the one named in OPTIONS["USING"], or else the store to which
+    the queue `tasks.default` is routed.
     """
 
     supports_async_task = True
@@ -129,7 +134,7 @@ class QueueBackend(BaseTaskBackend):
         return results.find(result_id, using=self.database)
 
     def check(self, **kwargs: Any) -> list[CheckMessage]:
-        """Report settings with which no task could be enqueued (E070)."""
+        """Run Django's checks, and report E070 if the settings make it impossible to enqueue."""
         return [*super().check(**kwargs), *self._settings_errors()]
 
     def _settings_errors(self) -> Iterator[CheckMessage]:

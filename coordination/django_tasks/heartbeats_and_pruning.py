@@ -30,7 +30,7 @@ class ResultMaintainer:
     """Renews the heartbeats of this process's running tasks, and deletes expired results."""
 
     def __init__(self, using: str) -> None:
-        """`using` is the alias of the database that holds the results."""
+        """Create a maintainer for the task results in the database alias `using`."""
         self.using = using
         self._mutex = threading.Lock()
         self._running: dict[str, str] = {}

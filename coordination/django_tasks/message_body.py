@@ -21,8 +21,10 @@ REQUIRED_KEYS = frozenset(
 TENANTS_HEADER = "concord_tenants"
 """The message header with the caller's django-tenants schema for each database alias."""
 ENCODED = "#encoded"
-"""A suffix of the task's path when its arguments are encoded. An older worker that cannot decode
-them finds no such task, and leaves the message for a newer worker.
+"""The suffix added to a task's dotted path in a message if its arguments needed encoding.
+
+A worker on an older Concord version cannot decode such arguments. The suffix makes that worker fail
+to import the task, so the message is retried until a newer worker receives it.
 """
 
 

@@ -103,8 +103,10 @@ def succeed(row: TaskRow, value: Any, *, using: str) -> bool:
 
 
 def fail(row: TaskRow, error: BaseException, *, is_final: bool, using: str) -> bool:
-    """Record a failed attempt. Return False if a later attempt has started, which takes
-    precedence.
+    """Record a failed attempt of a task, and return whether the row was updated.
+
+    The task becomes FAILED if `is_final`, and otherwise READY for a retry. The row is not updated
+    if a later attempt has started, the task has succeeded, or the row was deleted.
     """
     _add_error(row, type(error), "".join(format_exception(error)))
     _end_attempt(row, timezone.now(), is_final=is_final)

@@ -32,8 +32,9 @@ from coordination.queues.core.retry_rules import is_last_attempt
 logger = logging.getLogger(__name__)
 
 UNKNOWN_TASK_DELAY_S: Final = 60
-"""A task that cannot be imported is retried after this delay multiplied by its number of attempts,
-in case a deployment is in progress.
+"""The seconds, multiplied by the attempt number, before retrying a task that cannot be imported.
+
+The task's code may be missing only because a deployment is in progress.
 """
 
 
@@ -41,7 +42,7 @@ class TaskHandler:
     """Runs the task in each delivered message. All threads of a worker share one instance."""
 
     def __init__(self, maintainer: ResultMaintainer) -> None:
-        """`maintainer` sends the heartbeats of running tasks."""
+        """Create a handler that uses `maintainer` to send the heartbeats of running tasks."""
         self._maintainer, self._using = maintainer, maintainer.using
 
     def __call__(self, delivery: Delivery) -> None:

@@ -1,7 +1,8 @@
 """Encodes task arguments and results that Django accepts but queue messages and `jsonb` do not.
 
 Examples are 64-bit integers, NaN, NUL characters and keys that are not strings. Such a value is
-stored as JSON text under a marker key. Every other value is stored as it is.
+stored as JSON text in a dict with one reserved key, which marks it as encoded. Every other value is
+stored as it is.
 """
 
 import json
@@ -44,7 +45,8 @@ def encode(value: Any) -> Any:
     """Return a task argument or result in a form that every queue store preserves exactly.
 
     `value` must already have passed through Django's `normalize_json`. A value that needs encoding
-    becomes JSON text under a marker key. Any other value is returned unchanged.
+    becomes JSON text in a dict with one reserved key, which marks it as encoded. Any other value is
+    returned unchanged.
     """
     if is_plain(value):
         return value

@@ -41,11 +41,12 @@ OPTIONS = ("counter", "amount", "using", "initial", "minimum", "maximum", "shard
 
 
 def place(args: Mapping[str, Any]) -> ParticipantRoute:
-    """Decide where and how a transaction's addition to a counter will run. Does no I/O.
+    """Validate a `tx.add()` call, and decide how its transaction branch will run. Does no I/O.
 
-    The result has the branch's database, its mode (XA on PostgreSQL, otherwise TCC), and its
-    arguments: the store, the counter's current options and the amount. Raises InvalidName,
-    InvalidArgument or NotSupportedByStore.
+    The result has the branch's database, its mode, and its arguments (the store, the counter's
+    options and the amount). The mode is XA (a prepared database transaction) on PostgreSQL, and TCC
+    (try, confirm, cancel) on other stores. Raises InvalidName, InvalidArgument or
+    NotSupportedByStore.
     """
     for option in args:
         if option not in OPTIONS:

@@ -23,7 +23,7 @@ def add(
     using: str | None = None,
     **unknown: object,
 ) -> dict[str, Any]:
-    """Add `amount` and return the new `value`. The call is idempotent per `op_id`."""
+    """Add `amount` to the counter and return `{"value": new_value}`. Idempotent per `op_id`."""
     _reject_unknown_options(unknown, "amount", "op_id")
     target = counter(
         name, initial=initial, minimum=minimum, maximum=maximum, shards=shards, using=using
@@ -41,7 +41,7 @@ def get(
     using: str | None = None,
     **unknown: object,
 ) -> dict[str, Any]:
-    """Return the `value` and, unless the counter is sharded, its `version`."""
+    """Return a dict with the counter's `value` and, unless it is sharded, its `version`."""
     _reject_unknown_options(unknown)
     target = counter(
         name, initial=initial, minimum=minimum, maximum=maximum, shards=shards, using=using

@@ -58,7 +58,8 @@ def bound_exceeded_error(
 ) -> BoundExceeded:
     """Return the BoundExceeded error for an addition that could take the counter out of its bounds.
 
-    The message says if the cause is the amounts that open transactions have reserved.
+    If the addition fails only because open transactions have reserved other amounts on the counter,
+    the message says so.
     """
     within = rules.lowest <= current.value + amount <= rules.highest
     action = (

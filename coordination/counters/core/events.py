@@ -1,4 +1,4 @@
-"""Encoding and decoding the events that counter stores emit. Pure."""
+"""Encodes and decodes the events that counter stores emit. Does no I/O."""
 
 import json
 from collections.abc import Mapping

@@ -1,4 +1,4 @@
-"""The value types of counters: requests, results and history entries. Pure."""
+"""The value types of counters: requests, results and history entries. Does no I/O."""
 
 from datetime import datetime
 from enum import StrEnum
@@ -7,9 +7,9 @@ from typing import NamedTuple
 from coordination.kernel.json_values import INTEGER_MAX
 
 RETRY_TTL_MS = 20_000
-"""How long a store keeps the result of a call for which the caller passed no op id.
+"""How long a store keeps a call's result if the caller passed no op id (idempotency key).
 
-This is far longer than the time in which the call can be retried.
+Only Concord's own retries after a lost reply need that result, and they end much sooner.
 """
 SHARDS_MAX = 64
 
@@ -32,7 +32,7 @@ class CounterRules(NamedTuple):
     minimum: int | None = None
     maximum: int | None = None
     shards: int = 1
-    """The number of rows that the counter may be spread over."""
+    """The number of PostgreSQL rows that the counter is spread over, to reduce lock contention."""
 
     @property
     def lowest(self) -> int:
@@ -106,7 +106,11 @@ class ChangeResult(NamedTuple):
     """The counter's value after the call."""
     version: int
     signature: str
-    """The `CounterChange.signature` of the first request with this id, to detect a reused op id."""
+    """A summary, such as "+5", of the first change that was sent with this op id.
+
+    If it differs from the request's `CounterChange.signature`, the caller has reused the op id for
+    another change.
+    """
 
 
 class CounterReading(NamedTuple):
@@ -156,7 +160,7 @@ class WindowSpec(NamedTuple):
 
     name: str
     width_us: int
-    """The length of one slot."""
+    """The length of one time slot of the window, in microseconds."""
     back: int
     """How many slots before the current one belong to the window."""
 

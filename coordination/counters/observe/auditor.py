@@ -1,6 +1,7 @@
-"""Audits counters: checks each change event once, and that the events add up to the stored value.
+"""Audits counters: checks their change events, and that the events add up to the stored values.
 
-The audit's result (its verdict) is saved under the name `counter_history`.
+Each event is checked only once. The audit's result (its verdict) is saved under the name
+`counter_history`.
 """
 
 from __future__ import annotations
@@ -25,9 +26,10 @@ from coordination.observing.event_log import EVENT_COLUMNS, event_from_row, obje
 VERDICT = "counter_history"
 AUDIT = "counter-audit"
 ORDINALS_PER_SHARD = 500
-"""How many violation numbers (`ViolationRow.ordinal`) are set aside for each shard of a counter.
+"""The size of the range of `ViolationRow.ordinal` values that each shard of a counter may use.
 
-Violations are stored per counter, so each shard needs its own range of numbers to avoid collisions.
+The violations of all shards are saved under one counter and told apart by `ordinal`, so the shards'
+ranges must not overlap.
 """
 _DUPLICATE_OF = "duplicate_of"
 

@@ -27,13 +27,13 @@ class CounterViolationKind(StrEnum):
     """The invariants that a counter's history can violate."""
 
     CHAIN_BROKEN = "chain_broken"
-    """A change started at a different value than the previous change left."""
+    """A change's old value differs from the previous change's new value."""
     DOUBLED = "op_doubled"
-    """An op id was counted twice."""
+    """Two changes with the same op id (idempotency key) were both applied."""
     VERSION_SKIPPED = "version_skipped"
-    """The counter was written without an event."""
+    """The counter's version skipped a number, so a write happened that emitted no event."""
     VERSION_FELL = "version_fell"
-    """The store lost a write, so a version was used again."""
+    """The counter's version did not increase, which means that the store lost an earlier write."""
     BOUND_CROSSED = "bound_crossed"
     """A change took the counter past a bound that its caller declared."""
     STRAYED = "changed_aside"
@@ -49,7 +49,7 @@ class CounterAuditCounts:
 
     changes: int = 0
     op_ids: int = 0
-    """The number of distinct op ids."""
+    """The number of distinct op ids (idempotency keys) among the checked changes."""
     by_hand: int = 0
     gaps: int = 0
     unreadable: int = 0
@@ -76,7 +76,10 @@ class CounterAuditState:
     value: int = 0
     writes: int = 0
     base: int = 0
-    """The counter's value when the checker last restarted, such as after lost events."""
+    """The counter's value at the start of the current unbroken sequence of checked events.
+
+    A new sequence starts after events were lost, for example.
+    """
     sum: int = 0
     """The sum of all changes since the value was `base`, counting each op id once."""
     found: int = 0

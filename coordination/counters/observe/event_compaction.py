@@ -14,7 +14,10 @@ from dataclasses import dataclass
 from coordination.counters.stores.event_source import CounterChangeEvent, ImportedCounterEvent
 
 UNCOMPACTED_TAIL = 10
-"""How many of a counter's latest changes in a batch are not merged, for the dashboard to list."""
+"""How many of a counter's latest changes in each imported batch stay separate events.
+
+Earlier changes may be merged into one event. These are not, so that the dashboard can list them.
+"""
 RUN_LENGTH_MIN = 3
 
 
@@ -32,7 +35,7 @@ class ChangeRun:
     first: int
     """The version of the run's first change."""
     duplicate: bool = False
-    """Whether the change's op id had already been counted."""
+    """Whether the change repeats the op id (idempotency key) of an earlier change."""
 
     @property
     def count(self) -> int:

@@ -94,9 +94,7 @@ class CounterResync(SnapshotResync[str, CounterReading]):
         self._using, self._source = using, source
 
     def shard_of(self, name: str) -> int:
-        """Return the number of the store's event stream (stream shard) that holds this counter's
-        events.
-        """
+        """Return the number of the store's event stream that holds this counter's events."""
         return self._source.shard_of(name)
 
     def recorded_names(self) -> list[str]:
@@ -124,7 +122,8 @@ class CounterResync(SnapshotResync[str, CounterReading]):
 
         The result is (snapshot events to import, names of the counters that are then up to date). A
         counter that has a new event in `batch` needs no snapshot, because every event carries the
-        counter's whole state. Both parts are empty while the stream still has unread events.
+        counter's whole state. Both collections are empty until the importer has read the store's
+        event stream to its end.
         """
         if batch.has_more:
             return (), ()

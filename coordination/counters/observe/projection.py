@@ -1,8 +1,9 @@
 """Computes a counter's dashboard record (read model) from the counter's events. Does no I/O.
 
 `apply` takes events in version order and ignores versions that it has already applied. A history
-may start at any version, because old events are pruned. Lost events set the record's `gap` flag
-only until the next event, because every event describes the counter's whole state.
+may start at any version, because old events are pruned. If events were lost, the record's `gap`
+flag is set. The next event clears the flag, because every event describes the counter's whole
+state.
 """
 
 from __future__ import annotations
@@ -58,14 +59,14 @@ class CounterRecordState:
     A counter that was never written has the initial value that its callers pass to `counter()`.
     """
     writes: int = 0
-    """The number of writes according to the store."""
+    """The total number of writes to the counter, as its store reports it."""
     initial: int = 0
     minimum: int | None = None
     maximum: int | None = None
     shards: int = 1
     """The `shards` option of the caller that last changed the counter."""
     changes: int = 0
-    """The number of recorded changes."""
+    """The number of changes to the counter that the applied events describe."""
     changed_at: datetime
     last: LastCounterChange | None = None
     rates: tuple[tuple[int, int], ...] = ()

@@ -21,7 +21,7 @@ class CounterRecord(models.Model):
     The events of this counter or shard have the same text in their `name` column.
     """
     counter = models.TextField()
-    """The record key without the shard number, which all shards of the counter share."""
+    """The key of the whole counter: `key` without the shard number, so the same for all shards."""
     store = models.TextField()
     name = models.TextField()
     shard = models.IntegerField()
@@ -29,32 +29,41 @@ class CounterRecord(models.Model):
     version = models.BigIntegerField()
     """The version of this shard's last event."""
     edition = models.BigIntegerField()
-    """The sum of all shards' versions, so it grows with every event."""
+    """A number that grows with every event of the counter, which the dashboard uses as its version.
+
+    In the row of shard 0, it is the sum of all shards' versions.
+    """
     writes = models.BigIntegerField()
     """The number of writes to this shard according to the store."""
     # In the row of shard 0, the fields from `value` to `rates` cover all shards. The JSON column
     # `cell` has each shard's own figures.
     value = models.BigIntegerField()
     changes = models.BigIntegerField()
-    """The number of recorded changes."""
+    """The number of changes to the counter that the observed events describe."""
     changed_at = models.DateTimeField()
     # The fields of `LastCounterChange`, or null if only a snapshot is known.
     last = models.JSONField(null=True)
     # Pairs of a five-second bucket's start, in Unix seconds, and its number of changes.
     rates = models.JSONField()
     rows = models.IntegerField()
-    """The number of shards that have a record."""
+    """In the row of shard 0, how many of the counter's shards have a `CounterRecord` row."""
     # The options that the last caller declared.
     initial = models.BigIntegerField()
     minimum = models.BigIntegerField(null=True)
     maximum = models.BigIntegerField(null=True)
     shards = models.IntegerField()
     disputed = models.TextField()
-    """The description of an unacknowledged violation, or empty if there is none."""
+    """The description of a violation that the auditor found and no operator has acknowledged yet.
+
+    Empty if there is none.
+    """
     gap = models.BooleanField()
-    """Whether events were lost since the counter's state was last known."""
+    """Whether events were lost or unreadable since the counter's state was last confirmed.
+
+    The next consecutive change, or a fresh read of the counter from its store, clears the flag.
+    """
     era = models.IntegerField()
-    """The stream generation of the last event. It increases each time events are lost."""
+    """A number that increases each time the store loses events, as of this record's last event."""
     cell = models.JSONField()
 
     class Meta:

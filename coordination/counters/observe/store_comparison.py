@@ -24,13 +24,16 @@ from coordination.runtime import clock
 logger = logging.getLogger(__name__)
 
 ROWS_MAX = 100
-"""How many counters one step compares with their stores.
+"""How many counters are compared with their stored values in one batch.
 
-Counters with a suspected mismatch from an earlier step are read again in addition to these.
+Counters that had an unconfirmed mismatch in an earlier batch are compared in addition to these.
 """
 EVERY_S = 1.0
 RETRY_S = 5.0
-"""Seconds to skip a store after an error, because the auditor blocks while it reads."""
+"""The seconds for which a store is not read again after a failed read.
+
+The reads are blocking, so an unreachable store would otherwise delay every audit pass.
+"""
 CONFIRM_AFTER_S = 3.0
 CONFIRM_AHEAD_AFTER_S = 10.0
 """Seconds to wait before reporting a counter whose store has more writes than its events show.
@@ -49,8 +52,9 @@ class StoreComparisonResult:
     """
 
     corrected: Mapping[str, CounterAuditState] = field(default_factory=dict)
-    """The audit state of each mismatched counter, by key, after it was reset to the store's
-    value.
+    """The auditor's new state for each counter whose stored value did not match its events.
+
+    Keyed by counter key. Each state has been reset to the stored value.
     """
     findings: Sequence[Finding] = ()
     evidence: Mapping[str, Any] = field(default_factory=dict)
@@ -78,9 +82,11 @@ class StoreComparer:
         self._mismatches: dict[str, _PendingMismatch] = {}
 
     def step(self, *, just_changed: Container[str]) -> StoreComparisonResult:
-        """Compare the next batch of counters with their stores, at most every `every_s` seconds.
+        """Compare the stored values of the next batch of counters with what their events add up to.
 
-        Skips the counters in `just_changed`. Raises the errors of `database.run`.
+        Return an empty result if the last comparison was less than `every_s` seconds ago.
+        `just_changed` holds the keys of counters with new events, for which no mismatch is
+        reported. Raises the errors of `database.run`.
         """
         now = clock.monotonic()
         if now < self._due_at:

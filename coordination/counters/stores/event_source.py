@@ -24,7 +24,7 @@ class CounterChangeEvent:
     kind: str
     name: str
     at_us: int
-    """By the store's clock, in microseconds."""
+    """When the change happened, in microseconds by the store's clock."""
     node: str
     id: str
     """The id of the call that made the change."""

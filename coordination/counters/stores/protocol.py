@@ -51,7 +51,7 @@ class CounterStore(Protocol):
 
     alias: str
     deadline_ms: int
-    """The longest that a call may take."""
+    """The timeout of each call to the store, in milliseconds."""
 
     def cell(self, rules: CounterRules) -> StoredCounter:
         """Return the handle of one counter. Does no I/O."""
@@ -76,8 +76,8 @@ class CounterHolds(Protocol):
     def apply(self, rules: CounterRules, amount: int, *, branch: str) -> HoldState:
         """Add the branch's reserved amount to the counter exactly once, and return APPLIED.
 
-        If the reservation was cancelled or does not exist, add nothing and return CANCELLED or
-        GONE.
+        Add nothing and return CANCELLED if the reservation was cancelled, or GONE if it does not
+        exist.
         """
 
     def cancel(self, rules: CounterRules, *, branch: str) -> HoldState:

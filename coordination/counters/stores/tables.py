@@ -38,7 +38,7 @@ class CounterAnswer(models.Model):
     version = models.BigIntegerField()
     said = models.TextField()
     until_us = models.BigIntegerField()
-    """When the row may be deleted."""
+    """When this stored result expires and may be deleted, in microseconds."""
 
     class Meta:
         db_table = "concord_counter_answer"
@@ -80,7 +80,7 @@ class CounterEvent(models.Model):
     before = models.BigIntegerField()
     after = models.BigIntegerField()
     note = models.TextField(db_default="{}")
-    """Extra data as a JSON object. See `event_note`."""
+    """A JSON object with the counter's options, and the actor and reason of a manual change."""
 
     class Meta:
         db_table = "concord_counter_event"

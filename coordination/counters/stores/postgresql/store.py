@@ -47,7 +47,7 @@ SHARDED = "sharded"
 the caller declared it without `shards`.
 """
 WAIT_SHARE = 0.8
-"""The fraction of the deadline that a call may spend waiting for the counter's row lock."""
+"""The fraction of a call's timeout that it may spend waiting for the counter's row lock."""
 CLEANUP_SHARE = 0.01
 """The fraction of counter calls that also delete the stored results of expired op ids.
 
@@ -92,9 +92,10 @@ class PostgresCounterStore:
         return PostgresCounter(self, rules)
 
     def run(self, text: str, *params: Value) -> Rows:
-        """Run a statement, in the caller's transaction if one is open.
+        """Run the SQL statement `text` with `params`, and return its rows.
 
-        `{}` marks each parameter.
+        `text` has a `{}` placeholder for each parameter. The statement joins the caller's
+        transaction if one is open.
         """
         if self.joined:
             return self._run_in_transaction(text.format(*["%s"] * len(params)), params)

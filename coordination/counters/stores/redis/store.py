@@ -32,7 +32,10 @@ from coordination.runtime import clock
 
 SHARDS = 16
 EVENTS_KEPT = 10_000
-"""The least number of events that each stream retains. Must match emit_event.lua."""
+"""The minimum number of events that a Redis stream keeps when it is trimmed.
+
+Must match the number in emit_event.lua.
+"""
 PAGE = 1_000
 RETRY_MARKER = f"-{RETRY_TTL_MS}"
 UNKNOWN = b"unknown"

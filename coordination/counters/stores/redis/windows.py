@@ -29,7 +29,9 @@ class RedisWindows:
     ) -> WindowResult:
         """Add `amount` to the time window's count, unless the count would then exceed `limit`.
 
-        An amount of 0 only reads the count.
+        An amount of 0 only reads the count. `id_` is the call's idempotency key. `op_id` is true if
+        the user supplied that key, and Redis then keeps the result for the time in the OP_ID_TTL
+        setting.
         """
         shard = shard_prefix(shard_of(span.name))
         # Windows with the same name but different lengths have different slots, so separate keys.

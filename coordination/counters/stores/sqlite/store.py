@@ -34,7 +34,7 @@ from coordination.runtime import clock
 
 EVENTS_KEPT = 100_000
 CLEANUP_SHARE = 0.01
-"""The fraction of changes that also delete expired op id results and old events."""
+"""The fraction of counter changes that also delete old events and expired call results."""
 
 # As the first statement, this takes the write lock. A read before it could return stale data.
 TAKE_WRITE_LOCK = "UPDATE concord_counter SET value = value WHERE name = ?"

@@ -34,13 +34,16 @@ from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.kernel.capacity_holds import ActiveHold, HoldState
 
 HOLDS_MAX = 1_000
-"""The most holds on one counter. Every read of the counter reads them too."""
+"""The maximum number of amounts that open transactions may have reserved on one counter.
+
+The reservations are stored in the counter's znode, so each one makes every read larger.
+"""
 
 HoldDecision = HoldState | tuple[CounterNode, ChangeStatus | None, HoldState]
-"""The result of a `decide` callback.
+"""What the `decide` callback of `_HoldCall.settle` returns for one reserved amount (a hold).
 
-It is the hold's state if nothing needs writing. Otherwise it is a tuple of the znode's new data,
-the status to store for retries (None stores nothing), and the hold's state after the write.
+It is the hold's state if nothing needs writing. Otherwise it is a tuple of the counter znode's new
+data, the status to store for retries (None stores nothing), and the hold's state after the write.
 """
 
 

@@ -63,9 +63,10 @@ class CounterNode:
     value: int
     version: int = 0
     bucket: int = 0
-    """The number of the znode (`o/<n>`) under which new op id results are stored.
+    """The number `n` of the znode `o/<n>` (a bucket) that receives the results of new calls.
 
-    Lookups also read the previous bucket. Older buckets are deleted, which expires their results.
+    A result is saved so that a retry with the same op id can return it. Retries search this bucket
+    and the previous one. Older buckets are deleted, which expires their results.
     """
     since_ms: int = 0
     """When the current bucket (the znode that receives new op id results) was created.
@@ -73,7 +74,10 @@ class CounterNode:
     The time is by the ZooKeeper leader's clock, and may be earlier than the actual creation.
     """
     held: Mapping[str, int | None] = field(default_factory=dict)
-    """Maps each branch to its reserved amount, or to None once that amount was added."""
+    """The amounts that prepared transactions have reserved on the counter, by transaction branch.
+
+    An amount is replaced by None once it has been added to the counter.
+    """
 
     def packed(self) -> bytes:
         """Serialise the node's data."""

@@ -36,11 +36,11 @@ class VersionedForm(_AdminFormMixin, forms.ModelForm):  # type: ignore[type-arg]
 
 
 class VersionedAdmin:
-    """A `ModelAdmin` mixin for a versioned model. List it first.
+    """A `ModelAdmin` mixin for a versioned model. List it before `ModelAdmin`.
 
-    A save that would overwrite another user's change is rejected. The error names that user and the
-    differing fields, as far as the row and the admin's log show them. The user must reload the
-    page.
+    A save that would overwrite another user's change is rejected, and the page must be reloaded.
+    The error names the other user and the differing fields, if the row and the admin's log show
+    them.
     """
 
     def get_form(
@@ -85,7 +85,10 @@ class VersionedAdmin:
             return HttpResponseRedirect(request.get_full_path())
 
     def check(self, **kwargs: Any) -> list[checks.CheckMessage]:
-        """Run Django's checks, and reject `list_editable`: the change list carries no versions."""
+        """Run Django's checks, and report an error if `list_editable` is set.
+
+        The change list's forms carry no versions, so saving them could overwrite newer changes.
+        """
         own: Any = super()
         errors: list[checks.CheckMessage] = own.check(**kwargs)
         if getattr(self, "list_editable", ()):

@@ -125,8 +125,8 @@ class OptimisticFunction:
     ) -> Any:
         """Async version of `run`. `fn` may be a coroutine function.
 
-        The ORM's async methods in `fn` are part of the attempt. They run in one thread, which is
-        blocked meanwhile, so `fn` should not wait for long.
+        Async ORM calls in `fn` are part of the attempt. The attempt blocks the thread that runs
+        those calls until `fn` returns, so `fn` should not await anything slow.
         """
 
         def body(attempt: Attempt) -> Any:

@@ -22,7 +22,7 @@ from coordination.guards.last_read_state import is_versioned
 from coordination.versions.client.version_check import FIELD
 
 VERSION_FIELD = "concord_version"
-"""The name of the hidden field."""
+"""The name of the hidden form field that carries the row's version at render time."""
 SHOWN = VERSION_FIELD
 """An older name of `VERSION_FIELD`."""
 

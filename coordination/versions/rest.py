@@ -111,5 +111,5 @@ def _as_http_conflict() -> Iterator[None]:
 
 
 def register() -> None:
-    """Make every ModelSerializer build `VersionSerializerField` for a version."""
+    """Register `VersionSerializerField` as every ModelSerializer's field for a `VersionField`."""
     serializers.ModelSerializer.serializer_field_mapping[VersionField] = VersionSerializerField

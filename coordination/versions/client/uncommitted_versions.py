@@ -1,9 +1,9 @@
 """Keep the versions of model instances correct when a database transaction is rolled back.
 
-After a rollback, the next writer gets the rolled-back version number for different data. An
-instance that still had that number would pass the version check and overwrite that writer's commit.
-To prevent this, the module tracks the versions that an open transaction has written, and the
-instances that read them.
+Suppose a transaction saves a row as version 5 and rolls back, and another writer then commits its
+own version 5. An instance that still had the rolled-back 5 would pass the version check and
+overwrite that commit. To prevent this, the module tracks the versions that an open transaction has
+written, and the instances that read them.
 """
 
 from collections.abc import Iterable

@@ -1,1 +1,1 @@
-"""The pure value types of optimistic concurrency."""
+"""The value types of optimistic concurrency. Does no I/O."""

@@ -1,4 +1,4 @@
-"""The value types of optimistic concurrency. Pure."""
+"""The value types of optimistic concurrency. Does no I/O."""
 
 from dataclasses import dataclass
 
@@ -10,7 +10,7 @@ class VersionSnapshot:
     """A value and its version, as an attempt read them."""
 
     version: int
-    """0 if the value was never written."""
+    """The number of writes to the value so far; 0 if it was never written."""
     value: str
     """The value as JSON text."""
     writer: str = ""

@@ -1,4 +1,7 @@
-"""The table of stores for optimistic values. To add a store, add its package and one line."""
+"""Selects the `VersionStore` implementation that `optimistic()` uses for a store alias.
+
+To add a store, add its package and one line to `BACKENDS`.
+"""
 
 from collections.abc import Callable, Mapping
 

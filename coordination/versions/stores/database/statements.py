@@ -64,7 +64,10 @@ SHARED_LOCK = SqlTemplate(
 
 @cache
 def statements_of(vendor: str, *, with_events: bool) -> VersionStatements:
-    """Return the statements for a Django database `vendor`, with or without events."""
+    """Return the SQL statements of `optimistic()` for a Django database `vendor`.
+
+    With `with_events`, a write on PostgreSQL also inserts a row into the event table.
+    """
     if vendor != "postgresql":
         now, value = "strftime('%%Y-%%m-%%d %%H:%%M:%%f', 'now')", "%s"
     else:

@@ -4,7 +4,7 @@ Each attempt is a transaction on Django's connection, and ends with the version 
 therefore rolls back every query that the caller's `with` block ran on that connection.
 
 Under READ COMMITTED, PostgreSQL waits for a concurrent writer to commit, and then checks the
-version that it committed. Under stricter isolation, PostgreSQL rejects the write with a
+version that this writer left. Under stricter isolation, PostgreSQL rejects the write with a
 serialization failure. SQLite allows one writer at a time, and rejects a write if another
 transaction has committed since this one read.
 """

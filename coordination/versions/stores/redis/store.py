@@ -11,8 +11,9 @@ from coordination.versions.core.types import ABSENT, VersionSnapshot
 
 SHARDS = 16
 RETRY_TTL_MS = 20_000
-"""How long Redis remembers the result of a write, so that a retry after a lost reply is idempotent.
-Far longer than the write can be retried.
+"""How long Redis remembers the result of a write, so that a retry after a lost reply is safe.
+
+All retries of a write end much sooner than this.
 """
 
 

@@ -349,9 +349,14 @@ class Script:
         until = store._until(deadline_ms)
         tails = [(len(keys), *keys, *arguments) for keys, arguments in calls]
         replies = store._exchange([("EVALSHA", self.sha, *tail) for tail in tails], until)
-        not_loaded = [index for index, reply in enumerate(replies) if _is_noscript(reply)]
-        if not_loaded:
-            retries = [("EVAL", self._source, *tails[index]) for index in not_loaded]
+        # Send the source with the first call only: that loads it for the calls behind it. In a
+        # cluster, each further server that lacks the script takes another round.
+        while not_loaded := [index for index, reply in enumerate(replies) if _is_noscript(reply)]:
+            first, *others = not_loaded
+            retries = [
+                ("EVAL", self._source, *tails[first]),
+                *(("EVALSHA", self.sha, *tails[index]) for index in others),
+            ]
             try:
                 retry_replies = store._exchange(retries, until)
             except StoreUnavailable as error:

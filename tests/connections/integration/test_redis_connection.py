@@ -104,6 +104,18 @@ def test_a_script_runs_whether_or_not_the_server_has_it(
     assert replies == [2, 5, 9]
 
 
+def test_batch_sends_the_source_of_a_missing_script_once(
+    store: RedisStore, own_redis: OwnRedis
+) -> None:
+    add = store.script("return redis.call('INCRBY', KEYS[1], ARGV[1])")
+
+    replies = add.many([(["n"], [1])] * 100)
+
+    assert replies == list(range(1, 101))
+    with own_redis.client() as client:
+        assert client.info("commandstats")["cmdstat_eval"]["calls"] == 1
+
+
 def test_refused_connection_raises_store_unavailable() -> None:
     store = RedisStore("redis", "redis://user:secret@127.0.0.1:1/0")
 

@@ -46,6 +46,21 @@ def test_cache_pages_update_when_their_records_change(
         expect(page.locator("#processes")).to_contain_text("web-9:1")
 
 
+def test_cache_whose_redis_is_silent_shows_no_read_rate(
+    web: Web, open_tab: OpenTab, transactional_db: None
+) -> None:
+    observe()
+    row = record("rates", seen_at=ago(600))
+    with open_tab(web, viewer()) as page:
+        live(page, "/caches/rates/")
+        reads = page.locator("#stats .v").nth(1)
+        expect(page.locator("#sentence")).to_contain_text("has not responded")
+        expect(reads).to_have_text("–")  # noqa: RUF001 - a dash
+        row.seen_at = row.heard_at = ago(-600)
+        row.save()
+        expect(reads).to_have_text("0/s")
+
+
 def test_the_ring_page_updates_when_members_change(
     web: Web, open_tab: OpenTab, transactional_db: None
 ) -> None:

@@ -25,15 +25,18 @@ const Pill = () => html`<span key=${state.value} class="flash"><${CacheState} st
 
 const Summary = () => html`<${StatusNote} summary=${summarize(row.value, state.value, dataNow())} />`;
 
+// While the cache's Redis does not respond, no report arrives, which must not look like no reads.
+const ifKnown = (text) => (state.value === "unknown" ? "–" : ifFresh(text));
+
 function Stats() {
   const { buckets, max_staleness: allowed, copies, above } = row.value;
   const some = recent(row.value, shell);
   return html`<${Fragment}>
-    <${Stat} label=${t("Local hit rate")} value=${ifFresh(percent(hitShare(some), ""))} unit="%" note=${tn("{count} local copy", "{count} local copies", copies)} />
-    <${Stat} label=${t("Reads")} value=${ifFresh(figure(readRate(some)))} unit=${t("/s")} note=${t("last 30 s")} spark=${buckets.map(readsOf)} />
-    <${Stat} label=${t("Observed staleness")} value=${ifFresh(micros(most(buckets, STALE)))} note=${t("highest in 5 min; {limit} allowed", { limit: span(allowed) })} />
-    <${Stat} label=${t("Invalidation lag")} value=${ifFresh(micros(most(buckets, LAG)))} note=${t("highest in 5 min")} />
-    <${Stat} label=${t("Staleness violations")} value=${number(above)} note=${t("highest reported bound {bound}", { bound: ifFresh(micros(most(buckets, BOUND))) })} /><//>`;
+    <${Stat} label=${t("Local hit rate")} value=${ifKnown(percent(hitShare(some), ""))} unit="%" note=${tn("{count} local copy", "{count} local copies", copies)} />
+    <${Stat} label=${t("Reads")} value=${ifKnown(figure(readRate(some)))} unit=${t("/s")} note=${t("last 30 s")} spark=${buckets.map(readsOf)} />
+    <${Stat} label=${t("Observed staleness")} value=${ifKnown(micros(most(buckets, STALE)))} note=${t("highest in 5 min; {limit} allowed", { limit: span(allowed) })} />
+    <${Stat} label=${t("Invalidation lag")} value=${ifKnown(micros(most(buckets, LAG)))} note=${t("highest in 5 min")} />
+    <${Stat} label=${t("Staleness violations")} value=${number(above)} note=${t("highest reported bound {bound}", { bound: ifKnown(micros(most(buckets, BOUND))) })} /><//>`;
 }
 
 const NUMBER_COLUMNS = [t("Local hits"), t("Redis reads"), t("Local copies"), t("Size"), t("Observed staleness"), t("Last report")];

@@ -5,11 +5,12 @@ They move no money. They give the dashboard contended locks and active counters 
 
 import logging
 import random
-import threading
 from collections.abc import Callable
+from functools import partial
 
 from coordination import Grant, election, lock, multilock, semaphore
 from coordination.exceptions import CoordinationError
+from examples.bank.actors import Actor
 from examples.bank.counters import (
     claim_statement_number,
     count_customers,
@@ -25,31 +26,12 @@ VAULT_PERMITS = 2
 RETRY_S = 2.0
 
 
-class Clerks:
+class Clerks(Actor):
     """One thread per clerk, one that campaigns to close the books, and one that updates rates."""
 
     def __init__(self, count: int) -> None:
-        self._stop = threading.Event()
-        self._threads = [
-            threading.Thread(target=self._work, args=(f"clerk-{number}",), daemon=True)
-            for number in range(1, count + 1)
-        ]
-        if count:
-            self._threads += [
-                threading.Thread(target=self._close_the_books, daemon=True),
-                threading.Thread(target=self._follow_the_market, daemon=True),
-            ]
-
-    def start(self) -> None:
-        """Start the threads."""
-        for thread in self._threads:
-            thread.start()
-
-    def stop(self, *, within_s: float) -> None:
-        """Stop the threads after their current work."""
-        self._stop.set()
-        for thread in self._threads:
-            thread.join(within_s)
+        clerks = [partial(self._work, f"clerk-{number}") for number in range(1, count + 1)]
+        super().__init__([*clerks, self._close_the_books, self._follow_the_market] if count else [])
 
     def _work(self, clerk: str) -> None:
         rng = random.Random(clerk)

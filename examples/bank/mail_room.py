@@ -6,13 +6,13 @@ delays and dead letters to show.
 
 import logging
 import random
-import threading
-import time
 from collections.abc import Callable
+from functools import partial
 
 from coordination import Delivery, Message, queue
 from coordination.exceptions import CoordinationError
 from coordination.queues.api import Queue
+from examples.bank.actors import Actor
 
 logger = logging.getLogger(__name__)
 
@@ -32,12 +32,11 @@ def statements() -> Queue:
     return queue("bank.statements", visibility=10, max_attempts=3)
 
 
-class MailRoom:
+class MailRoom(Actor):
     """Threads that publish statements at a given rate and consume them."""
 
     def __init__(self, per_second: float) -> None:
         self._per_second = per_second
-        self._stop = threading.Event()
         self._statements = statements()
         self._reminders = queue("bank.reminders", visibility=30, max_attempts=5)
         loops: list[Callable[[], None]] = [
@@ -45,22 +44,7 @@ class MailRoom:
             lambda: self._send(self._statements, SENDERS),
             lambda: self._send(self._reminders, 1),
         ]
-        self._threads = [
-            threading.Thread(target=self._repeat, args=(loop,), daemon=True)
-            for loop in (loops if per_second > 0 else [])
-        ]
-
-    def start(self) -> None:
-        """Start the threads."""
-        for thread in self._threads:
-            thread.start()
-
-    def stop(self, *, within_s: float) -> None:
-        """Stop the threads after their current work."""
-        self._stop.set()
-        deadline = time.monotonic() + within_s
-        for thread in self._threads:
-            thread.join(max(0.0, deadline - time.monotonic()))
+        super().__init__([partial(self._repeat, loop) for loop in loops] if per_second > 0 else [])
 
     def _repeat(self, loop: Callable[[], None]) -> None:
         while not self._stop.is_set():

@@ -15,6 +15,7 @@ from django.db import DatabaseError, connections
 from coordination import distributed_transaction, lock
 from coordination.exceptions import CoordinationError, Deadlock, StaleToken, TransactionAborted
 from coordination.fencing import UNFENCED
+from examples.bank.actors import Actor
 from examples.bank.applications import SCORE_MIN
 from examples.bank.models import Application, InterestRate
 from examples.bank.tellers import Tellers
@@ -85,24 +86,11 @@ def card_in_doubt() -> None:
 SCENES = (rejected_loan, deadlocked_auditors, stale_interest_rate, card_in_doubt)
 
 
-class Scenes:
+class Scenes(Actor):
     """One thread that plays the scenes in turn, and one for the tellers."""
 
     def __init__(self, *, enabled: bool) -> None:
-        self._stop = threading.Event()
-        targets = (self._play_scenes, self._serve_customers) if enabled else ()
-        self._threads = [threading.Thread(target=target, daemon=True) for target in targets]
-
-    def start(self) -> None:
-        """Start the threads."""
-        for thread in self._threads:
-            thread.start()
-
-    def stop(self, *, within_s: float) -> None:
-        """Stop the threads after their current work."""
-        self._stop.set()
-        for thread in self._threads:
-            thread.join(within_s)
+        super().__init__((self._play_scenes, self._serve_customers) if enabled else ())
 
     def _play_scenes(self) -> None:
         for scene in cycle(SCENES):

@@ -1,0 +1,25 @@
+"""The base class of the demo's background activities."""
+
+import threading
+import time
+from collections.abc import Callable, Iterable
+
+
+class Actor:
+    """A group of threads that start together and run until `stop()` is called."""
+
+    def __init__(self, targets: Iterable[Callable[[], None]]) -> None:
+        self._stop = threading.Event()
+        self._threads = [threading.Thread(target=target, daemon=True) for target in targets]
+
+    def start(self) -> None:
+        """Start the threads."""
+        for thread in self._threads:
+            thread.start()
+
+    def stop(self, *, within_s: float) -> None:
+        """Stop the threads after their current work, waiting at most `within_s` for all of them."""
+        self._stop.set()
+        deadline = time.monotonic() + within_s
+        for thread in self._threads:
+            thread.join(max(0.0, deadline - time.monotonic()))

@@ -11,7 +11,12 @@ from django.contrib.auth.decorators import login_not_required
 from django.http import HttpRequest, HttpResponse
 from django.middleware.locale import LocaleMiddleware
 from django.utils.module_loading import import_string
-from django.utils.translation import get_language, get_language_info, get_supported_language_variant
+from django.utils.translation import (
+    get_language,
+    get_language_info,
+    get_supported_language_variant,
+    to_language,
+)
 from django.utils.translation.trans_real import DjangoTranslation
 from django.views.decorators.http import require_POST
 from django.views.i18n import JavaScriptCatalog, set_language
@@ -19,7 +24,10 @@ from django.views.i18n import JavaScriptCatalog, set_language
 import coordination
 
 LOCALE_FOLDER: Final = Path(coordination.__file__).with_name("locale")
-SHIPPED_LANGUAGES: Final = ("en", "zh-hans")
+SHIPPED_LANGUAGES: Final = (
+    "en",
+    *sorted(to_language(catalogs.parent.name) for catalogs in LOCALE_FOLDER.glob("*/LC_MESSAGES")),
+)
 _PLURAL_TABLE_SIZE: Final = 200
 """The number of counts, from 0, whose plural form is sent to the browser.
 

@@ -60,7 +60,7 @@ class HealthMonitor:
             probe.request()
         until = clock.monotonic() + wait_s
         histories = {probe.server: probe.wait(until) for probe in self._probes}
-        return _to_facts(self._needs, histories, clock.monotonic(), clock.time_ns() // 1_000_000)
+        return _to_facts(self._needs, histories, clock.monotonic(), clock.time_ms())
 
 
 def _read_needs() -> ProjectNeeds:

@@ -102,7 +102,7 @@ class IncidentTracker:
 
     def step(self) -> int:
         """Record the current health."""
-        self.record(read_health(), clock.time_ns() // 1_000_000)
+        self.record(read_health(), clock.time_ms())
         return 0
 
     def record(self, health: Health, now_ms: int) -> None:

@@ -68,7 +68,7 @@ def _verify(request: HttpRequest) -> tuple[SignedRequest, HttpCaller]:
         method=request.method or "",
         target=request.get_full_path(),
         body=request.body,
-        now_ms=clock.time_ns() // 1_000_000,
+        now_ms=clock.time_ms(),
     )
     return verified, caller
 

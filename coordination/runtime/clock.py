@@ -27,6 +27,11 @@ def time_ns() -> int:
     return time.clock_gettime_ns(time.CLOCK_REALTIME)
 
 
+def time_ms() -> int:
+    """Return milliseconds since the epoch."""
+    return time_ns() // 1_000_000
+
+
 def to_real(moment: datetime) -> datetime:
     """Convert `moment` from a test's mocked clock to real time, keeping its distance from now."""
     if not is_frozen() and not _time_machine():

@@ -12,7 +12,7 @@ from coordination.runtime import clock
 
 def now_ms() -> int:
     """Return the web process's current time in milliseconds since the epoch."""
-    return clock.time_ns() // 1_000_000
+    return clock.time_ms()
 
 
 def to_datetime(value: datetime | str | None) -> datetime | None:

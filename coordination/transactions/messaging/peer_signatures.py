@@ -28,7 +28,7 @@ def is_peer(node: str) -> bool:
 def sign_message(task: str, node: str, arguments: Mapping[str, Any]) -> dict[str, str]:
     """Build the signed message that lets a peer run `task` with these arguments."""
     settings = conf.current()
-    now_ms = _now_ms()
+    now_ms = clock.time_ms()
     envelope = Envelope(
         task=task,
         sender=settings.node,
@@ -55,12 +55,12 @@ def verify_message(task: str, message: object) -> Envelope:
             )
         assert isinstance(message, dict)
         return unseal(
-            message, settings.peers[sender], task=task, receiver=settings.node, now_ms=_now_ms()
+            message,
+            settings.peers[sender],
+            task=task,
+            receiver=settings.node,
+            now_ms=clock.time_ms(),
         )
     except BadSignature as error:
         logger.error("Rejected a peer message for %s: %s", task, error)  # noqa: TRY400 - not a bug
         raise
-
-
-def _now_ms() -> int:
-    return clock.time_ns() // 1_000_000

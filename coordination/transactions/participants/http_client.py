@@ -80,7 +80,7 @@ def call(
 def build_request(service: HttpService, payload: Mapping[str, Any]) -> tuple[SignedRequest, str]:
     """Return the request for a service, and the secret to sign it with."""
     key, secret = next(iter(service.keys.items()))
-    now_ms = clock.time_ns() // 1_000_000
+    now_ms = clock.time_ms()
     request = SignedRequest(
         method="POST",
         target=http.target_of(service.url),

@@ -46,7 +46,7 @@ class Balance:
     This is 0 unless Redis lost data in a failure that the DURABILITY setting does not cover.
     """
     oldest_s: float
-    """The age of the oldest journal entry, in seconds."""
+    """The age in seconds of the oldest write that is still waiting in the journal to be flushed."""
 
 
 def balance(cache: WriteBackCache) -> Balance:

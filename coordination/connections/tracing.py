@@ -114,7 +114,7 @@ def use_span(span: RecordedSpan | None) -> AbstractContextManager[object]:
 
 @contextmanager
 def use_and_end(span: RecordedSpan | None) -> Iterator[RecordedSpan | None]:
-    """Like `use_span`, and end the span after the block."""
+    """Make `span` current during the block, record any exception on it, and then end it."""
     try:
         with use_span(span):
             yield span

@@ -24,9 +24,9 @@ The levels are Concord's top znode, the znode of each primitive (such as counter
 each named object.
 """
 NODES_MAX = 100
-"""The maximum number of nodes to check on each level."""
+"""The maximum number of znodes whose permissions are checked on each level of the tree."""
 LISTED_MAX = 1_000
-"""The children of a node are not listed if it has more than this many."""
+"""The permission check does not list the children of a znode that has more than this many."""
 _NO_VERSION = -2
 
 

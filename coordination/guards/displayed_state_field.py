@@ -33,7 +33,7 @@ def extend_form(form: Any, mixin: type, field_name: str) -> Any:
 
 
 def extend_fieldsets(fieldsets: Any, field_name: str) -> list[Any]:
-    """Return an admin's fieldsets with the hidden field in the last one."""
+    """Return a ModelAdmin's fieldsets with the hidden field `field_name` added to the last one."""
     sets = [(title, dict(options)) for title, options in fieldsets]
     if sets and not any(field_name in options["fields"] for _, options in sets):
         options = sets[-1][1]

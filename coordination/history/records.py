@@ -46,7 +46,10 @@ class HistoryBucket(models.Model):
     published = models.BigIntegerField(null=True)
     acked = models.BigIntegerField(null=True)
     sampled_s = models.BigIntegerField(null=True)
-    """The seconds of the period that `published` and `acked` cover."""
+    """How many seconds of this row's period the queue counts `published` and `acked` cover.
+
+    The charts divide those counts by this number to get rates.
+    """
     backlog = models.BigIntegerField(null=True)
     """The highest sampled number of ready messages."""
     dead = models.BigIntegerField(null=True)
@@ -56,7 +59,7 @@ class HistoryBucket(models.Model):
     fetched = models.BigIntegerField(null=True)
     """Cache reads that went to Redis."""
     stale_us = models.BigIntegerField(null=True)
-    """The highest staleness of a cache read."""
+    """The highest staleness of a cache read in this row's period, in microseconds."""
 
     class Meta:
         db_table = "concord_history"

@@ -1,4 +1,5 @@
-"""The shared observer: turns stored events into read models, audit verdicts and one ordered feed.
+"""The observer, which turns stored events into dashboard tables, audit results and a live feed.
 
-This package imports no primitive. Each primitive plugs in through its `observe/pipeline.py`.
+The feed lists all events in one order. This package imports no primitive (locks, counters and so
+on). Each primitive plugs in through its `observe/pipeline.py`.
 """

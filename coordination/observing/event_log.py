@@ -1,4 +1,4 @@
-"""Access to `concord_event` and the feed cursor: read events and assign their feed positions."""
+"""Reads the events in `concord_event`, and numbers them to form one ordered stream (the feed)."""
 
 from __future__ import annotations
 
@@ -103,9 +103,9 @@ class SequencedEvent:
 
 
 class EventLog:
-    """Accesses the events and the feed cursor in the database `using`.
+    """Reads and numbers the events in the database `using`, and stores the last number assigned.
 
-    Raises `database.run`'s errors.
+    Methods can raise StatementError, ConnectionLost or StoreUnavailable.
     """
 
     def __init__(self, using: str) -> None:

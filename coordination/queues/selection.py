@@ -85,7 +85,10 @@ class SelectionPreview:
     """The number of selected messages that are ready or delayed."""
     has_delayed: bool = False
     remaining: int = 0
-    """The number of matching messages left out because an action handles at most `PICK_MAX`."""
+    """The number of matching messages that this action leaves out.
+
+    One action moves or deletes at most `PICK_MAX` messages by id.
+    """
     can_export: bool = False
 
 

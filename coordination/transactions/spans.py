@@ -122,7 +122,7 @@ def _sweep_span(gid: str, original: str) -> Iterator[None]:
 
 
 def record_decision(gid: str, outcome: str, reason: str) -> None:
-    """Emit a span that records the decision."""
+    """Emit an OpenTelemetry span that records a transaction's outcome and the reason for it."""
     if traceparent := traceparent_of(gid):
         attributes = {"concord.gid": gid, "concord.outcome": outcome}
         attributes |= {"concord.reason": reason} if reason else {}

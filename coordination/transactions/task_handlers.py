@@ -33,8 +33,9 @@ def begin_transaction(
         branches: [{"participant", "args"}]. In a saga each may also have "after" (the
             numbers of its predecessors) and "pivot".
         op_id: the idempotency key of this call.
-        key: as for `distributed_transaction`.
-        then: a signature as a dict. Its task must be allowed by CONTINUATIONS.
+        key: the transaction's idempotency key, as for `distributed_transaction`.
+        then: the Celery signature to send after the decision, as a dict. Its task must be allowed
+            by the CONTINUATIONS setting.
         **options: protocol, deadline and register.
     """
     op = name_text(op_id)
@@ -112,7 +113,8 @@ def _participant_name(branch: object) -> str:
         or not isinstance(branch.get("args", {}), dict)
     ):
         raise InvalidArgument(
-            f'a branch must be {{"participant", "args": {{}}}}, not {short_repr(branch, 200)}.'
+            'a branch must be a dict with the key "participant" and optionally "args" (a dict), '
+            f'"after" and "pivot", not {short_repr(branch, 200)}.'
         )
     name: str = branch.get("participant", "")
     return name

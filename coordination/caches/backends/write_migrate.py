@@ -22,10 +22,10 @@ class WriteMigrateCache(CoherentCache):
     tiers: WriteMigrateTiers
 
     def fast_path_copies(self) -> OrderedDict[bytes, LocalCopy]:
-        """See `CoherentCache.fast_path_copies`. Empty unless READS is "snapshot".
+        """Return the in-process copies that `get` may return without checking who owns the key.
 
-        In the other modes only a key's owner may read its local copy, and the fast path of `get`
-        does not check ownership.
+        The result is empty unless the option READS is "snapshot". In the other modes, only the
+        process that owns a key may read its local copy.
         """
         return OrderedDict() if self.tiers.bypasses_copies else super().fast_path_copies()
 

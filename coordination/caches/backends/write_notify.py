@@ -40,7 +40,10 @@ class WriteNotifyTiers(Tiers):
     values: FallbackValueStore
 
     def make_value_store(self, store: RedisStore) -> FallbackValueStore:
-        """See `Tiers.make_value_store`."""
+        """Create the object that reads and writes the cache's values in Redis.
+
+        It also reads the entries that django-redis left there.
+        """
         return FallbackValueStore(
             store, name=self.name, has_django_redis_settings=self.options.is_django_redis
         )
@@ -65,7 +68,7 @@ class WriteNotifyCache(CoherentCache):
     tiers: WriteNotifyTiers
 
     def __init__(self, location: str, params: dict[str, Any]) -> None:
-        """See `CoherentCache`."""
+        """Create the cache from the LOCATION and other settings (`params`) of its CACHES entry."""
         super().__init__(location, params)
         self._location, self._params = location, params
 
@@ -106,7 +109,11 @@ class WriteNotifyCache(CoherentCache):
     def get_or_set_steps(
         self, key: Any, timeout: float | None, version: int | None
     ) -> GetOrSetSteps:
-        """See `CoherentCache.get_or_set_steps`."""
+        """Return the logic of `get_or_set` as a generator, which `aget_or_set` shares.
+
+        The generator yields each blocking step for the caller to execute. With IGNORE_EXCEPTIONS,
+        the value is computed even if Redis is down.
+        """
         steps = super().get_or_set_steps(key, timeout, version)
         return compute_despite_outage(steps) if self.ignores_outages else steps
 
@@ -156,7 +163,7 @@ class WriteNotifyCache(CoherentCache):
         client: None = None,
         ignore_key_check: bool = False,
     ) -> Any:
-        """Add to a value; see `CoherentCache.incr`.
+        """Atomically add `delta` to a key's value, and return the sum.
 
         With `ignore_key_check`, a missing key is treated as 0 instead of raising ValueError.
         """
@@ -195,7 +202,7 @@ class WriteNotifyCache(CoherentCache):
 
     @ignorable
     def pttl(self, key: Any, version: int | None = None, client: None = None) -> int | None:
-        """Like `ttl`, but in milliseconds."""
+        """Return the milliseconds until a value expires: None if never, 0 if it is missing."""
         reject_client(client)
         (remaining_ms,) = self.tiers.values.ttls_ms([self._name(key, version)])
         return None if remaining_ms == NO_EXPIRY else max(0, remaining_ms)

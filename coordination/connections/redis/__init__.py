@@ -1,1 +1,4 @@
-"""Concord's Redis client, for single servers, Sentinel and Cluster. Start at `store`."""
+"""Concord's Redis client, for single servers, Sentinel and Cluster.
+
+Start reading at the `store` module.
+"""

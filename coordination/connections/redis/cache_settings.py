@@ -52,8 +52,10 @@ class CacheConnection:
     location: str = field(repr=False)
     """A URL with the credentials and TLS options in it."""
     options: Mapping[str, object]
-    """The store options that the entry sets: any of ``deadline_ms``, ``connect_ms``, ``protocol``
-    and ``objects``.
+    """The `RedisStore` options that the CACHES entry sets.
+
+    The possible keys are the timeouts ``deadline_ms`` and ``connect_ms``, the Redis ``protocol``
+    version, and ``objects`` (the redis-py options that a URL cannot hold).
     """
 
 

@@ -125,7 +125,7 @@ class ZooKeeperStore:
                 store=alias,
             ) from None
         self.address = redact(self.hosts)
-        """The servers, for messages."""
+        """The servers' addresses without credentials, for error and log messages."""
         self._connect_ms: int = limits.get("connect_ms", CONNECT_MS)
         self._listeners: list[SessionListener] = []
         self._reset()

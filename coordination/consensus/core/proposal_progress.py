@@ -1,4 +1,4 @@
-"""The progress of one register during a call: which request to send next, and the result so far.
+"""Tracks one Paxos read or write of a write-once register: the next request, and the result.
 
 This module is pure. The caller supplies the random part of each ballot.
 """
@@ -70,7 +70,10 @@ class RegisterProposal:
         )
 
     def next_request(self, *, acceptors: int, nonce: str) -> AcceptorRequest | None:
-        """Return this round's request, or None if the ballot numbers are exhausted."""
+        """Return the next Paxos request (read, prepare or accept) to send to the acceptors.
+
+        Return None if the ballot numbers are exhausted.
+        """
         self.advanced = False
         if self.reads_first:
             self._reads = []

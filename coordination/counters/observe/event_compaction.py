@@ -33,13 +33,13 @@ class ChangeRun:
     last: CounterChangeEvent
     before: int
     first: int
-    """The version of the run's first change."""
+    """The counter's version number after the first of the merged changes."""
     duplicate: bool = False
     """Whether the change repeats the op id (idempotency key) of an earlier change."""
 
     @property
     def count(self) -> int:
-        """The number of changes in the run."""
+        """The number of counter changes that are merged into this one event."""
         return self.last.version - self.first + 1
 
 

@@ -54,7 +54,7 @@ class CounterPruner:
     """
 
     def __init__(self, using: str, sources: Sequence[CounterEventSource]) -> None:
-        """Prune events that are older than COORDINATION["HISTORY"]."""
+        """Set up a pruner for the events that are older than COORDINATION["HISTORY"]."""
         self._using, self._days = using, conf.current().history_days
         self._files = [each for each in sources if isinstance(each, SqliteCounterEvents)]
         self._after = ""

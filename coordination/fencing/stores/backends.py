@@ -1,4 +1,7 @@
-"""Selects the store for fenced values. Only Redis is supported."""
+"""Selects the store for fenced values, which reject a write with an outdated fencing token.
+
+Only Redis is supported.
+"""
 
 from coordination import conf, registry
 from coordination.exceptions import NotSupportedByStore
@@ -9,7 +12,11 @@ from coordination.kernel.settings.values import DATABASE
 
 @conf.cached
 def value_store(alias: str) -> FencedValueStore:
-    """Return the store for fenced values of an alias. Raises NotSupportedByStore before any I/O."""
+    """Return the object that reads and writes fenced values in the store named `alias`.
+
+    A fenced value rejects a write with an outdated fencing token. Does no I/O. Raises
+    NotSupportedByStore unless the store is Redis.
+    """
     if registry.settings_of(alias).backend == DATABASE:
         raise NotSupportedByStore(
             f"Store {alias!r} is a database, but fenced values need Redis. To fence database "

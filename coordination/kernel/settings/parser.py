@@ -192,8 +192,9 @@ def _check_register(
     backend = stores[register].backend
     if backend not in (DATABASE, ZOOKEEPER):
         raise SettingsError(
-            f"{where}: store {register!r} is {backend}, which cannot be a register on its own. "
-            "Name a database or ZooKeeper store, or 'paxos' with acceptors."
+            f"{where}: store {register!r} is {backend}, which cannot be a register (the store "
+            "of transaction outcomes) on its own. Name a database or ZooKeeper store, or use "
+            "'paxos' and list stores in CONSENSUS['ACCEPTORS']."
         )
 
 

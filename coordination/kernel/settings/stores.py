@@ -89,7 +89,7 @@ def _store(
     if "USING" in table and backend != DATABASE:
         raise SettingsError(
             f"{where}['USING'] is for the database backend, or names a cache for the redis "
-            "backend; use 'LOCATION'."
+            "backend. Remove it, and put this store's address in 'LOCATION'."
         )
     if "LOCATION" in table and backend == DATABASE:
         raise SettingsError(f"{where}['LOCATION'] is not for the database backend; use 'USING'.")

@@ -26,11 +26,14 @@ The scheduler renews the assignment by calling `claim()`. If it stops, another s
 RESEND_S = 10.0
 """How long a continuation's Celery message may stay marked as unsent before it is sent again."""
 RETENTION_DAYS = 7
-"""How many days a finished continuation is kept."""
+"""How many days the row of a finished continuation (a task that waited for a lock) is kept."""
 
 
 def all_rows() -> "models.QuerySet[Continuation]":
-    """Return a queryset of all continuations in the coordinator's database."""
+    """Return a queryset of all continuations (Celery tasks that wait or waited for a lock).
+
+    The rows are in the transaction coordinator's database.
+    """
     using = conf.current().transactions.using
     if connections[using].vendor != "postgresql":
         raise NotSupportedByStore(
@@ -102,7 +105,7 @@ def claim(scheduler: str, *, limit: int = 2_000) -> list[Continuation]:
 
 
 def release_claims(scheduler: str) -> None:
-    """Unassign a scheduler's continuations, so that other schedulers can take them over."""
+    """Unassign the tasks for which `scheduler` waits for locks, so that others can take over."""
     _update(all_rows().filter(keeper=scheduler), keeper="", keeper_until=Now())
 
 
@@ -133,7 +136,10 @@ def possibly_dead(*, limit: int) -> Sequence[Continuation]:
 
 
 def prune() -> int:
-    """Delete continuations that finished more than `RETENTION_DAYS` ago and return how many."""
+    """Delete the rows of tasks that waited for a lock and finished over `RETENTION_DAYS` ago.
+
+    Return the number of rows deleted.
+    """
     long_ago = Now() - timedelta(days=RETENTION_DAYS)
     finished = [ContinuationState.DONE, ContinuationState.FAILED, ContinuationState.TIMED_OUT]
     old = all_rows().filter(state__in=finished, changed_at__lt=long_ago)

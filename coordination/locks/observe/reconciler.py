@@ -22,9 +22,9 @@ from coordination.runtime import clock
 logger = logging.getLogger(__name__)
 
 BATCH_SIZE = 100
-"""The maximum number of resources that one query returns."""
+"""The maximum number of out-of-date `LockRecord` rows that one query selects for repair."""
 RESYNC_INTERVAL_S = 60.0
-"""The minimum time between two snapshots of the same resource."""
+"""The minimum time between two reloads of the same lock's `LockRecord` row from its store."""
 PROBE_ID = "concord-look"
 """A dummy request id that no real request has.
 
@@ -53,11 +53,14 @@ LIMIT %s
 """
 
 StoreResource = tuple[str, Resource]
-"""A store alias and a resource."""
+"""A store's alias, and a lock, semaphore, election or barrier in that store."""
 
 
 class LockReconciler:
-    """Reconciles the lock records in the database alias `using` with the stores."""
+    """Repairs `LockRecord` rows that no longer match the real state of the locks in their stores.
+
+    The rows are in the database `using`.
+    """
 
     def __init__(self, using: str, importer: LockImporter) -> None:
         self._using, self._importer = using, importer

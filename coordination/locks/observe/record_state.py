@@ -15,7 +15,10 @@ counts them all.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecordedHolder:
-    """A holder, or a waiter that was handed the lock and has not confirmed it yet."""
+    """A lock's holder, as recorded in its `LockRecord` row.
+
+    This may also be a waiter that was handed the lock and has not confirmed it yet.
+    """
 
     id: str
     mode: str
@@ -83,7 +86,10 @@ class FormerHolder:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LockRecordState:
-    """The state of a resource according to its events: one row of `concord_lock_record`."""
+    """The state of a lock, semaphore, election or barrier, as computed from its events.
+
+    It corresponds to one row of `concord_lock_record`.
+    """
 
     key: str
     feed_seq: int = 0

@@ -10,15 +10,16 @@ from coordination.locks.core.types import ClaimState, LockMode, ResourceKind
 
 
 class LockRow(models.Model):
-    """One resource. Every operation on the resource locks this row first.
+    """The row of one resource: a lock, semaphore, election or barrier.
 
-    Rows of unused resources are deleted. `LockFloor` keeps their tokens from being reused.
+    Every operation on the resource locks this row first. Rows of unused resources are deleted, and
+    `LockFloor` keeps their fencing tokens from being reused.
     """
 
     kind = models.TextField(choices=[(kind.value, kind.value) for kind in ResourceKind])
     name = models.TextField()
     token = models.BigIntegerField()
-    """The most recently issued token, or a lower bound for future tokens."""
+    """The most recently issued fencing token, or a lower bound for future tokens."""
     version = models.BigIntegerField()
     """The sequence number of the latest event of this resource."""
     sole = models.TextField(null=True)

@@ -114,7 +114,9 @@ def parse_sizes(text: str) -> list[tuple[Role, int]]:
         for role in parse_roles(name) if name else roles.CONCURRENCY:
             if role not in roles.CONCURRENCY:
                 sized = ", ".join(roles.CONCURRENCY)
-                raise ArgumentTypeError(f"{role} has no concurrency; only {sized} do")
+                raise ArgumentTypeError(
+                    f"the role {role} has no concurrency setting; it can be set only for {sized}"
+                )
             sizes.append((role, parse_concurrency(number)))
     return sizes
 

@@ -111,7 +111,7 @@ def run(stop: threading.Event) -> None:
 
 
 class _BulkStepOutcome:
-    """The outcome of one step."""
+    """The outcome of one step (a batch of messages) of a bulk move, redrive or purge."""
 
     def __init__(self, row: QueueSweep, error: CoordinationError | None) -> None:
         self.row = row

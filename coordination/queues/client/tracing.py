@@ -1,4 +1,7 @@
-"""OpenTelemetry spans: a message carries its publisher's span, and the handler links to it."""
+"""OpenTelemetry tracing for queues.
+
+A message's headers identify the span that published it, and the handler's span links to that span.
+"""
 
 import json
 from collections.abc import Sequence

@@ -22,7 +22,10 @@ PostgreSQL function in migration 0009 writes.
 def parse_publish_result(
     result: str, batch: Sequence[OutgoingMessage], *, queue: Declaration, store: str
 ) -> list[PublishResult]:
-    """Return one result per message of `batch`. Raises QueueFull or QueuePaused."""
+    """Convert a store's reply to a publish call into one result per message of `batch`.
+
+    Raises QueueFull or QueuePaused if the store rejected the call.
+    """
     if result == "ok":
         return [PublishResult(each.id) for each in batch]
     if result == "full":

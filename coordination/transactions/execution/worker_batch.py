@@ -122,8 +122,10 @@ class WorkerBatch:
                 dispatch.send(Phase.PREPARE, seqs_by_gid, node=conf.current().node)
 
     def _run_watchdog(self) -> None:
-        """Record overdue votes and resend unstarted transactions while one participant is
-        blocked.
+        """Keep the message's other transactions moving while a participant blocks the worker.
+
+        This runs in a separate thread. It records overdue votes, and resends the transactions that
+        have not started to other workers.
         """
         hand_off_at = clock.monotonic() + HAND_OFF_AFTER_S
         for alias, database in connections.settings.items():

@@ -63,7 +63,11 @@ class AtomicityVerifier:
     def verify(
         self, transactions: Sequence[CompletedTransaction], *, extra_databases: Iterable[str] = ()
     ) -> VerificationResult:
-        """Check `transactions`, and also list the prepared branches in `extra_databases`."""
+        """Check that each transaction's branches in their databases agree with its outcome.
+
+        The result also lists the branches that are still prepared, in those databases and in the
+        database aliases `extra_databases`.
+        """
         by_database, unreachable = self._read_evidence(transactions, extra_databases)
         prepared = tuple(branch for rows in by_database.values() for branch in rows.prepared)
         checked = tuple(

@@ -257,7 +257,10 @@ def build_branches(
 def digest(
     protocol: Protocol, enlistments: Sequence[Enlistment], ranks: Sequence[Rank] | None
 ) -> str:
-    """Return the hash that shows whether an idempotency key is being reused for the same work."""
+    """Return a hash of a transaction's protocol, participants, arguments and saga order.
+
+    When an idempotency key is reused, the hash shows whether the work is the same as before.
+    """
     fields = [protocol.value]
     fields += [f"{each.participant}\0{each.args_json}" for each in enlistments]
     fields += map(repr, ranks or ())

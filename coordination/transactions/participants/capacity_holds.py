@@ -20,9 +20,7 @@ def remaining_ms(ctx: Context) -> int:
 
 
 def require_held(ctx: Context, state: HoldState) -> None:
-    """Make the branch vote no unless `state` shows that its counter or queue capacity is
-    reserved.
-    """
+    """Vote no for the branch unless its counter or queue capacity is reserved (`state` is HELD)."""
     if state is HoldState.LATE:
         ctx.vote_no("the deadline passed before its capacity was reserved")
     if state is not HoldState.HELD:
@@ -34,7 +32,7 @@ def require_applied(state: HoldState, *, what: str) -> None:
     if state is not HoldState.APPLIED:
         raise OutcomeContradicted(
             ActualOutcome.HEURISTIC_ROLLBACK,
-            f"{what} has no capacity reserved for this branch: the hold is {state}",
+            f"{what} has no capacity reserved for this branch: the reservation is {state}",
         )
 
 
@@ -43,5 +41,5 @@ def require_cancelled(state: HoldState, *, what: str) -> None:
     if state is not HoldState.CANCELLED:
         raise OutcomeContradicted(
             ActualOutcome.HEURISTIC_COMMIT,
-            f"{what} has already applied this branch: the hold is {state}",
+            f"{what} has already applied this branch's change: the reservation is {state}",
         )

@@ -91,13 +91,16 @@ class EffectProvider(Protocol):
         """
 
     def list_holds(self, store: str, /) -> Iterable[tuple[str, str, int]]:
-        """Return (name, branch gid, amount) for each reservation in a store.
+        """List the counter or queue capacity that transaction branches have reserved in a store.
 
-        Raises CoordinationError.
+        Each item is (counter or queue name, branch id, amount). Raises CoordinationError.
         """
 
     def release_hold(self, store: str, name: str, branch: str, /) -> bool:
-        """Release a branch's reservation permanently. Return False if it was already applied."""
+        """Permanently release the capacity that a branch reserved on the counter or queue `name`.
+
+        Return False if the branch's change was already applied.
+        """
 
 
 _providers: dict[str, EffectProvider] = {}

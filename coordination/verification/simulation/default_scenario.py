@@ -42,7 +42,7 @@ class DefaultScenario:
         self.kinds = adapter.kinds
 
     def build(self, sim: Simulation, rng: SeededRandom) -> SimulatedWorld:
-        """Build the default scenario."""
+        """Add the protocol's processes and servers to `sim`, using fixed choices, not `rng`."""
         del rng
         return self._adapter.build(sim, FixedChoices(0))
 

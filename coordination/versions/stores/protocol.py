@@ -1,4 +1,4 @@
-"""The interface of a store for optimistic values."""
+"""The interface of a store for the named, versioned values that `optimistic()` updates."""
 
 from contextlib import AbstractContextManager
 from typing import Protocol

@@ -53,14 +53,14 @@ class JournalOptions:
     """The cache's backing storage, `OPTIONS["SOURCE"]`: a class, an instance or a dotted path."""
     durability: Durability
     high_water: int
-    """The maximum number of unflushed entries."""
+    """The maximum number of changes that may wait in the journal to be flushed to the database."""
     when_full: WhenFull
     wait_ms: int
     """How long a write waits for space in the journal, or for its flush."""
 
 
 def parse_journal_options(raw: Mapping[str, object]) -> JournalOptions:
-    """Parse the options. Raises a settings error if one is unknown or invalid."""
+    """Parse a write-back cache's OPTIONS. Raises SettingsError for an unknown or invalid one."""
     source = single(raw.get("SOURCE"))
     if not source:
         raise SettingsError(

@@ -50,7 +50,10 @@ class SourceAdapter:
 
     @cached_property
     def source(self) -> Any:
-        """The source object. Raises InvalidArgument if `SOURCE` is not a valid source."""
+        """The object that reads and writes the cache's backing storage, loaded from `SOURCE`.
+
+        Raises InvalidArgument if that option is invalid.
+        """
         source = load_source(self._source_option)
         if isinstance(source, ModelSource):
             self._check_tenancy(source)
@@ -58,23 +61,26 @@ class SourceAdapter:
 
     @property
     def using(self) -> str:
-        """The alias of the source's database."""
+        """The alias in DATABASES that the cache's backing storage (SOURCE) uses."""
         using: str = getattr(self.source, "using", DEFAULT)
         return using
 
     @cached_property
     def can_load(self) -> bool:
-        """Whether the source has a `load` method."""
+        """Whether the cache's backing storage (SOURCE) has a `load` method for reading values."""
         return callable(getattr(self.source, "load", None))
 
     def check(self, key: bytes, value: Any) -> None:
-        """Raise InvalidArgument if the source would reject the value."""
+        """Raise InvalidArgument if the cache's backing storage (SOURCE) would reject the value."""
         check: Callable[[str, Any], None] | None = getattr(self.source, "check", None)
         if check is not None:
             check(self._source_key(key), value)
 
     def load(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
-        """Return the serialized values of the keys that the source has."""
+        """Read keys from the cache's backing storage (SOURCE), and return their serialized values.
+
+        Keys that are not found there are omitted.
+        """
         by_schema: defaultdict[str | None, dict[str, bytes]] = defaultdict(dict)
         for key in keys:
             by_schema[self._schema(key)][self._source_key(key)] = key

@@ -38,7 +38,11 @@ class FallbackScript(BatchedScript):
         self._mode = mode
 
     def many(self, calls: Sequence[ScriptCall], *, deadline_ms: int | None = None) -> list[Any]:
-        """See `Script.many`."""
+        """Run the script once for each call, in one round trip, and return the replies.
+
+        If Redis denies a call access to the key that django-redis used, the call is sent again
+        without that key.
+        """
         replies = super().many([self._wrapped(call) for call in calls], deadline_ms=deadline_ms)
         denied = [index for index, reply in enumerate(replies) if _is_denied(reply)]
         if denied:
@@ -81,7 +85,10 @@ class FallbackValueStore(RedisValueStore):
         self._read_ttl = FallbackScript(self, "fetch", "ttl")
 
     def mutation_script(self, operation: str) -> Script:
-        """See `RedisValueStore.mutation_script`."""
+        """Return the Lua script for an operation that changes values, such as "set".
+
+        The script also handles the entry that django-redis may have left for the same key.
+        """
         mode = {"delete": "remove", "touch": "touch"}.get(operation, "write")
         return FallbackScript(self, operation, mode)
 
@@ -97,8 +104,10 @@ class FallbackValueStore(RedisValueStore):
     def read(
         self, keys: Sequence[bytes], *, deadline_ms: int | None = None
     ) -> list[StoredValue | None]:
-        """See `RedisValueStore.read`. Copying an entry left by django-redis takes a second round
-        trip.
+        """Return each key's value with its remaining time to live, or None for a missing key.
+
+        A value that exists only as an entry left by django-redis is copied into this cache, which
+        takes a second round trip.
         """
         if not self.can_access_legacy_keys:
             return super().read(keys, deadline_ms=deadline_ms)

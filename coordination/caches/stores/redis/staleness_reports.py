@@ -1,4 +1,6 @@
-"""Stores the staleness reports of a cache's processes in its Redis, and queries their copies.
+"""Stores in Redis each process's report of how stale its local copies of cached values were.
+
+This module can also ask the processes which version of a key they have.
 
 Keys, under the cache's prefix::
 
@@ -18,7 +20,7 @@ from coordination.caches.stores.redis.store import RedisValueStore
 from coordination.runtime import clock
 
 REPORT_TTL_S: Final = 60
-"""A report older than this is deleted."""
+"""Seconds after which a process's report on the staleness of its cache reads is deleted."""
 DEADLINE_MS: Final = 500
 """The timeout for the Redis calls that send a staleness report or a reply to a query.
 
@@ -29,7 +31,7 @@ REPLIES_TTL_S: Final = 10
 
 
 class ReportStore:
-    """The per-process staleness reports of one cache.
+    """Stores in Redis each process's report of how stale its reads of one cache were.
 
     Every method can raise StoreUnavailable or OutcomeUnknown.
     """
@@ -40,7 +42,7 @@ class ReportStore:
         self._key = f"{values.prefix}reports"
 
     def save(self, process: str, report: Mapping[str, Any]) -> None:
-        """Replace the report of a process."""
+        """Save a process's cache staleness statistics, replacing its previous report."""
         self._store.pipeline(
             [
                 ("HSET", self._key, process, json.dumps(report)),

@@ -1,1 +1,1 @@
-"""Registers that a quorum of acceptors decides with Paxos."""
+"""Write-once registers whose value a majority of servers (acceptors) agrees on with Paxos."""

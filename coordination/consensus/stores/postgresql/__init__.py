@@ -1,1 +1,4 @@
-"""PostgreSQL as a register store of its own, and as one Paxos acceptor."""
+"""Stores write-once registers (named values that are set only once) in PostgreSQL.
+
+A database either holds the registers alone, or is one acceptor in a Paxos quorum.
+"""

@@ -12,8 +12,10 @@ from coordination.connections.redis.pending_replies import PendingScript
 from coordination.locks.core.types import AcquiredLease, Granted, LastPoll
 
 MIN_SECONDS_LEFT = 0.5
-"""The minimum time that must be left of the short lease in a handover notification. With less, the
-waiter asks Redis for the lock instead of starting work on that lease.
+"""The minimum lease time that must remain for a waiter to start using a lock handed to it.
+
+Redis hands a released lock to the next waiter with a short provisional lease. If less than this
+remains of that lease, the waiter asks Redis for the lock instead.
 """
 
 
@@ -21,17 +23,18 @@ class RedisConfirmation:
     """A waiter's call to confirm a lock that was handed to it. The reply has not been read yet."""
 
     def __init__(self, pending_reply: PendingScript, *, sent_at: float) -> None:
-        """Wrap the unread reply to a confirmation that was sent at the monotonic time `sent_at`.
+        """Wrap the unread reply to the renewal that confirms a lock handed to this waiter.
 
-        `sent_at` must be measured just before sending.
+        `sent_at` is the monotonic time, measured just before the renewal was sent.
         """
         self._pending_reply = pending_reply
         self._sent_at = sent_at
 
     def read(self, *, timeout_s: float) -> AcquiredLease | None:
-        """Read Redis's reply to the confirmation, and return the lease, now at its full TTL.
+        """Read the reply to the renewal that confirms a lock handed to this waiter.
 
-        Return None if the reply does not arrive within `timeout_s` or contains no lease.
+        Return the lease, now at its full TTL, or None if the reply does not arrive within
+        `timeout_s` or contains no lease.
         """
         held = parse_lease(self._pending_reply.reply(timeout_s))
         return None if held is None else AcquiredLease(held, self._sent_at)

@@ -25,7 +25,7 @@ waiter that is alive takes the lock sooner.
 
 
 class ReleaseOperation:
-    """One call of `release()`."""
+    """One `release()` call, which deletes the ZooKeeper node of a lock's holder or waiter."""
 
     def __init__(
         self,

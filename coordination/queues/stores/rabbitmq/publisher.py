@@ -51,7 +51,10 @@ class ConfirmingPublisher:
     def __init__(self, store: RabbitMQStore) -> None:
         self._store = store
         self._partial: OrderedDict[str, set[str]] = OrderedDict()
-        """By op id, the confirmed message ids of calls that were only partly confirmed."""
+        """The publish calls of which RabbitMQ confirmed only some messages.
+
+        Maps each call's op id (idempotency key) to the confirmed message ids, which a retry skips.
+        """
 
     def publish(
         self,

@@ -1,1 +1,5 @@
-"""The commit protocols. Each pure module defines `decision`, `to_prepare` and `to_finish`."""
+"""The commit protocols, such as two-phase commit and sagas, as modules without I/O.
+
+Each module defines `decision` (the outcome to propose), `to_prepare` (the branches to prepare now)
+and `to_finish` (the branches to commit or roll back now).
+"""

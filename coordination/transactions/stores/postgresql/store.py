@@ -387,7 +387,7 @@ class CoordinatorStore:
         return [row[0] for row in self._query(LEASE_DUE, limit, cap_ms, base_ms)]
 
     def unfinished(self, *, after: str, limit: int) -> list[str]:
-        """Return the gids of unfinished transactions that sort after `after`."""
+        """Return up to `limit` ids (gids) of unfinished transactions that sort after `after`."""
         return [row[0] for row in self._query(UNFINISHED, after, limit)]
 
     def then_signature(self, gid: str) -> dict[str, Any] | None:

@@ -124,7 +124,10 @@ class EngineRules:
         return local
 
     def prepare(self, kind: BranchKind, local: LocalState, body: Vote) -> tuple[LocalState, Vote]:
-        """Return a branch's local state and vote after a prepare."""
+        """Return a branch's new state in its own database, and its vote, after a prepare request.
+
+        `body` is the vote that the participant's code would give if it ran.
+        """
         return state_machines.prepare(local, body, mode=kind.mode)
 
     def finish(

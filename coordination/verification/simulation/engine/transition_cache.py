@@ -93,7 +93,7 @@ class TransitionCache:
         self._results: dict[tuple[int, int, ActualOutcome], int] = {}
         self._effects: dict[tuple[int, bool, bool, int], tuple[EngineEffect, ...]] = {}
         self.checked: dict[tuple[object, ...], str | None] = {}
-        """The memoized results of invariant checks; see `invariants`."""
+        """The result of each invariant check so far, by state: the violation's text, or None."""
         self.first = self._number(
             ModelTransaction(branches=tuple([self.branch_row(kind) for kind in kinds]))
         )

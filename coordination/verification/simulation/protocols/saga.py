@@ -283,7 +283,7 @@ class SagaWorld(EngineWorld):
                 branch.body, branch.no_vote_percent = Vote.YES, 0
 
     def check_state(self, facts: RowFacts | None) -> str | None:
-        """Return the first invariant that a state violates."""
+        """Describe the first invariant that the saga's current state violates, or return None."""
         return _saga_violation(
             facts, [b for b in self.branches if isinstance(b, SimulatedSagaStep)]
         )

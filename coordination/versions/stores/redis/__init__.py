@@ -1,1 +1,1 @@
-"""Optimistic values in Redis, with their Lua script."""
+"""Stores the versioned values that `optimistic()` updates in Redis, using a Lua script."""

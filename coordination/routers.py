@@ -11,12 +11,15 @@ EVERYWHERE = frozenset(
     {"witness", "barrier", "outboxmessage", "cacheremoval", "cachewatermark", "cachedeadletter"}
 )
 LOCKS = frozenset({"lockrow", "lockclaim", "lockanswer", "lockfloor"})
-"""The lock models. They exist in each PostgreSQL database of a store or the coordinator.
+"""The lock models. Their tables exist in each PostgreSQL database that is named in
+COORDINATION["STORES"] or COORDINATION["TRANSACTIONS"]["USING"].
 
 Those databases also get the event table, because lock events are written there.
 """
 CONSENSUS = frozenset({"registerrow", "acceptorcell", "consensusseat"})
-"""The consensus models. They exist in each PostgreSQL database of a store or the coordinator."""
+"""The consensus models. Their tables exist in each PostgreSQL database that is named in
+COORDINATION["STORES"] or COORDINATION["TRANSACTIONS"]["USING"].
+"""
 QUEUES = frozenset(
     {
         "queuerow",
@@ -110,9 +113,10 @@ def _store_databases() -> set[str]:
 
 
 def has_locks(db: str) -> bool:
-    """Return whether the alias is a PostgreSQL database of a store or of the coordinator.
+    """Return whether Concord's lock tables belong in the database with the alias `db`.
 
-    Those databases have the lock tables.
+    They belong in each PostgreSQL database that is named in COORDINATION["STORES"] or
+    COORDINATION["TRANSACTIONS"]["USING"].
     """
     # The coordinator's database always has the lock tables: it may become a store later.
     settings = conf.current()
@@ -123,6 +127,6 @@ def has_locks(db: str) -> bool:
 
 
 def _is_sqlite_store(db: str) -> bool:
-    """Return whether the alias is a SQLite file that is used as a database store."""
+    """Return whether the database `db` is a SQLite file that COORDINATION["STORES"] names."""
     used = {store.using for store in conf.current().stores.values() if store.backend == DATABASE}
     return db in used and connections[db].vendor == "sqlite"

@@ -9,7 +9,7 @@ from coordination.health.records import Incident
 
 
 class AlertDelivery(models.Model):
-    """The opening or closing of one incident, to be sent on one channel."""
+    """One alert to send by webhook or e-mail, which reports that an incident opened or closed."""
 
     id = models.UUIDField(primary_key=True)
     """The delivery id. Every attempt sends the same id, so receivers can drop duplicates."""
@@ -22,13 +22,13 @@ class AlertDelivery(models.Model):
         db_index=False,
     )
     channel = models.TextField()
-    """`webhook` or `email`."""
+    """How the alert is sent: `webhook` or `email`."""
     event = models.TextField()
-    """`opened` or `closed`."""
+    """What happened to the incident: `opened` or `closed`."""
     state = models.TextField()
-    """`pending`, `sent` or `failed`."""
+    """The status of sending the alert: `pending`, `sent` or `failed`."""
     attempts = models.IntegerField(db_default=0)
-    """The attempts that have started."""
+    """The number of attempts to send the alert that have started."""
     due_at = models.DateTimeField()
     """When the next attempt may start. During an attempt, this is the end of the sender's lease."""
     ended_at = models.DateTimeField(null=True)

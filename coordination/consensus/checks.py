@@ -12,9 +12,10 @@ from coordination.kernel.settings.values import DATABASE, Settings
 
 
 def check_acceptors(settings: Settings) -> Iterator[CheckMessage]:
-    """Check that each store can be an acceptor, and that no two share a PostgreSQL server.
+    """Check the stores in `CONSENSUS["ACCEPTORS"]`, which vote in Paxos.
 
-    The settings parser already requires an odd number of at least three, and rejects RabbitMQ.
+    Each must be able to act as an acceptor, and no two may share a PostgreSQL server. The settings
+    parser already requires an odd number of at least three stores, and rejects RabbitMQ.
     """
     aliases_by_server: dict[tuple[str, str], str] = {}
     for alias in settings.consensus.acceptors:

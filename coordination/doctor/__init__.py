@@ -23,7 +23,7 @@ class Probe:
     """The result of checking one server or background process."""
 
     name: str
-    """The checked server, for example ``database default``, ``redis redis`` or ``broker``."""
+    """What was checked, such as ``broker``, ``database <alias>`` or ``redis <store alias>``."""
     answered: bool
     detail: str
     """The server's version and relevant settings, or the reason why it did not respond."""

@@ -17,7 +17,7 @@ HINT = (
 
 
 def probe() -> Probe:
-    """Check each acceptor's identity and durability settings."""
+    """Check which Paxos acceptors can vote, based on their identity and durability settings."""
     statuses = operations.acceptor_statuses(quorum(), deadline_ms=DEADLINE_MS)
     voters = sum(can_vote for _, can_vote, _ in statuses)
     labels = [alias if can_vote else f"{alias} ({detail})" for alias, can_vote, detail in statuses]

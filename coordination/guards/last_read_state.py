@@ -142,7 +142,7 @@ def record_undo(instance: models.Model, using: str, *, inserted: bool = False) -
 
 
 def is_versioned(instance: object) -> bool:
-    """Return whether this is a VersionedModel: an instance or a subclass."""
+    """Return whether `instance` is a `VersionedModel`. It may be a model instance or class."""
     return getattr(instance, "_has_version", False)
 
 

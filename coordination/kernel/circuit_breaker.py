@@ -44,7 +44,7 @@ class BreakerEvent(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Breaker:
-    """The state of one breaker. Times are milliseconds on the caller's monotonic clock."""
+    """The state of one circuit breaker. Times are milliseconds on the caller's monotonic clock."""
 
     state: BreakerState = BreakerState.CLOSED
     failures: int = 0

@@ -77,7 +77,11 @@ def json_arguments(
 
 
 def json_value(value: object, *, what: str, bytes_max: int, typed: bool = False) -> str:
-    """Return the canonical JSON of one value, under the rules of `json_arguments`."""
+    """Validate one value and return its canonical JSON: equal values give equal text.
+
+    Raises InvalidArgument if the value cannot be encoded or its JSON exceeds `bytes_max`.
+    `json_arguments` lists the allowed types and describes the other parameters.
+    """
     try:
         _check(value, depth=1, budget=_BUDGET_FACTOR * bytes_max, typed=typed)
     except _InvalidPart as error:

@@ -26,15 +26,19 @@ from coordination.observing.projections import (
 )
 
 LIST_ITEMS_MAX = 10_000
-"""The most list items that the events of one batch may have in their data, in total.
+"""Limits a batch of events by the total length of the lists in the events' data.
 
-An example of such items is the messages of a bulk publish. The limit keeps a batch to about a
-second's work.
+For example, the event of a bulk publish lists all of its messages. The limit keeps a batch to about
+a second's work.
 """
 
 
 class Observer:
-    """Applies one database's events to the read models and the feed, one batch at a time."""
+    """Processes one database's events in batches, to keep the dashboard up to date.
+
+    It applies each event to the dashboard's tables (read models), and appends it to the Redis
+    stream of live updates (the feed).
+    """
 
     def __init__(
         self, event_log: EventLog, projections: Sequence[Projection], feed: Feed | None

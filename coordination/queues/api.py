@@ -626,8 +626,10 @@ class Delivery:
     def __init__(self, queue: Queue, message: ReservedMessage, *, trusted_until: float) -> None:
         self.queue = queue
         self.trusted_until = trusted_until
-        """When the lease ends, on this process's monotonic clock, measured from before the
-        request.
+        """When this consumer's lease on the message ends, on this process's monotonic clock.
+
+        The lease is counted from before the request to the store was sent, so it does not end
+        sooner in the store.
         """
         self.settled = False
         """Whether the message was acked, nacked or rejected, alone or in a batch."""

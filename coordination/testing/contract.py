@@ -37,7 +37,10 @@ def _check(condition: object, message: str) -> None:
 
 
 class ParticipantContract:
-    """Subclass this with `participant`, `args` and `observe`, and pytest runs the checks."""
+    """A base class of pytest tests which check that a transaction participant follows the rules.
+
+    Subclass it and define `participant`, `args` and `observe`.
+    """
 
     participant: ClassVar[str]
     """The participant's name, as passed to `enlist`."""

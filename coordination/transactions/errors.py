@@ -18,7 +18,10 @@ class InDoubt(Exception):
 
 
 class StepFailed(InDoubt):
-    """The participant is reachable, but its code or the broker failed. Retry later."""
+    """A branch's step failed in the participant's code or the broker, and must be retried later.
+
+    Unlike with other InDoubt errors, the participant is reachable.
+    """
 
 
 class RetryLater(Exception):

@@ -26,11 +26,11 @@ def _branch_task(phase: Phase) -> Any:
         sealed: dict[str, str] | None = None,
         **_: Any,
     ) -> str:
-        """Run one phase for the branches `seqs` of transaction `gid`, and for those in `more`.
+        """Run one phase, such as prepare, for some branches of the transaction `gid`.
 
-        `more` holds further (gid, seqs) pairs. Another project sends its signed request in `sealed`
-        instead. Unknown arguments from a newer Concord version are ignored, because the
-        coordinator's rows define the work.
+        `seqs` are the branches' numbers, and `more` holds further (gid, seqs) pairs to run. Another
+        Django project sends its signed request in `sealed` instead. Unknown arguments from a newer
+        Concord version are ignored, because the coordinator's rows define the work.
         """
         if sealed is not None:
             return worker.handle_peer_message(phase, sealed)
@@ -53,8 +53,8 @@ cancel = json_task("coordination.transaction.cancel", task_handlers.cancel_trans
 
 @shared_task(name=VOTE_TASK, ignore_result=True, **DURABLE_TASK_OPTIONS)
 def vote(sealed: dict[str, str]) -> dict[str, Any]:
-    """Record a branch's vote or result from another project, which cannot write to our tables.
+    """Record the vote or result of a transaction branch that ran in another Django project.
 
-    `sealed` is that project's signed message.
+    That project cannot write to this project's tables, so it sends the signed message `sealed`.
     """
     return call_for_response(peer_reports.receive, sealed)

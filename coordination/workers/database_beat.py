@@ -1,5 +1,7 @@
-"""The shared scheduler of `coordination.workers.beat`, for django-celery-beat's database
-schedules.
+"""A django-celery-beat scheduler that can run in several processes without sending a task twice.
+
+It applies the scheduler of `coordination.workers.beat` to schedules that are stored in the
+database.
 """
 
 from __future__ import annotations

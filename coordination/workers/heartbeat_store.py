@@ -14,7 +14,7 @@ from coordination.workers.types import LastHeartbeat, ProcessStatus
 RETENTION_S: Final = 3600
 """How long the last heartbeat of a dead process is kept."""
 WRITE_TIMEOUT_MS: Final = 500
-"""The timeout of a write. It is short because the sender has other work to do."""
+"""The timeout for writing a heartbeat. It is short because the process has other work to do."""
 READ_TIMEOUT_MS: Final = 1000
 
 _SAVE: Final = """

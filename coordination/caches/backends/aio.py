@@ -26,17 +26,23 @@ class AsyncCacheMethods(KeyedCache):
     """
 
     def get_entry(self, key: Any, version: int | None = None) -> CacheEntry | None:
-        """See `CoherentCache.get_entry`."""
+        """Return the value with its version, age and staleness bound, or None on a miss.
+
+        `CoherentCache` implements this method.
+        """
         raise NotImplementedError
 
     def get_or_set_steps(
         self, key: Any, timeout: float | None, version: int | None
     ) -> GetOrSetSteps:
-        """See `CoherentCache.get_or_set_steps`."""
+        """Return the logic of `get_or_set` as a generator that yields each blocking step.
+
+        `CoherentCache` implements this method.
+        """
         raise NotImplementedError
 
     async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
-        """See `get_many`."""
+        """Async version of `get_many`."""
         key_list = list(keys)
         return await self._with_keys(key_list, version, lambda: self.get_many(key_list, version))
 
@@ -47,7 +53,7 @@ class AsyncCacheMethods(KeyedCache):
         timeout: float | None = DEFAULT_TIMEOUT,
         version: int | None = None,
     ) -> Any:
-        """See `set`."""
+        """Async version of `set`."""
         return await self._with_keys([key], version, lambda: self.set(key, value, timeout, version))
 
     async def aadd(
@@ -57,7 +63,7 @@ class AsyncCacheMethods(KeyedCache):
         timeout: float | None = DEFAULT_TIMEOUT,
         version: int | None = None,
     ) -> bool:
-        """See `add`."""
+        """Async version of `add`."""
         return await self._with_keys([key], version, lambda: self.add(key, value, timeout, version))
 
     async def aget_or_set(
@@ -67,7 +73,7 @@ class AsyncCacheMethods(KeyedCache):
         timeout: float | None = DEFAULT_TIMEOUT,
         version: int | None = None,
     ) -> Any:
-        """See `get_or_set`; `default` may be a coroutine function."""
+        """Async version of `get_or_set`. `default` may be a coroutine function."""
         if not callable(default):
             return await super().aget_or_set(key, default, timeout, version)
         if self._has_fixed_keys:
@@ -83,17 +89,17 @@ class AsyncCacheMethods(KeyedCache):
         timeout: float | None = DEFAULT_TIMEOUT,
         version: int | None = None,
     ) -> list[Any]:
-        """See `set_many`."""
+        """Async version of `set_many`."""
         return await self._with_keys(
             list(data), version, lambda: self.set_many(data, timeout, version)
         )
 
     async def adelete(self, key: Any, version: int | None = None) -> bool:
-        """See `delete`."""
+        """Async version of `delete`."""
         return await self._with_keys([key], version, lambda: self.delete(key, version))
 
     async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
-        """See `delete_many`."""
+        """Async version of `delete_many`."""
         key_list = list(keys)
         await self._with_keys(key_list, version, lambda: self.delete_many(key_list, version))
 
@@ -103,23 +109,23 @@ class AsyncCacheMethods(KeyedCache):
         timeout: float | None = DEFAULT_TIMEOUT,
         version: int | None = None,
     ) -> bool:
-        """See `touch`."""
+        """Async version of `touch`."""
         return await self._with_keys([key], version, lambda: self.touch(key, timeout, version))
 
     async def aincr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
-        """See `incr`. Unlike Django's default implementation, this is atomic."""
+        """Async version of `incr`. Unlike Django's default implementation, this is atomic."""
         return await self._with_keys([key], version, lambda: self.incr(key, delta, version))
 
     async def adecr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
-        """See `decr`."""
+        """Async version of `decr`."""
         return await self._with_keys([key], version, lambda: self.decr(key, delta, version))
 
     async def aclear(self) -> None:
-        """See `clear`."""
+        """Async version of `clear`."""
         await self.in_thread(self.clear)
 
     async def aget_entry(self, key: Any, version: int | None = None) -> CacheEntry | None:
-        """See `get_entry`."""
+        """Async version of `get_entry`: return the value with its metadata, or None on a miss."""
         return await self._with_keys([key], version, lambda: self.get_entry(key, version))
 
     async def in_thread(self, call: Callable[[], T], *, calls: int = 1) -> T:

@@ -59,12 +59,18 @@ class WriteBackTiers(Tiers):
     OPTIONS = WRITE_BACK_KEYS
 
     def __init__(self, location: str, *, name: str, options: CacheOptions) -> None:
-        """See `Tiers`. Raises a settings error if a write-back option is invalid."""
+        """Set up the per-process state of the write-back cache `name`, stored at `location`.
+
+        Raises a settings error if a write-back option is invalid.
+        """
         self.journal_options = parse_journal_options(options.backend_options)
         super().__init__(location, name=name, options=options)
 
     def make_value_store(self, store: RedisStore) -> JournalValueStore:
-        """Create the Redis store, which appends every change to the write-back journal."""
+        """Create the object that reads and writes the cache's values in Redis.
+
+        That object also appends every change to the journal, from which the database is updated.
+        """
         self.source_adapter = SourceAdapter(self.journal_options.source, self.codec)
         values = JournalValueStore(
             store,
@@ -81,9 +87,10 @@ class WriteBackTiers(Tiers):
         return values
 
     def write(self, key: bytes, value: Any, **conditions: Any) -> bool:
-        """Write a value; see `Tiers.write`.
+        """Write a value to Redis and the journal. Return False if one of the `conditions` failed.
 
-        Raises InvalidArgument if the cache's backing storage (SOURCE) would reject the value.
+        `Tiers.write` describes the arguments. Raises InvalidArgument if the cache's backing storage
+        (SOURCE) would reject the value.
         """
         self.source_adapter.check(key, value)
         return super().write(key, value, **conditions)
@@ -95,9 +102,9 @@ class WriteBackTiers(Tiers):
         ttl_ms: int | None,
         display_key: Mapping[bytes, object],
     ) -> list[bytes]:
-        """Write several values; see `Tiers.write_many`.
+        """Write several values to Redis and the journal. Return the keys that were not written.
 
-        Raises InvalidArgument if the cache's backing storage (SOURCE) would reject any of them.
+        Raises InvalidArgument if the cache's backing storage (SOURCE) would reject any value.
         """
         for key, value in values.items():
             self.source_adapter.check(key, value)
@@ -213,7 +220,11 @@ class WriteBackCache(CoherentCache):
     tiers: WriteBackTiers
 
     def bind_tiers(self, tiers: Tiers) -> None:
-        """See `CoherentCache.bind_tiers`."""
+        """Attach this backend to `tiers`, the cache's state that all threads of a process share.
+
+        Also pass on the backend's key format, and its default timeout for values that are loaded
+        from the backing storage (SOURCE).
+        """
         super().bind_tiers(tiers)
         self.tiers.journal_values.loaded_ttl_ms = super()._ttl_ms(self.default_timeout) or None
         prefix = base_prefix(self.key_prefix)
@@ -249,7 +260,7 @@ class WriteBackCache(CoherentCache):
         self.tiers.evict_many([self._name(key, None) for key in keys])
 
     async def aforget(self, *keys: Any) -> None:
-        """See `forget`."""
+        """Async version of `forget`: evict keys, so that the next read loads them from SOURCE."""
         await self._with_keys(keys, None, lambda: self.forget(*keys))
 
     def flush(self, keys: Sequence[Any] | None = None, wait: Any = None) -> bool:
@@ -267,7 +278,7 @@ class WriteBackCache(CoherentCache):
         return self.tiers.flush_keys([self._name(key, None) for key in keys], wait_s)
 
     async def aflush(self, keys: Sequence[Any] | None = None, wait: Any = None) -> bool:
-        """See `flush`."""
+        """Async version of `flush`: write the cache's pending changes to the database."""
         calls = self._calls(self._wait_ms(wait))
         key_list = None if keys is None else list(keys)
         return await self._with_keys(

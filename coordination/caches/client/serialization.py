@@ -121,8 +121,9 @@ class Codec:
         return self._serializer.loads(self._decompressed(stored))
 
     def value_of(self, copy: LocalCopy) -> Any:
-        """Return a local copy's value: a newly deserialized object, or the shared one if that is
-        safe.
+        """Return the value of a cache entry that is kept in this process's memory (a local copy).
+
+        The value is deserialized into a new object, unless all readers can safely share one object.
         """
         return copy.value if copy.payload is None else self.copy(copy.payload)
 

@@ -41,7 +41,10 @@ def forget_default(raw: psycopg.Connection[Any]) -> None:
 
 
 def atomic_is_read_committed(using: str) -> bool | None:
-    """Return whether `atomic()` on the alias is READ COMMITTED; None if unknown. Does no I/O."""
+    """Return whether `atomic()` blocks on the database `using` run at READ COMMITTED.
+
+    Return None if the level is not known. Does no I/O.
+    """
     connection = connections[using]
     level = connection.settings_dict["OPTIONS"].get("isolation_level")
     if level is not None:

@@ -147,7 +147,7 @@ class ClusterRouter:
         return [self._server_at(each) for each in self._map.primaries]
 
     def drop(self) -> None:
-        """Close the idle connections."""
+        """Close the idle connections to every server of the cluster."""
         for server in list(self._servers.values()):
             server.pool.drop()
 

@@ -55,7 +55,7 @@ class RedisConnection:
         self._unsent = b""
 
     def usable(self) -> bool:
-        """Return whether the idle connection has nothing to read, not even an EOF."""
+        """Return whether this idle connection can be reused: it has no unread data and no EOF."""
         return not self._poll.poll(0)
 
     def send(self, data: bytes, until: float) -> None:

@@ -1,5 +1,6 @@
-"""The PostgreSQL tables for standalone registers and for an acceptor's state.
+"""The PostgreSQL tables for registers (values that can be set only once).
 
+A database either stores registers by itself, or keeps its state as one of several Paxos acceptors.
 Only the SQL functions of migration 0014 write to these tables.
 """
 
@@ -43,9 +44,10 @@ class AcceptorCell(models.Model):
 
 
 class ConsensusSeat(models.Model):
-    """This database's consensus metadata: its id, quorum membership and oldest retention period.
+    """Metadata about this database as a store of registers (values that can be set only once).
 
-    There is one row for each role: `acceptor`, or standalone `registers`.
+    It holds the database's id, the members of its quorum and its oldest retention period. There is
+    one row for each role: `acceptor` (in Paxos) or `registers` (storing registers by itself).
     """
 
     role = models.TextField(primary_key=True)

@@ -113,7 +113,7 @@ class CounterProjection:
     pruned = True
 
     def load(self, using: str, names: Sequence[str]) -> Mapping[str, CounterRecordState]:
-        """Return the existing records with the keys `names`."""
+        """Load the dashboard's `CounterRecord` rows that have the keys `names`, indexed by key."""
         rows = database.run(using, Statement(LOAD, (list(names),)))[0].rows
         return {record.key: record for record in map(_record, rows)}
 
@@ -165,7 +165,7 @@ class CounterProjection:
         return list(CLEAR)
 
     def prune(self) -> list[Statement]:
-        """Return no statements: `CounterPruner` deletes old events."""
+        """Return no cleanup SQL, because `CounterPruner` deletes old counter events separately."""
         return []
 
 

@@ -23,7 +23,7 @@ class FencedWriteResult:
     """
 
     current_token: int
-    """The token that is stored after the call."""
+    """The fencing token that is stored with the value after the write was applied or rejected."""
     refused: bool
     changed: bool = False
     """Whether the write was rejected because the value changed after the caller read it."""

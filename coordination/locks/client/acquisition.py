@@ -159,7 +159,10 @@ class OutageTracker:
     """Decides how long one waiter keeps retrying while its store is unreachable."""
 
     def __init__(self, resource: Resource, *, until: float) -> None:
-        """Create a tracker for a wait that times out at the monotonic time `until`."""
+        """Start tracking store outages during one wait for the lock `resource`.
+
+        `until` is the monotonic time at which the wait times out.
+        """
         self._resource = resource
         self._until = until
         self._error: CoordinationError | None = None
@@ -271,7 +274,9 @@ def cancel_request(
         store.release(request, details=details, deadline_ms=CANCEL_DEADLINE_MS)
     except CoordinationError as error:
         logger.warning(
-            "Could not leave the queue of %s; the entry will expire: %s", request.resource, error
+            "Could not leave the wait queue of %s; the queued request will expire: %s",
+            request.resource,
+            error,
         )
 
 

@@ -33,7 +33,10 @@ class Contender:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ContendedResource:
-    """A resource that has waiters, listed in queue order."""
+    """A lock or similar resource that has waiters, with its holders and its waiters.
+
+    `waiters` is in queue order.
+    """
 
     key: str
     name: str
@@ -57,7 +60,7 @@ class WaitEdge:
     since: datetime | None
     """When the wait started."""
     token: int | None
-    """The blocker's token, or None if the blocker is a waiter further ahead in the queue."""
+    """The blocking holder's fencing token, or None if the blocker is an earlier waiter."""
     any_of: bool
 
 

@@ -96,7 +96,10 @@ def _backend_for(settings: StoreSettings) -> LockBackend | None:
 
 @conf.cached
 def lock_store(alias: str) -> LockStore:
-    """Return the lock store of an alias. Raises NotSupportedByStore before any I/O."""
+    """Return the `LockStore` for an alias in COORDINATION["STORES"].
+
+    Raises NotSupportedByStore, before any I/O, if that store does not support locks.
+    """
     settings = registry.settings_of(alias)
     backend = _backend_for(settings)
     if backend is None:
@@ -126,7 +129,11 @@ def event_sources() -> list[LockEventSource]:
 
 
 def aliases_in_use() -> set[str]:
-    """Return the stores that this process has used for locks or that its settings route to."""
+    """Return the aliases of the stores that may hold this process's locks.
+
+    These are the stores already used for locks, the default store, and those that ROUTES names for
+    locks.
+    """
     settings = conf.current()
     kinds = {kind.value for kind in ResourceKind}
     routed = {route.store for route in settings.routes if route.primitive in kinds}

@@ -1,1 +1,1 @@
-"""Pure membership logic: value types and the assignment of slots to members."""
+"""Group membership logic without I/O: value types, and the assignment of hash slots to members."""

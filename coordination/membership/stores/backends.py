@@ -39,6 +39,9 @@ _BACKENDS: dict[str, Callable[[str], MemberStore]] = {
 
 @conf.cached
 def member_store(alias: str) -> MemberStore:
-    """Return the membership store for an alias. Raises NotSupportedByStore before any I/O."""
+    """Return the `MemberStore` that keeps group members in the store `alias`.
+
+    Raises NotSupportedByStore, before any I/O, if that store does not support membership.
+    """
     # Any other backend is the dotted path of a RedisStore subclass.
     return _BACKENDS.get(registry.settings_of(alias).backend, _redis)(alias)

@@ -10,10 +10,10 @@ from coordination.connections.django_db.database import Statement, StatementResu
 from coordination.observing.event_import.repository import cursor_name
 
 PERIOD_S = 7.5
-"""The longest normal time between an auditor's verdicts, in seconds.
+"""The longest normal time between an auditor's verdicts (saved audit results), in seconds.
 
-A verdict older than twice this is shown as UNPROVEN. Auditors run every second. The value is much
-higher so that a delay on a busy machine does not make verdicts UNPROVEN.
+A verdict older than twice this is shown as UNPROVEN. Auditors run every second, but this value is
+much higher, so that a delay on a busy machine does not make verdicts UNPROVEN.
 """
 IMPORT_OVERDUE_S = 2 * PERIOD_S
 """A store's events count as missing if no importer has read them for this many seconds.
@@ -60,7 +60,7 @@ ON CONFLICT (name) DO UPDATE SET
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ImportStatus:
-    """How far the importer has copied the events of the stores that keep their own streams."""
+    """The progress of copying events from stores such as Redis into the database's event table."""
 
     remaining: int
     """The number of events that the importer has still to copy."""
@@ -71,7 +71,10 @@ class ImportStatus:
 
 
 def import_status_query(object_type: str) -> Statement:
-    """Return the query for the import cursors of one object type. See `parse_import_status`."""
+    """Return the query that reads how far each store's `object_type` events have been imported.
+
+    Pass the reply to `parse_import_status`.
+    """
     return Statement(READ_IMPORT_CURSORS, (f"{object_type}:%",))
 
 
@@ -103,11 +106,11 @@ def oldest_unsequenced_query(object_type: str) -> Statement:
 
 
 def flag_violated_records(records_table: str, verdict: str) -> Statement:
-    """Return SQL that updates the `disputed` column of the rows in `records_table`.
+    """Return SQL that flags the dashboard rows of objects, such as locks, that have a violation.
 
-    The column gets the description of the object's latest unacknowledged violation, or is cleared
-    if there is none. The statement locks rows in key order, as the observer does, so that the two
-    cannot deadlock.
+    In `records_table`, the `disputed` column gets the description of the object's latest
+    unacknowledged violation, or is cleared if there is none. The statement locks rows in key order,
+    as the observer process does, so that the two cannot deadlock.
     """
     return Statement(
         f"""

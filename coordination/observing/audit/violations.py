@@ -52,7 +52,10 @@ def violation_from_finding(finding: Finding) -> ViolationRow:
 
 
 def save_violations(verdict: str, violations: Sequence[ViolationRow]) -> list[Statement]:
-    """Return the statement that saves the violations, or no statement if there are none."""
+    """Return a list with the SQL statement that saves the violations; empty if there are none.
+
+    `verdict` names the audit that found them.
+    """
     if not violations:
         return []
     rows = [asdict(each) | {"evidence": dict(each.evidence)} for each in violations]

@@ -44,18 +44,24 @@ class _ImportedStore(Generic[EventT]):
 
 
 class EventImporter(ABC, Generic[EventT]):
-    """Imports the events of one primitive. A subclass converts them to rows."""
+    """Copies the events of one object type, such as locks, from the stores into `concord_event`.
+
+    A subclass converts the events to rows of that table.
+    """
 
     object_type: ClassVar[str]
     """The type of object whose events are imported, such as "lock". It is stored in the events'
     `object` column, and prefixes the names of the import cursors.
     """
     insert_sql: ClassVar[str]
-    """The SQL that inserts the rows. See `versioned_insert_sql`."""
+    """The SQL that inserts imported events into `concord_event`.
+
+    `versioned_insert_sql` can build it.
+    """
     before_commit_failpoint: ClassVar[str]
     after_commit_failpoint: ClassVar[str]
     batch_size: ClassVar[int] = 500
-    """The most events of one shard in one batch."""
+    """The maximum number of events to import from one event stream (shard) in one batch."""
 
     def __init__(
         self,
@@ -79,7 +85,10 @@ class EventImporter(ABC, Generic[EventT]):
         """Convert the new events of one stream shard to `concord_event` rows, in stream order."""
 
     def after_commit(self, batch: ShardBatch[EventT], rows: Sequence[ImportRow]) -> None:
-        """A subclass hook, called after the batch commits, with the rows from `event_rows`."""
+        """A hook for subclasses, called after a batch of imported events has been committed.
+
+        `rows` are the `concord_event` rows that `event_rows` built for the batch.
+        """
 
     def step(self) -> int:
         """Import one batch from each reachable store. Return how many events were copied.
@@ -120,7 +129,12 @@ class EventImporter(ABC, Generic[EventT]):
         end, events = advance_cursor(start, page)
         batch = ShardBatch(alias, shard, start, end, events, page.has_more)
         if batch.lost_events:
-            logger.warning("store %s lost %s events of shard %d", alias, self.object_type, shard)
+            logger.warning(
+                "store %s lost some %s events of shard %d before they were imported",
+                alias,
+                self.object_type,
+                shard,
+            )
         return batch
 
     def _commit(self, store: _ImportedStore[EventT], batches: Sequence[ShardBatch[EventT]]) -> int:

@@ -196,13 +196,17 @@ class QueueConsumer(Generic[M]):
             close_old_connections()
             self._settle(delivery, self._run_handler(delivery))
         except Exception:
-            logger.exception("%r could not be settled and will be delivered again", delivery)
+            logger.exception(
+                "%r could not be acked or nacked and will be delivered again", delivery
+            )
         finally:
             self._renewer.remove(delivery)
             try:
                 close_old_connections()
             except Exception:
-                logger.exception("Database connections were not closed after %r.", delivery)
+                logger.exception(
+                    "Could not close old database connections after processing %r.", delivery
+                )
             with self._changed:
                 self._active -= 1
                 self._changed.notify_all()
@@ -255,7 +259,9 @@ class QueueConsumer(Generic[M]):
                 if self._stop.is_set() and clock.monotonic() > lease_ends:
                     raise
                 if failures == 0:  # log once: an outage may be long and affect many messages
-                    logger.warning("%r could not be settled; will retry: %s", delivery, error)
+                    logger.warning(
+                        "%r could not be acked or nacked; will retry: %s", delivery, error
+                    )
                 threading.Event().wait(SETTLE_RETRY_S)
             else:
                 hit("queue.settle.after")

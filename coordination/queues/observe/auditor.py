@@ -65,7 +65,7 @@ class _StoreCountProgress:
 
 @dataclass
 class _QueueAuditPass:
-    """The counts and violations that one pass has collected."""
+    """The statistics and violations collected in one audit pass (one `QueueAuditor.step` call)."""
 
     counts: QueueCheckCounts = field(default_factory=QueueCheckCounts)
     findings: list[Finding] = field(default_factory=list)
@@ -74,7 +74,10 @@ class _QueueAuditPass:
 
 
 class QueueAuditor:
-    """Audits the queues whose events are in the database alias `using`."""
+    """Checks that no queue message is lost, or delivered after its ack.
+
+    One auditor covers the queues whose events are stored in the database `using`.
+    """
 
     def __init__(
         self,
@@ -99,8 +102,10 @@ class QueueAuditor:
         self._stores = [_StoreCountProgress(counter) for counter in counters]
         self._imported, self._uncounted, self._unmonitored = imported, uncounted, unmonitored
         self._since: dict[str, tuple[int, float]] = {}
-        """For each mismatch that may only be a delay, such as missing events or messages: its
-        value, and when the auditor first saw that value.
+        """When the auditor first saw each mismatch, such as a number of missing events or messages.
+
+        Maps the mismatch's name to (its value, the time first seen). A recent mismatch may only
+        mean that events are arriving late.
         """
 
     def step(self) -> int:
@@ -144,8 +149,10 @@ class QueueAuditor:
         return until - position.after if until < position.feed else 0
 
     def _all_imported(self, position: QueueAuditPosition) -> bool:
-        """Return whether the importer has recently copied all events of each store that it
-        reads.
+        """Return whether the event importer is up to date with the queue stores that it reads.
+
+        For each store, the importer must have run recently and have no events left to copy to the
+        database.
         """
         read = [position.stores.get(alias, (1, 0.0)) for alias in self._imported]
         return all(left == 0 and age_s < verdict.IMPORT_AGE_MAX_S for left, age_s in read)

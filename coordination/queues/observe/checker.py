@@ -41,7 +41,7 @@ class QueueViolationKind(StrEnum):
 
 @dataclass(slots=True, kw_only=True)
 class QueueCheckCounts:
-    """How many events and messages were checked.
+    """Statistics of the queue audit: how many events and messages it has checked.
 
     The field names are stored as JSON keys in the audit's saved result.
     """
@@ -110,12 +110,12 @@ class QueueAuditState:
     """
 
     def as_json(self) -> dict[str, Any]:
-        """Return the stored fields as JSON values."""
+        """Return the queue's audit state as JSON values to save, without `key` and `messages`."""
         return {column: getattr(self, column) for column in _STORED_FIELDS}
 
     @classmethod
     def from_json(cls, key: str, saved: Mapping[str, Any]) -> QueueAuditState:
-        """Rebuild the state from the result of `as_json`."""
+        """Rebuild the audit state of the queue `key` from `saved`, a result of `as_json`."""
         return cls(key, **{column: saved[column] for column in _STORED_FIELDS})
 
 

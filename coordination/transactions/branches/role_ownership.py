@@ -43,7 +43,10 @@ class ForeignBranch:
 
 
 def foreign_branches(using: str, prefix: str) -> list[ForeignBranch]:
-    """Return the prepared branches of other roles whose ids start with `prefix`."""
+    """Return the transaction branches that other PostgreSQL roles have prepared in `using`.
+
+    Only branches whose id starts with `prefix` are included.
+    """
     rows = database.run(using, Statement(FOREIGN, (prefix,)))[0].rows
     return [ForeignBranch(*row) for row in rows]
 

@@ -163,7 +163,10 @@ def abort_unless_reserved(
 
 
 def _block_reserve(using: str, gid: str) -> bool:
-    """Insert a barrier row that stops a later `reserve`. Return False if `reserve` already ran."""
+    """Stop the branch's `reserve` step from running later, by inserting the row that records it.
+
+    Return False if `reserve` already ran.
+    """
     try:
         atomic = transaction.atomic(using=using, durable=True)
         with atomic_blocks.close_if_left_open(using), deadlines.statement_deadline(using), atomic:

@@ -184,7 +184,10 @@ def begin(new: NewTransaction) -> None:
 
 
 def record_latency(latency_s: float) -> None:
-    """Record how long a thread of this process waited for a decision."""
+    """Record how long a caller waited for its transaction's outcome to be decided.
+
+    The moving average of these times sets the pause between group commits.
+    """
     _group_commit.pacing = _group_commit.pacing.with_latency(latency_s * 1000)
 
 

@@ -45,7 +45,11 @@ class PreparedXact:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DatabaseEvidence:
-    """The rows of one participant database that show how branches finished, or are prepared."""
+    """What one participant's database records about the branches of distributed transactions.
+
+    `witnesses` show whether XA branches committed or aborted, `barriers` show which TCC or saga
+    steps ran, and `prepared` lists the branches that are still prepared.
+    """
 
     witnesses: Sequence[tuple[str, str]]
     barriers: Sequence[tuple[str, str, str]]
@@ -55,9 +59,9 @@ class DatabaseEvidence:
 def read(using: str, branch_gids: Sequence[str]) -> DatabaseEvidence:
     """Read the rows in the database `using` that show how the branches `branch_gids` finished.
 
-    These are their witness rows and their barrier rows (the record of each TCC or saga step). All
-    prepared branches in that database are listed too. Raises EvidenceUnavailable if the database
-    cannot be queried.
+    These are the witness rows (whether an XA branch committed or aborted) and the barrier rows
+    (which TCC or saga steps ran). All prepared branches in that database are listed too. Raises
+    EvidenceUnavailable if the database cannot be queried.
     """
     try:
         if connections[using].vendor == "postgresql":

@@ -1,4 +1,7 @@
-"""The table of optimistic values in a database store. Only the store's own SQL writes to it."""
+"""The table in which a database store keeps named, versioned values for optimistic locking.
+
+Only the store's own SQL writes to it.
+"""
 
 from django.db import models
 

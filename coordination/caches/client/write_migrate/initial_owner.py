@@ -53,7 +53,7 @@ class WriterOwns:
         return None
 
     def update_nodes(self, nodes: Callable[[], Sequence[str]]) -> None:
-        """Do nothing: this policy does not depend on the other nodes."""
+        """Do nothing: this policy chooses a key's owner without knowing the other processes."""
 
 
 class NextReaderOwns(WriterOwns):
@@ -98,7 +98,7 @@ class RingPlacement(WriterOwns):
     after_read = after_write
 
     def update_nodes(self, nodes: Callable[[], Sequence[str]]) -> None:
-        """Rebuild the ring if the live nodes have changed."""
+        """Rebuild the hash ring if the live processes, which `nodes()` returns, have changed."""
         members = dict.fromkeys(nodes(), 1)
         if members != self._ring.members:
             self._ring = Ring.of(members)

@@ -1,4 +1,8 @@
-"""Locks and advances the watermarks, which record how far each journal shard has been flushed."""
+"""Locks and updates the rows that record a write-back cache's flush progress (watermarks).
+
+The cache's journal of changes is split into shards. Each shard's row records how far its changes
+have been written to the database.
+"""
 
 from collections.abc import Collection, Iterable
 

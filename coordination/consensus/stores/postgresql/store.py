@@ -1,7 +1,7 @@
-"""Registers in one PostgreSQL database. Each is a row, and the first insert to commit wins.
+"""Stores registers (named values that can be set only once) in one PostgreSQL database.
 
-Calls use their own connection, so that a rollback of the caller's transaction cannot undo a
-decision.
+Each register is a row, and the first insert to commit wins. Calls use their own connection, so that
+a rollback of the caller's transaction cannot undo a register's write.
 """
 
 import json
@@ -49,7 +49,7 @@ class PostgresRegisters:
         return chosen
 
     def read(self, register: Register, *, deadline_ms: int | None = None) -> str | None:
-        """Return the register's value, or None."""
+        """Return the value of the write-once register, or None if it has not been set."""
         return self._query(READ, register, deadline_ms=deadline_ms)
 
     def decide_many(
@@ -80,7 +80,7 @@ class PostgresRegisters:
     def peek_many(
         self, registers: Sequence[Register], *, deadline_ms: int | None = None
     ) -> dict[Register, RegisterResult]:
-        """Read each register without writing.
+        """Return the values of several write-once registers, without writing anything.
 
         Unlike a Paxos quorum, this store never has a partly written value, so this is an ordinary
         read.
@@ -88,7 +88,11 @@ class PostgresRegisters:
         return self.decide_many(dict.fromkeys(registers), deadline_ms=deadline_ms)
 
     def forget_before(self, period: int, *, deadline_ms: int | None = None) -> None:
-        """Delete the registers of retention periods below `period`, and reject calls on them."""
+        """Delete old write-once registers, and reject any later call on them.
+
+        Each register belongs to a numbered retention period. All periods below `period` are
+        deleted.
+        """
         limit = self.deadline_ms if deadline_ms is None else deadline_ms
         self._pool.run(FORGET, (period,), deadline_ms=limit)
 

@@ -1,1 +1,4 @@
-"""ZooKeeper as a register store of its own, and as one Paxos acceptor. Needs kazoo."""
+"""Stores registers (values that can be set only once) in ZooKeeper. Needs kazoo.
+
+ZooKeeper either stores the registers by itself, or is one of several Paxos acceptors.
+"""

@@ -1,4 +1,4 @@
-"""The layout of register nodes in ZooKeeper, and bulk operations on them."""
+"""The ZooKeeper paths of registers (values that can be set only once), and bulk operations."""
 
 import zlib
 from collections.abc import Callable, Iterator
@@ -26,7 +26,10 @@ SendRequests = Callable[..., list[Any]]
 
 
 class RegisterTree:
-    """The register nodes below one root: ``<top>/<period>/<shard>/<key>``."""
+    """The tree of ZooKeeper nodes that store registers (values that can be set only once).
+
+    A register's path is ``<top>/<period>/<shard>/<key>``, where ``period`` is its retention period.
+    """
 
     def __init__(self, top: str) -> None:
         self.top = top
@@ -48,7 +51,7 @@ class RegisterTree:
                     yield period, unquote_node_name(name)
 
     def remove(self, period: int, send: SendRequests) -> None:
-        """Delete all nodes of one retention period."""
+        """Delete the ZooKeeper nodes of all registers whose retention period is number `period`."""
         period_path = f"{self.top}/{period}"
         for shard in children(period_path, send):
             shard_path = f"{period_path}/{shard}"

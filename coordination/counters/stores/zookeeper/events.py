@@ -30,7 +30,7 @@ SHARD = 0
 
 
 class _ListedCounter(NamedTuple):
-    """A counter's node, and the zxid of its last write."""
+    """A counter's ZooKeeper node and value, and the transaction id (zxid) of its last write."""
 
     path: str
     name: str
@@ -39,7 +39,10 @@ class _ListedCounter(NamedTuple):
 
 
 class ZooKeeperCounterEvents:
-    """Implements `CounterEventSource` for ZooKeeper."""
+    """Reads the events of a ZooKeeper store's counters, to be imported into the database.
+
+    Implements `CounterEventSource`.
+    """
 
     shards = 1
 

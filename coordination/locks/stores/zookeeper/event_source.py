@@ -39,7 +39,10 @@ The service name (`node`) of such an event therefore identifies the requester.
 
 
 class ZooKeeperLockEvents:
-    """Implements `LockEventSource` for ZooKeeper."""
+    """Reads the lock events of a ZooKeeper store, to be imported into the database.
+
+    Implements `LockEventSource`.
+    """
 
     shards = 1
 
@@ -84,7 +87,8 @@ class ZooKeeperLockEvents:
             self._locks.reconcile()
         except CoordinationError as error:
             logger.info(
-                "Store %s: could not check for claims of expired sessions; will retry: %s",
+                "Store %s: could not check for lock holders and waiters whose ZooKeeper session "
+                "has expired; will retry: %s",
                 self.alias,
                 error,
             )

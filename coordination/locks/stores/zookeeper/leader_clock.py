@@ -10,8 +10,9 @@ After that, the leader's clock and the local clock may have drifted apart or bee
 
 
 class LeaderClock:
-    """Lower and upper bounds for the leader's time in milliseconds, based on the latest
-    timestamp.
+    """Estimates the current time on the ZooKeeper leader's clock, in milliseconds.
+
+    The estimate is a lower and an upper bound, based on the timestamp of the latest write.
     """
 
     def __init__(self) -> None:
@@ -44,13 +45,17 @@ class LeaderClock:
         return self._valid and clock.monotonic() - self._stamp[2] < MAX_AGE_S
 
     def at_least(self) -> int:
-        """Return a lower bound for the leader's time. Use it to decide that a lease has expired."""
+        """Return a lower bound for the ZooKeeper leader's current time, in milliseconds.
+
+        Use it to decide that a lock's lease has expired.
+        """
         stamp_ms, _, received_at = self._stamp
         return stamp_ms + int((clock.monotonic() - received_at) * 1000)
 
     def at_most(self) -> int:
-        """Return an upper bound for the leader's time. Use it to decide how long a lease has
-        left.
+        """Return an upper bound for the ZooKeeper leader's current time, in milliseconds.
+
+        Use it to decide how long a lock's lease has left.
         """
         stamp_ms, sent_at, _ = self._stamp
         return stamp_ms + 1 + int((clock.monotonic() - sent_at) * 1000)

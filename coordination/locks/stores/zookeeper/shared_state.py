@@ -29,7 +29,10 @@ from coordination.runtime import clock
 from coordination.runtime.wakeup import WakeupRegistry
 
 RESULT_SAMPLE_SIZE = 100
-"""How many stored request results are checked for expiry each time the event log is rotated."""
+"""How many ZooKeeper nodes with saved request results are checked for expiry in one cleanup.
+
+A cleanup runs each time a segment of the lock event log is full.
+"""
 BUSY_S = 2.0
 """After a lock was found busy, how long acquires read its queue first instead of assuming that the
 lock is free.
@@ -38,7 +41,10 @@ lock is free.
 
 @dataclass(slots=True)
 class OwnClaim:
-    """The cached node of one of this process's holders or waiters, as last written or read."""
+    """A cached copy of the ZooKeeper node with which this process holds or waits for a lock.
+
+    The copy shows the node as it was last written or read.
+    """
 
     resource: Resource
     claim: ClaimNode
@@ -46,7 +52,7 @@ class OwnClaim:
     ends_at: float = 0.0
     """When the lease or queue position expires, on the monotonic clock."""
     reported: bool = False
-    """Whether the grant was returned to the caller."""
+    """Whether the caller that requested the lock has been told that it holds the lock."""
 
     stale: bool = False
     """Whether this cached copy is out of date: a write was rejected because another process had
@@ -71,7 +77,10 @@ class OwnClaim:
 
 
 class SharedStoreState:
-    """The connection, event log, clock and cached nodes of one store. It is thread-safe."""
+    """The state that all lock operations on one ZooKeeper store share. It is thread-safe.
+
+    It consists of the connection, the event log, the clock and cached copies of ZooKeeper nodes.
+    """
 
     def __init__(self, store: ZooKeeperStore, *, node: str) -> None:
         self.store = store
@@ -140,11 +149,11 @@ class SharedStoreState:
     # Claims of this process
 
     def own_claim(self, id_: str) -> OwnClaim | None:
-        """Return the cached node of one of this process's requests, or None."""
+        """Return the cached ZooKeeper node of this process's lock request `id_`, or None."""
         return self._own_claims.get(id_)
 
     def cache_claim(self, resource: Resource, claim: ClaimNode) -> OwnClaim:
-        """Cache the node of one of this process's requests after it was written or read."""
+        """Cache the ZooKeeper node of this process's lock request, as just written or read."""
         own_claim = self._own_claims.get(claim.record.id)
         if own_claim is None or own_claim.claim.path != claim.path:
             own_claim = OwnClaim(resource, claim, self.wakeups)
@@ -155,7 +164,7 @@ class SharedStoreState:
         return own_claim
 
     def drop_claim(self, id_: str) -> None:
-        """Remove a request's node from the cache."""
+        """Remove the ZooKeeper node of the lock request `id_` from this process's cache."""
         with self._mutex:
             self._own_claims.pop(id_, None)
             self._in_doubt.discard(id_)
@@ -234,14 +243,14 @@ class SharedStoreState:
     # Stored results
 
     def expire_result_in(self, id_: str, result_ttl_ms: int) -> None:
-        """Schedule the deletion of a request's result node."""
+        """Schedule the deletion of the ZooKeeper node that keeps a request's result for retries."""
         with self._mutex:
             self._result_expiries.append(
                 (clock.monotonic() + result_ttl_ms / 1000, self.tree.result(id_))
             )
 
     def delete_expired_results(self, op: ZooKeeperOperation) -> None:
-        """Delete this process's result nodes that have expired."""
+        """Delete the expired ZooKeeper nodes in which this process kept results for retries."""
         now = clock.monotonic()
         with self._mutex:
             due = [path for at, path in self._result_expiries if at <= now]

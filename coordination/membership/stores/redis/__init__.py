@@ -1,1 +1,1 @@
-"""Ring members in Redis, as leases."""
+"""Stores the members of a hash ring in Redis. Each member has a lease that it must renew."""

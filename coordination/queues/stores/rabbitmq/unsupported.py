@@ -20,21 +20,21 @@ class UnsupportedOperations:
     alias: str
 
     def peek(self, queue: Declaration, *, state: MessageState, limit: int) -> list[PeekedMessage]:
-        """Raise NotSupportedByStore."""
+        """Raise NotSupportedByStore: RabbitMQ cannot show messages without delivering them."""
         raise self._unsupported(Capability.PEEK, queue)
 
     def last_seq(self, queue: Declaration) -> int:
-        """Raise NotSupportedByStore."""
+        """Raise NotSupportedByStore: RabbitMQ gives messages no sequence numbers."""
         raise self._unsupported(Capability.PEEK, queue)
 
     def scan(
         self, queue: Declaration, *, last_seq: int, cursor: str | None, bodies: bool
     ) -> ScanPage:
-        """Raise NotSupportedByStore."""
+        """Raise NotSupportedByStore: RabbitMQ cannot list messages without delivering them."""
         raise self._unsupported(Capability.PEEK, queue)
 
     def first_cursor(self, last_seq: int) -> str:
-        """Raise NotSupportedByStore."""
+        """Raise NotSupportedByStore: RabbitMQ has no sequence numbers to limit a move or purge."""
         raise NotSupportedByStore(
             f"Store {self.alias!r} does not number its messages. Omit `last_seq`.", store=self.alias
         )
@@ -50,13 +50,13 @@ class UnsupportedOperations:
         metadata: Mapping[str, str],
         deadline_ms: int | None = None,
     ) -> bool:
-        """Raise NotSupportedByStore."""
+        """Raise NotSupportedByStore: RabbitMQ cannot move or delete a single message by its id."""
         raise self._unsupported(Capability.PICK, queue)
 
     def pause(
         self, queue: Declaration, *, publishing: bool, consuming: bool, metadata: Mapping[str, str]
     ) -> None:
-        """Raise NotSupportedByStore."""
+        """Raise NotSupportedByStore: a RabbitMQ queue cannot be paused."""
         raise self._unsupported(Capability.PAUSE, queue)
 
     def _unsupported(self, capability: Capability, queue: Declaration) -> NotSupportedByStore:

@@ -22,7 +22,10 @@ SCRIPT_NAMES = (
 
 @cache
 def script_source(name: str) -> str:
-    """Return the source of a script, with the prelude and its includes."""
+    """Return the Lua source of the queue script `name`, with the shared code added.
+
+    `prelude.lua` is prepended, and `messages.lua` replaces the script's `--#include` line.
+    """
     script, included = (_HERE / f"{name}.lua").read_text(), (_HERE / "messages.lua").read_text()
     return (_HERE / "prelude.lua").read_text() + script.replace(
         "--#include messages.lua\n", included

@@ -178,7 +178,9 @@ class RedisQueues:
         lease_ms: int,
         deadline_ms: int | None = None,
     ) -> list[bool]:
-        """Extend leases. Return False for each stale receipt."""
+        """Extend the leases of reserved messages. Return one bool per receipt: False if that
+        receipt is no longer valid.
+        """
         args: list[Any] = [lease_ms * 1000]
         for receipt in receipts:
             args += codec.parse_receipt(receipt)
@@ -276,7 +278,10 @@ class RedisQueues:
         metadata: Mapping[str, str],
         deadline_ms: int | None = None,
     ) -> bool:
-        """Move one message by id, or delete it."""
+        """Move the message with the id `message` to the queue `to`, or delete it if `to` is None.
+
+        Return False if the message is missing or in flight.
+        """
         max_length = "" if to is None or to.max_length is None else to.max_length
         where = ("", "") if to is None else (to.name, max_length)
         reply = self._run(

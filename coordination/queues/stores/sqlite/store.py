@@ -205,7 +205,9 @@ class SqliteQueues:
         lease_ms: int,
         deadline_ms: int | None = None,
     ) -> list[bool]:
-        """Extend leases. Return False for each stale receipt."""
+        """Extend the leases of reserved messages. Return one bool per receipt: False if that
+        receipt is no longer valid.
+        """
         with self._transaction(queue, "", deadline_ms) as tx:
             return operations.extend(tx, receipts, lease_ms=lease_ms)
 
@@ -309,7 +311,10 @@ class SqliteQueues:
         metadata: Mapping[str, str],
         deadline_ms: int | None = None,
     ) -> bool:
-        """Move one message by id, or delete it."""
+        """Move the message with the id `message` to the queue `to`, or delete it if `to` is None.
+
+        Return False if the message is missing or in flight.
+        """
         with self._transaction(queue, op, deadline_ms) as tx:
             other = None if to is None else tx.for_queue(self._queue_id(tx.db, to), to.name)
             result = bulk_operations.pick(
@@ -351,7 +356,10 @@ class SqliteQueues:
     def queue_transaction(
         self, queue: Declaration, op: str
     ) -> AbstractContextManager[QueueTransaction]:
-        """Open a transaction on one queue, for `SqliteQueueHolds`."""
+        """Open a SQLite transaction on one queue.
+
+        `SqliteQueueHolds` uses it to reserve queue capacity for distributed transactions.
+        """
         return self._transaction(queue, op)
 
     @contextmanager

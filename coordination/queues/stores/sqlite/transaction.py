@@ -73,7 +73,7 @@ class QueueTransaction:
         )
 
     def add_to_total(self, column: str, number: int) -> None:
-        """Add `number` to one of the queue's totals."""
+        """Add `number` to the queue's running total in `column`, such as "published" or "acked"."""
         if column not in TOTAL_COLUMNS:  # it becomes part of the SQL
             raise ValueError(f"{column!r} is not a column of the queue totals")
         if number:

@@ -61,5 +61,5 @@ def to_prepare(snapshot: TransactionSnapshot) -> tuple[BranchSnapshot, ...]:
 
 
 def to_finish(snapshot: TransactionSnapshot) -> tuple[BranchSnapshot, ...]:
-    """Return the branches to finish now: every unfinished one."""
+    """Return the branches to commit or roll back now: all that have not finished yet."""
     return tuple(branch for branch in snapshot.branches if not branch.finished)

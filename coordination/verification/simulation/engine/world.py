@@ -1,4 +1,4 @@
-"""Build one transaction, with its databases and processes, from a seed."""
+"""Builds a simulated distributed transaction, its databases and processes from a random seed."""
 
 from collections.abc import Hashable
 
@@ -169,7 +169,7 @@ class EngineWorld:
         return self.cache.check_once(tuple(key), lambda: self.check_state(facts))
 
     def outcome(self) -> Outcome | None:
-        """Return the decided outcome, or None."""
+        """Return whether the simulated transaction commits or aborts, or None if undecided."""
         return self.rows.outcome
 
     def external_state(self) -> Hashable:
@@ -180,7 +180,10 @@ class EngineWorld:
         return None
 
     def check_state(self, facts: RowFacts | None) -> str | None:
-        """Return the first invariant that a state violates. Called once for each distinct state."""
+        """Return the first invariant that the simulated transaction violates, or None.
+
+        `facts` describes the coordinator's rows. This is called once for each distinct state.
+        """
         return state_violation(facts, self.branches)
 
     def done(self) -> bool:

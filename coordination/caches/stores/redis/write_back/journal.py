@@ -14,21 +14,24 @@ from coordination.exceptions import CoordinationError
 
 
 class JournalEntry(NamedTuple):
-    """One change in the journal."""
+    """One write or deletion of a cache key, logged in Redis until it is written to the database."""
 
     shard: int
     number: int
     at_us: int
     """The time of the write on the Redis clock."""
     written: int
-    """The number of changes ever journaled in this shard, including this one."""
+    """How many changes this shard (group of keys) has ever logged, including this one."""
     key: bytes
     payload: bytes | None
     """The serialized new value, or None if the change is a deletion."""
 
 
 class ShardLeases(NamedTuple):
-    """The shards that one flusher has leased."""
+    """The journal shards (groups of cache keys) that one flusher has leased.
+
+    A flusher writes the pending changes of its leased shards to the database.
+    """
 
     journal: str
     """The journal's id. A journal that is recreated gets a new one."""
@@ -60,7 +63,10 @@ class WriteBackJournal:
         self._count_entries = self._store.script(lua_source("write_back/count_entries"))
 
     def name(self) -> str:
-        """Return the journal's id, or "" if no flusher has run yet."""
+        """Return the id of the cache's journal, or "" if the journal has no id yet.
+
+        The id is assigned when a flusher, which writes the journal to the database, first runs.
+        """
         return (self._store.call("HGET", self._leases, "journal") or b"").decode()
 
     def acquire_shards(
@@ -118,7 +124,7 @@ class WriteBackJournal:
         return all(replies)
 
     def evict(self, keys: Sequence[bytes]) -> None:
-        """See `JournalValueStore.evict`."""
+        """Delete cached values from Redis only, without recording a deletion for the database."""
         self._values.evict(keys)
 
     def last_numbers(self, shards: Collection[int]) -> dict[int, int]:

@@ -36,9 +36,9 @@ class OwnedKey:
         self.writes_in_flight = 0
         """The number of writes in flight."""
         self.number = 0
-        """The highest version returned by a write or a read."""
+        """The highest version of the key's value that Redis has returned to a write or a read."""
         self.current_version: int | None = None
-        """The version in Redis, if it is known for certain."""
+        """The version of the key's value in Redis, or None if it is not known for certain."""
 
 
 class NodeOwnership:
@@ -66,9 +66,9 @@ class NodeOwnership:
         self.until = NEVER
         """When the node's lease on all its keys expires, in monotonic seconds."""
         self.used_at = NEVER
-        """When a key was last used, in monotonic seconds."""
+        """When this process last used any key of the cache, in monotonic seconds."""
         self.is_drained = False
-        """Whether the node has been told to stop owning keys."""
+        """Whether `drain()` was called, after which this process owns no cache keys."""
         self.tracked_keys.clear()
 
     def begin_call(self, key: bytes, *, is_change: bool, now: float) -> OwnedKey:
@@ -131,7 +131,7 @@ class NodeOwnership:
                 del self.tracked_keys[key]
 
     def drop_all(self) -> None:
-        """Stop owning every key."""
+        """Give up this process's ownership of all keys of the cache."""
         with self._mutex:
             self.tracked_keys.clear()
 
@@ -180,6 +180,8 @@ class PlacementPolicy(Protocol):
         """
 
     def update_nodes(self, nodes: Callable[[], Sequence[str]]) -> None:
-        """Refresh the set of live nodes, if the policy needs it. Called after each lease
-        renewal.
+        """Update the policy's list of the live processes (nodes) that can own keys, if it has one.
+
+        `nodes` returns their names. This is called each time this process renews its ownership
+        lease.
         """

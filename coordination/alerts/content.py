@@ -23,7 +23,7 @@ class Alert:
     """
 
     id: str
-    """The delivery id, which is the same in every attempt."""
+    """Identifies this alert to its receiver. The id stays the same when sending is retried."""
     event: AlertEvent
     node: str
     incident_id: int
@@ -39,7 +39,9 @@ class Alert:
 
     @property
     def summary(self) -> str:
-        """One line with the node, the status and the title."""
+        """The alert as one line, such as "[shop] Down: <title>", where "shop" is the service's
+        name.
+        """
         if self.event == "closed":
             template = _("[{node}] Resolved: {title}")
         elif self.event == "test":

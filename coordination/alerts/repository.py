@@ -135,7 +135,7 @@ def mark_failed(claim: AlertClaim, error: str) -> None:
 
 
 def prune() -> None:
-    """Delete the deliveries of incidents that no longer exist."""
+    """Delete the alert rows, sent or not, of incidents that no longer exist."""
     _run(_PRUNE)
 
 

@@ -1,4 +1,7 @@
-"""Fenced rows in the Django admin. An admin user holds no lock, so saves are UNFENCED."""
+"""Django admin support for `FencedModel`, whose writes normally need a lock's fencing token.
+
+An admin user holds no lock, so saves pass UNFENCED, which skips the token check.
+"""
 
 from typing import Any
 

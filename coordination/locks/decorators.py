@@ -290,10 +290,10 @@ def _locked_result(result: Any, held: Lock, stack: ExitStack | AsyncExitStack) -
 def _deferred_wrapper(
     function: Callable[..., Any], *, decorators: bool
 ) -> deferred_results.Wrapper | None:
-    """Return the wrapper that keeps the lock held while the function's lazy result runs.
+    """Return a wrapper that keeps the lock held until the function's lazy result has finished.
 
-    The function is not called: its definition shows whether it returns a coroutine, an async
-    generator or a context manager. Return None if it shows none of these.
+    A lazy result is a coroutine, an async generator or a context manager. Its type is inferred from
+    the function's definition, without a call. Return None if the definition shows none of these.
     """
     for layer in layers(function, decorators=decorators):
         if iscoroutinefunction(layer):

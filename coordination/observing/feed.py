@@ -54,9 +54,9 @@ class AppendStatus(StrEnum):
     Appending would have left a gap in the sequence numbers.
     """
     LOST = "lost"
-    """The stream was lost or restarted: its epoch id is not the expected one.
+    """Nothing was appended, because the Redis stream was lost or restarted.
 
-    Nothing was appended.
+    The stream's epoch, an id that changes on every restart, is not the one that the caller passed.
     """
 
 
@@ -95,7 +95,10 @@ class FeedEntry:
 
 
 def stream_key(node: str) -> str:
-    """Return the stream's key. The braces keep it in the same cluster slot as the epoch key."""
+    """Return the Redis key of the event feed of the service `node`.
+
+    The braces in the key keep it in the same Redis Cluster slot as `epoch_key(node)`.
+    """
     return f"concord:{{{node}}}:feed"
 
 
@@ -105,7 +108,11 @@ def epoch_key(node: str) -> str:
 
 
 def encode(seq: int, event: StoreEvent, *, epoch: str, row: dict[str, Any] | None) -> FeedEntry:
-    """Build the feed entry for an event and for the object's record after that event."""
+    """Build the entry that publishes an event on the dashboard's feed, at position `seq`.
+
+    `row` is the record of the affected object, such as a lock, after the event. `epoch` is the
+    feed's id, which changes when the feed restarts.
+    """
     data: Any = dict(event.data)
     size = len(json.dumps(data))
     if size > DATA_BYTES_MAX:
@@ -141,8 +148,8 @@ class Feed:
 
         Args:
             messages: at most APPEND_MESSAGES_MAX.
-            epoch: the epoch that the stream must belong to.
-            fresh: delete the stream first and restart it in `epoch`.
+            epoch: the id that the stream must have. The id changes when the stream restarts.
+            fresh: delete the stream first and restart it with the id `epoch`.
 
         Returns the status and the `seq` of the stream's last entry. Raises FeedUnavailable. The
         call is idempotent, so it is safe to retry.
@@ -169,9 +176,9 @@ class Feed:
         return [json.loads(fields[1]) for _id, fields in entries]
 
     def newest(self) -> tuple[str | None, dict[str, Any] | None]:
-        """Return the stream's epoch (None if there is no feed) and its last message, decoded.
+        """Return the feed's epoch and its last message, decoded. Each is None if it does not exist.
 
-        Raises FeedUnavailable.
+        The epoch is an id that changes when the feed restarts. Raises FeedUnavailable.
         """
         with _as_feed_unavailable():
             epoch, newest = self._store.pipeline(

@@ -1,7 +1,8 @@
-"""Read models that all primitives share: verdicts, violations, totals and interventions.
+"""Dashboard tables shared by locks, counters, queues, caches and transactions.
 
-Auditors write the verdicts and violations, and the observer writes the rest. A rebuild keeps
-`Violation`, because an operator's acknowledgement is stored nowhere else.
+Auditors, which check Concord's guarantees, write `Verdict` and `Violation`. `concord observe`
+derives `Total` (metrics) and `Intervention` (operators' actions) from events. Rebuilding these
+tables keeps `Violation`, because an operator's acknowledgement is stored nowhere else.
 """
 
 from __future__ import annotations
@@ -15,10 +16,11 @@ _NOW = Func(function="clock_timestamp", output_field=models.DateTimeField())
 
 
 class Verdict(models.Model):
-    """An auditor's current conclusion about one guarantee, and the evidence for it.
+    """The latest result of checking one guarantee, such as mutual exclusion, with the evidence.
 
-    Readers treat a row as UNPROVEN if `checked_at` is older than twice `period_s`, because an
-    auditor that has crashed cannot update its own verdict. See `VerdictState.after`.
+    The auditor (the job that runs the check) cannot update the row after a crash. Readers therefore
+    treat a row as UNPROVEN if `checked_at` is older than twice `period_s`, the interval between
+    checks. See `VerdictState.after`.
     """
 
     name = models.TextField(primary_key=True)
@@ -40,7 +42,7 @@ class Verdict(models.Model):
 
 
 class Total(models.Model):
-    """A monotonic counter for metrics. A rebuild of the read models may reset it."""
+    """A metrics counter that only increases. Rebuilding the dashboard's tables may reset it."""
 
     name = models.TextField(primary_key=True)
     value = models.BigIntegerField()

@@ -69,7 +69,9 @@ class ProjectFacts:
     has_peers: bool = False
     has_write_back_cache: bool = False
     task_queues: Mapping[str, Collection[str]] = field(default_factory=dict)
-    """The QUEUES of each QueueBackend in TASKS, by alias."""
+    """The queue names (QUEUES) of each `QueueBackend` in Django's TASKS setting, by
+    backend alias.
+    """
     has_celery_app: bool = False
     has_celery_tasks: bool = False
     """Whether the project defines Celery tasks of its own."""

@@ -9,7 +9,11 @@ EMPTY = ""
 
 
 class RegisterModel:
-    """A register with the operations ``decide VALUE`` and ``read``. Both return its value."""
+    """The expected behaviour of a write-once register, against which recorded calls are checked.
+
+    ``decide VALUE`` sets the value if the register is empty. Both ``decide`` and ``read`` return
+    the register's value.
+    """
 
     def initial(self) -> str:
         """Return the state before any write."""

@@ -44,7 +44,7 @@ class PostgreSQLConnection:
 
         Args:
             preferred: the order in which to try the servers, if HOST names several.
-            prepares: False to prepare no statement by name, whatever the settings allow.
+            prepares: False disables named prepared statements, even if the settings allow them.
         """
         try:
             session = open_session(alias, until, preferred=preferred)

@@ -23,7 +23,9 @@ _NUMBERS = frozenset({int, float})
 
 
 class RedisServer:
-    """One server of a store. `until` is always a deadline in monotonic seconds."""
+    """A client for one Redis server. In every method, `until` is a deadline in monotonic
+    seconds.
+    """
 
     def __init__(self, alias: str, pool: RedisPool) -> None:
         """Set up the client. No connection is opened before the first command."""

@@ -32,7 +32,7 @@ class SlotMap:
     """The assignment of slots to servers, as one server reported it."""
 
     owners: tuple[NodeAddress | None, ...]
-    """The primary of each slot."""
+    """The primary server of each Redis Cluster hash slot, by slot number. None if it has none."""
     primaries: tuple[NodeAddress, ...]
     replicas: tuple[NodeAddress, ...]
 

@@ -37,10 +37,13 @@ runtime.register(reset=_write_locks.clear)
 
 
 class DjangoFile:
-    """A database alias that is a SQLite file."""
+    """Runs Concord's SQL on Django's connection to one SQLite database in DATABASES."""
 
     def __init__(self, using: str, *, store: str) -> None:
-        """Store the alias, without connecting. `store` is the store's alias, for error messages."""
+        """Set up the object without connecting.
+
+        `using` is the alias in DATABASES. `store` is the Concord store's alias, for error messages.
+        """
         self._using = using
         self._store = store
 
@@ -113,7 +116,10 @@ class DjangoFile:
 
     @contextmanager
     def _write_lock(self, deadline_ms: int) -> Iterator[int]:
-        """Acquire the alias's write lock, and yield the milliseconds left until the deadline."""
+        """Hold the mutex that lets one thread of this process write to the database at a time.
+
+        Yield the milliseconds that are left of `deadline_ms` after waiting for the mutex.
+        """
         lock, until = _write_locks[self._using], clock.monotonic() + deadline_ms / 1000
         if not lock.acquire(timeout=deadline_ms / 1000):
             raise self._unavailable(

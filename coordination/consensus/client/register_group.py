@@ -1,6 +1,7 @@
-"""Batch reads and writes of write-once registers.
+"""Batch reads and writes of registers: named values that can be written only once.
 
-The registers of a group share one retention period (`period`) and one fast-path value (`opening`).
+The registers of a group share `period`, a number by which old registers are deleted together, and
+`opening`, the one value that Paxos can write in a single round trip instead of two.
 """
 
 from collections.abc import Iterable, Mapping
@@ -50,7 +51,10 @@ class RegisterGroup:
         return self._by_key(self._registers.decide_many(proposals, deadline_ms=deadline_ms))
 
     def propose(self, key: Name, value: str, *, deadline_ms: int | None = None) -> RegisterResult:
-        """Propose a value for one key, like `write_many`."""
+        """Write `value` to the register `key` unless it already has a value, and return the result.
+
+        The result is the same as that of `write_many` for this key.
+        """
         return self.write_many({key: value}, deadline_ms=deadline_ms)[check_not_reserved(key)]
 
     def read_many(
@@ -89,7 +93,11 @@ class RegisterGroup:
 def register_group(
     *, period: int = KEEP_FOREVER, opening: str | None = None, using: str | None = None
 ) -> RegisterGroup:
-    """Return a group of registers. This does no I/O. See `register` for the arguments.
+    """Return a group of write-once registers, to read or write in batches. This does no I/O.
+
+    `period` is a number by which old registers are deleted together. `opening` is the one value
+    that Paxos can write in a single round trip. `using` is "paxos" or a store alias. See `register`
+    for details.
 
     Raises InvalidArgument, InvalidName or NotSupportedByStore.
     """

@@ -61,7 +61,10 @@ def _technology(settings: StoreSettings) -> str:
 
 
 def acceptor_of(alias: str) -> Acceptor:
-    """Return the acceptor for a store. Raises NotSupportedByStore before any I/O."""
+    """Return the Paxos acceptor (a voting member of the quorum) for the store `alias`.
+
+    Raises NotSupportedByStore, before any I/O, if this kind of store cannot be an acceptor.
+    """
     settings = registry.settings_of(alias)
     technology = _technology(settings)
     if technology not in ACCEPTORS:

@@ -1,1 +1,1 @@
-"""The store protocols of counters, one package per technology, and the table that selects one."""
+"""Counter storage: the interfaces, one package for each backend, and the choice of backend."""

@@ -44,7 +44,10 @@ ImportedCounterEvent = streams.ImportedEvent[CounterChangeEvent]
 
 
 class CounterStateReader(Protocol):
-    """Reads the current values of one store. Raises StoreUnavailable or OutcomeUnknown."""
+    """Reads the current values of the counters in one store.
+
+    Methods raise StoreUnavailable or OutcomeUnknown.
+    """
 
     alias: str
 
@@ -53,7 +56,10 @@ class CounterStateReader(Protocol):
 
 
 class CounterEventSource(CounterStateReader, Protocol):
-    """The event streams of one store. Methods raise StoreUnavailable or OutcomeUnknown."""
+    """Reads the streams in which one store records every change to its counters.
+
+    Methods raise StoreUnavailable or OutcomeUnknown.
+    """
 
     shards: int
 

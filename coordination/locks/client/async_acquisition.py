@@ -34,10 +34,10 @@ from coordination.runtime import clock
 async def acquire(
     store: LockStore, request: LockRequest, *, wait_s: float | None
 ) -> AcquiredLease | None:
-    """Async version of `acquisition.acquire()`.
+    """Acquire a lock from an asyncio task, waiting up to `wait_s` seconds (None waits forever).
 
-    If the task is cancelled, its request leaves the wait queue, or releases the lock if the lock
-    was just granted.
+    Return the lease, or None if the lock is still busy. If the task is cancelled, its request
+    leaves the wait queue, or releases the lock if the lock was just granted.
     """
     until = math.inf if wait_s is None else clock.monotonic() + wait_s
     outage = OutageTracker(request.resource, until=until)

@@ -1,4 +1,7 @@
-"""The forms and states of a continuation. A migration imports this module, so it must not move."""
+"""Enums for continuations: Celery tasks that are queued to run once they are granted a lock.
+
+A migration imports this module, so it must not move.
+"""
 
 from enum import StrEnum
 
@@ -15,10 +18,13 @@ class ContinuationForm(StrEnum):
 
 
 class ContinuationState(StrEnum):
-    """The states of a continuation, in order. Each transition is a compare-and-set on its row."""
+    """The states, in order, of a Celery task that is queued to run once it is granted a lock.
+
+    Each transition is a compare-and-set on the task's `Continuation` row.
+    """
 
     WAITING = "waiting"
-    """The continuation is in the lock's wait queue."""
+    """The task's request is in the lock's wait queue."""
     GRANTED = "granted"
     """The lock is granted, and the message that starts the task is on its way."""
     RUNNING = "running"

@@ -10,7 +10,7 @@ from coordination.locks.core.types import Resource, ResourceKind
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LockEvent:
-    """One state change of one resource."""
+    """One state change, such as a grant or release, of a lock, semaphore, election or barrier."""
 
     what: str
     """The event type: ``lock.granted``, ``lock.handed``, ``lock.waiting``, ``lock.renewed``,

@@ -44,7 +44,10 @@ class Resource:
 
 
 class LockMode(StrEnum):
-    """Decides which requests can hold a resource together. See `grant_rules`."""
+    """How a lock is held: alone, shared, as a semaphore's permit or as a party of a barrier.
+
+    The mode decides which requests can hold the lock together. See `grant_rules`.
+    """
 
     EXCLUSIVE = "exclusive"
     """A single holder."""
@@ -75,7 +78,7 @@ class LockRequest:
     id: str
     mode: LockMode
     limit: int = 1
-    """The number of permits (PERMIT) or parties (PARTY)."""
+    """The number of permits of a semaphore, or the number of callers that a barrier waits for."""
     ttl_ms: int
     owner: str
     context: str
@@ -92,7 +95,10 @@ class LockRequest:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Granted:
-    """The request holds the resource. Times are microseconds on the store's clock."""
+    """A lock store's reply that the request now holds the lock.
+
+    Times are microseconds on the store's clock.
+    """
 
     token: int
     since_us: int
@@ -200,11 +206,15 @@ class AcquiredLease(NamedTuple):
 
     granted: Granted
     sent_at: float
-    """A monotonic time that is no later than the start of the lease."""
-    confirmation: "PendingConfirmation | None" = None
-    """The pending call that confirms a lock that the store passed to this waiter.
+    """When the lease began, or a little earlier, on this process's monotonic clock.
 
-    None if no reply to such a call is outstanding.
+    The lease is counted from this time, so the holder never overestimates the time it has left.
+    """
+    confirmation: "PendingConfirmation | None" = None
+    """The call, still awaiting its reply, by which this waiter accepts the lock.
+
+    A store passes a released lock straight to the next waiter, which must confirm that it takes the
+    lock. None if no reply to such a call is outstanding.
     """
 
 

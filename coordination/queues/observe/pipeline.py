@@ -1,4 +1,8 @@
-"""Builds the importer, sampler, auditor and pruner of queues from the project's settings."""
+"""Builds the queue jobs that `manage.py concord observe` runs, from the project's settings.
+
+The jobs import queue events from the stores, save queue statistics, check the queues' invariants
+and delete old events.
+"""
 
 from __future__ import annotations
 

@@ -21,9 +21,9 @@ from coordination.observing.projections import ProjectedEvent
 from coordination.queues.core.events import queue_key_of_event
 
 HISTORIES_PER_CALL: Final = 20
-"""How many of the messages in one publish, reserve or ack call get a new `MessageRecord` row.
+"""The most `MessageRecord` rows that one publish, reserve or ack call creates for the dashboard.
 
-Only the first messages of a larger batch get one.
+In a larger batch, only this many messages, the first ones, get a new row.
 """
 HISTORY_LENGTH: Final = 40
 """The number of most recent events kept in a message's history."""
@@ -277,7 +277,7 @@ def _item(data: Mapping[str, Any], field_name: str, index: int) -> Any:
 
 
 def _error(data: Mapping[str, Any], index: int) -> str:
-    """Return one message's decoded error text, or '' if the event has none."""
+    """Return the error text of the event's message at `index`, or '' if the event has none."""
     packed = _item(data, "errors", index) or data.get("error")
     if not packed:
         return ""

@@ -207,7 +207,11 @@ class QueueStore(Protocol):
         metadata: Mapping[str, str],
         deadline_ms: int | None = None,
     ) -> BulkStepResult:
-        """Run one step of a purge, deleting up to `limit` ready or delayed messages. See `move`."""
+        """Delete up to `limit` ready or delayed messages, as one step of a purge.
+
+        `cursor` comes from the previous step; None starts with the messages present now. `metadata`
+        holds the actor and the reason, for the event.
+        """
 
     def pick(
         self,
@@ -220,9 +224,11 @@ class QueueStore(Protocol):
         metadata: Mapping[str, str],
         deadline_ms: int | None = None,
     ) -> bool:
-        """Move one message by id, or delete it if `to` is None. See `move` for the arguments.
+        """Move the message with the id `message` to the queue `to`, or delete it if `to` is None.
 
-        Return False if the message is missing or in flight. Raises QueueFull.
+        With `dead_letters_of`, the message must have failed in the queue of that name. `metadata`
+        holds the actor and the reason, for the event. Return False if the message is missing or in
+        flight. Raises QueueFull.
         """
 
     def pause(
@@ -280,8 +286,10 @@ class QueueHolds(Protocol):
         """
 
     def forget(self, queue: Declaration, *, branch: str) -> None:
-        """Discard the store's record that the branch's messages were published. Called once the
-        branch has saved its outcome in the database.
+        """Delete the record that keeps a transaction branch's messages from being published twice.
+
+        This is called once the branch has saved its outcome in the database, which then prevents a
+        repeat.
         """
 
     def kept(self) -> list[ActiveHold]:

@@ -160,9 +160,9 @@ def _vote_after_deadline(work: BranchWork) -> BranchBallot:
 def finish(work: BranchWork, outcome: Outcome) -> BranchResult:
     """Commit or roll back the branch's prepared transaction, and return how the branch finished.
 
-    If the prepared transaction no longer exists, the result comes from the witness row, which was
-    inserted together with the branch's work. Raises InDoubt or BranchBusy if the result cannot be
-    known yet.
+    If the prepared transaction no longer exists, the branch's witness row shows whether it
+    committed, because that row was inserted in the same transaction. Raises InDoubt or BranchBusy
+    if the result cannot be known yet.
     """
     request = start_finish(work, outcome)
     database.wait(request)

@@ -134,7 +134,10 @@ def finish(
 def finish_table(
     mode: Mode, form: Form
 ) -> dict[tuple[LocalState, Outcome], tuple[LocalState, ActualOutcome]]:
-    """Return the commit and rollback transitions for a branch with this mode and protocol role."""
+    """Return the table that says how a branch with this `mode` and `form` commits or rolls back.
+
+    It maps (branch's state, transaction's outcome) to (next state, how the branch really finished).
+    """
     if mode is not Mode.SAGA:
         return FINISH
     return {Form.PIVOT: PIVOT_FINISH, Form.FORWARD: FORWARD_FINISH}.get(form, STEP_FINISH)
@@ -159,7 +162,10 @@ class ModelBranch:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ModelTransaction:
-    """The coordinator's row of one transaction. Branch `seq` is at index `seq - 1`."""
+    """The reference model's version of one transaction's row in the coordinator's database.
+
+    Branches are numbered from 1, so branch number `seq` is `branches[seq - 1]`.
+    """
 
     branches: tuple[ModelBranch, ...]
     outcome: Outcome | None = None

@@ -66,17 +66,22 @@ class Mode(StrEnum):
     """How a participant's work is made atomic with the rest of the transaction."""
 
     XA = "xa"
-    """One database transaction, prepared by PostgreSQL."""
+    """Run the work in one PostgreSQL transaction, which waits in PREPARE TRANSACTION for the
+    decision.
+    """
     TCC = "tcc"
     """Reserve, then confirm or cancel. Works on PostgreSQL and SQLite."""
     HTTP = "http"
     """Prepare, then commit or cancel, in a service that is called over HTTP."""
     SAGA = "saga"
-    """Commit immediately, and compensate after an abort. Works wherever `tcc` does."""
+    """Commit immediately, and compensate after an abort. Works on PostgreSQL and SQLite."""
 
 
 class Form(StrEnum):
-    """A branch's role in the commit protocol: when it runs, and whether its commit decides."""
+    """The role of a branch (one participant's part of a transaction) in the commit protocol.
+
+    The role determines when the branch runs, and whether its own commit decides the outcome.
+    """
 
     PREPARE = "prepare"
     """An ordinary branch: it prepares, votes, and commits or rolls back after the decision."""
@@ -108,10 +113,12 @@ class Phase(StrEnum):
 
 
 ROW_REGISTER = "database"
-"""The `register` value that means: the outcome is decided in the transaction's own row."""
+"""The value of a transaction's `register` (where its commit or abort decision is stored) that
+selects the transaction's own row in the coordinator's database.
+"""
 QUORUM_REGISTER = "paxos"
-"""The `register` value that means: the outcome is decided by the Paxos acceptors in
-COORDINATION["CONSENSUS"].
+"""The value of a transaction's `register` (where its commit or abort decision is stored) that
+selects the Paxos quorum in COORDINATION["CONSENSUS"].
 """
 
 
@@ -152,7 +159,7 @@ def quorum_spec(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NewBranch:
-    """A branch as it was enlisted, before it is stored."""
+    """One participant call (a branch) that the caller added to a transaction, not yet stored."""
 
     seq: int
     participant: str
@@ -187,8 +194,10 @@ class NewTransaction:
     by: str
     register: str = ROW_REGISTER
     period: int | None = None
-    """The day, counted from 1970, under which the outcome is stored if a store other than the
-    coordinator's database holds it. Such outcomes are deleted one whole day at a time.
+    """The retention day of the transaction's outcome, in days since 1970.
+
+    It applies only if the outcome is stored outside the coordinator's database, for example in the
+    Paxos quorum. Outcomes there are grouped by day, and deleted one whole day at a time.
     """
 
     @property
@@ -213,7 +222,10 @@ class NewTransaction:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BranchSnapshot:
-    """The state of one branch as read from its row: input for `engine.step`."""
+    """The state of one branch (one participant's part of a transaction), as read from its row.
+
+    `engine.step` uses it to decide what the transaction does next.
+    """
 
     seq: int
     participant: str
@@ -261,7 +273,7 @@ class TransactionSnapshot:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BranchBallot:
-    """A branch's vote, ready to be recorded.
+    """A branch's vote on whether its transaction may commit, for the coordinator to record.
 
     If the branch needs no later commit or rollback, `actual` says how it finished.
     """
@@ -281,7 +293,10 @@ class BranchBallot:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BranchResult:
-    """How a branch finished, to be recorded after the decision."""
+    """Whether a branch really committed or rolled back, for the coordinator to record.
+
+    It is recorded after the transaction's outcome has been decided.
+    """
 
     seq: int
     actual: ActualOutcome
@@ -307,10 +322,10 @@ class TransactionStatus:
     period: int | None = None
     quorum: QuorumSpec | None = None
     due: Outcome | None = None
-    """The outcome that the caller must now propose to the store that decides the transaction.
+    """The outcome (commit or abort) that the caller must now try to write to the deciding store.
 
-    This can be set only if the outcome is stored outside the coordinator's database (in an external
-    register).
+    It is set only for a transaction whose outcome is stored outside the coordinator's database, for
+    example in the Paxos quorum.
     """
 
 
@@ -330,7 +345,10 @@ class BeginResult:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BranchWork:
-    """Everything needed for one attempt to run a branch. `remaining_ms` may be zero or negative."""
+    """The input for one attempt to run a branch (one participant's part of a transaction).
+
+    `remaining_ms` is the time until the transaction's deadline, and may be zero or negative.
+    """
 
     gid: str
     seq: int

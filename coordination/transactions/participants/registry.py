@@ -44,7 +44,11 @@ class ParticipantRoute:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Participant:
-    """A registered participant. `body` is its function (xa), `reserve` (tcc) or `action` (saga)."""
+    """Named code that performs one part of a distributed transaction, as it was registered.
+
+    `body` is the first step to run: the decorated function, a TCC class's `reserve` method or a
+    Saga class's `action` method.
+    """
 
     name: str
     using: str
@@ -68,10 +72,11 @@ class Participant:
     After an abort, `cancel` is therefore called even if there is no record that `reserve` ran.
     """
     on_finished: Callable[..., Any] | None = None
-    """A hook that is called after the `confirm` step has committed, and retried until it succeeds.
+    """A hook with which the participant deletes the data that it kept to detect a repeated
+    `confirm`.
 
-    The database then has a record that keeps `confirm` from running again, so the participant can
-    delete its own deduplication data.
+    It is called after the `confirm` step has committed, and retried until it succeeds. By then, a
+    database row keeps `confirm` from running again, so the data is no longer needed.
     """
     on_committed: Callable[..., Any] | None = None
     """A hook that is called with the branch's arguments after an XA branch commits, for example to
@@ -263,7 +268,10 @@ def _origin(entry: Participant) -> str:
 
 
 def _dotted_name(step: Callable[..., Any]) -> str:
-    """Return the dotted path of a step. A partial has no name, so its type is used."""
+    """Return the dotted path of a participant's function, or of its type if it has no name.
+
+    For example, a `functools.partial` has no name.
+    """
     return f"{step.__module__}.{getattr(step, '__qualname__', type(step).__qualname__)}"
 
 

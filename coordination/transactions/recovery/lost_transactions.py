@@ -28,8 +28,10 @@ _OUTCOMES = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OutcomeEvidence:
-    """The databases in which branches committed or aborted, and the sources that were
-    unreachable.
+    """Evidence of whether a transaction committed or aborted, after its coordinator lost its rows.
+
+    `committed` and `aborted` name the databases in which a branch finished that way. `unreachable`
+    names the sources of evidence that could not be read.
     """
 
     decided: Outcome | None = None
@@ -55,7 +57,7 @@ class OutcomeEvidence:
 
     @property
     def sentence(self) -> str:
-        """Return a one-line summary."""
+        """Return the evidence as one line of text, such as "a branch on default was committed"."""
         if self.decided is not None:
             return f"its quorum has decided: {self.decided}"
         parts = [f"a branch on {using} was committed" for using in self.committed]

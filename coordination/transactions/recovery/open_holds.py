@@ -20,14 +20,14 @@ class OpenHold(NamedTuple):
     gid: str
     branch: str
     kind: str
-    """COUNTER or QUEUE."""
+    """Whether the capacity is reserved in a counter (COUNTER) or in a queue (QUEUE)."""
     name: str
     store: str
     amount: int
 
 
 class UnreachableStore(NamedTuple):
-    """A store that could not be scanned, and the error."""
+    """A store whose counter or queue reservations could not be listed, and the error's text."""
 
     store: str
     reason: str

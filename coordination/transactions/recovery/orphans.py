@@ -35,8 +35,10 @@ logger = logging.getLogger(__name__)
 
 MIN_AGE_S = 10
 QUORUM_MIN_AGE_S = 2
-"""How long a branch must have been prepared before it is finished from the Paxos quorum's outcome.
-This applies while the coordinator's database is down, when no message can finish a branch.
+"""How long the sweeper leaves a prepared branch alone while the coordinator's database is down.
+
+No message can finish a branch during such an outage. After this time, the sweeper therefore commits
+or rolls back the branch itself, according to the outcome in the Paxos quorum.
 """
 QUORUM_ABORT_AGE_S = 30
 """How long a branch may stay prepared before the sweeper makes the Paxos quorum decide.
@@ -175,7 +177,10 @@ def _finish_from_quorum(orphan: PreparedBranch) -> bool:
 
 
 def finish(orphan: PreparedBranch, outcome: Outcome) -> bool:
-    """Finish a prepared branch in this process. Return False if it is busy or unreachable."""
+    """Commit or roll back a branch that was left prepared, in this process, and return True.
+
+    Return False if another attempt is working on the branch, or its database is unreachable.
+    """
     try:
         result = xa.finish(_work(orphan), outcome)
     except RETRYABLE as error:

@@ -45,23 +45,32 @@ WHERE t.gid = ANY(%s::text[]) AND (t.key IS NULL OR {RETAIN_REASON} <> '')
 
 
 class StaleWitnessPruner:
-    """Scan the witnesses and barriers of the database alias `using` repeatedly, page by page."""
+    """Deletes the bookkeeping rows of pruned transactions from the database alias `using`.
+
+    These are witness rows, which prove how a branch finished, and barrier rows, which keep a TCC or
+    saga step from running twice. Both tables are scanned repeatedly, page by page.
+    """
 
     def __init__(self, using: str) -> None:
         self.using = using
         self._witness, self._barrier = "", ""
 
     def step(self) -> int:
-        """Scan the next page of the witness and barrier tables, and delete the obsolete rows.
+        """Scan the next page of both bookkeeping tables, and delete the rows of pruned
+        transactions.
 
-        Return the number of rows read; 0 means that a full pass is complete. Raises the errors of
-        Django or `database.run`, for this database or the coordinator's.
+        The tables hold witnesses, which prove how a branch finished, and barriers, which keep a
+        step from running twice. Return the number of rows read; 0 means that a full pass is
+        complete. Raises the errors of Django or `database.run`, for this database or the
+        coordinator's.
         """
         horizon = self._now() - timedelta(milliseconds=conf.current().transactions.retention_ms)
         return self._witnesses(horizon) + self._barriers(horizon)
 
     def _now(self) -> datetime:
-        """Return the current time, from the database's clock if it has one."""
+        """Return the current time: from the server's clock on PostgreSQL, else from this
+        process's.
+        """
         if connections[self.using].vendor != "postgresql":
             return timezone.now()
         # Use Django's cursor: without USE_TZ it returns naive times, like those of the rows.
@@ -108,12 +117,14 @@ class StaleWitnessPruner:
 
 
 def has_finished(barrier: Mapping[str, str]) -> bool:
-    """Return whether a branch has finished, judging by the steps that it has recorded.
+    """Return whether a TCC or saga branch has finished, judging by the steps that it has recorded.
 
-    `barrier` holds the branch's barrier rows. It maps each recorded step, such as "try", to the
-    step that inserted the row. The branch has finished if it was confirmed or cancelled, but not if
-    it has only reserved. A branch with only a three-phase pre-commit row counts as finished,
-    because that row is of no further use after the retention period.
+    `barrier` holds the rows that keep the branch's steps from running twice. It maps each step,
+    such as "try", to the step that inserted its row: an early cancel inserts the "try" row too.
+
+    A branch has finished if it was confirmed or cancelled, but not if it has only reserved. A
+    branch with only a three-phase pre-commit row counts as finished, because that row is of no
+    further use after the retention period.
     """
     if set(barrier) == {PRECOMMIT}:
         return True
@@ -121,10 +132,11 @@ def has_finished(barrier: Mapping[str, str]) -> bool:
 
 
 def _classify(branches: Collection[str]) -> tuple[list[str], list[str]]:
-    """Find out from the coordinator's database which branch gids no longer have a transaction.
+    """Find the branch ids whose transaction was pruned, or cannot be looked up.
 
-    Return two lists: the branches whose transaction was pruned, and the branches whose transaction
-    began on a node that is not known to use this coordinator's database.
+    Return them as `(pruned, foreign)`. A `pruned` branch's transaction is no longer retained in the
+    coordinator's database. A `foreign` branch's transaction began on a service (node) that is not
+    known to use that database, so the transaction may still exist elsewhere.
     """
     gids = {branch: parsed[0] for branch in branches if (parsed := parse_branch_gid(branch))}
     if not gids:

@@ -82,8 +82,10 @@ class Fault:
     span_us: int = 0
     """How long the fault lasts. For a clock jump, the size of the jump (negative if backwards)."""
     after: bool = False
-    """Whether the fault comes after the step instead of before. If the fault is an operator
-    finishing a branch, True means commit and False means roll back.
+    """For a fault at a step of a process: whether it strikes after the step instead of before.
+
+    The fault in which an operator finishes a prepared branch by hand reuses this field: True means
+    that the operator commits, and False that the operator rolls back.
     """
 
     def __str__(self) -> str:
@@ -127,7 +129,7 @@ class FaultSpace:
     For each time or duration, one bound is picked at random, and then a value below that bound.
     """
     count_bounds: tuple[int, ...] = (2, 6, 14)
-    """The upper bounds from which the number of faults is drawn."""
+    """Upper bounds for the random number of faults to inject into one simulation run."""
 
     def targets(self, kind: FaultKind) -> tuple[str, ...]:
         """Return the possible targets for a kind of fault."""

@@ -69,7 +69,10 @@ class SimulatedTask:
         self.runs_after_crash = False
         """Whether the statement in flight will still run although the process has crashed."""
         self.step = 0
-        """The position of the task's latest statement among the steps of its process."""
+        """The step number of this task's latest statement.
+
+        A process numbers the statements of all its tasks from 1, so that a fault can target one.
+        """
 
     @property
     def gone(self) -> bool:
@@ -114,4 +117,7 @@ class SimulatedProcess:
         self.tasks: dict[SimulatedTask, None] = {}
         self.buffered: list[Any] = []
         self.latest_message = 0
-        """The highest message number that has arrived."""
+        """The highest number among the messages that this process has received.
+
+        A message that arrives with a lower number was reordered.
+        """

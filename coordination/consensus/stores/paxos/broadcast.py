@@ -63,7 +63,9 @@ class Broadcast(Generic[T]):
             self._run_in_thread(acceptor)
 
     def _run_in_thread(self, acceptor: Acceptor) -> None:
-        """Run the call in a worker thread."""
+        """Send the request to one acceptor from a worker thread, without waiting for the
+        response.
+        """
         self._in_threads += 1
         responses, notify = self._responses, self._wakeup.notify
         job = partial(_call_and_report, responses, notify, acceptor, self._call, self.until)

@@ -36,8 +36,10 @@ from coordination.runtime import clock
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AcceptorIdentity:
-    """A ZooKeeper acceptor's id, its quorum membership, and the oldest retention period it
-    keeps.
+    """What a Paxos acceptor (a voting member of the quorum) stores about itself in ZooKeeper.
+
+    `incarnation` is the random id that it got when it was initialized. `view` is the quorum's
+    membership, and `floor` is the oldest retention period whose registers it still keeps.
     """
 
     incarnation: str
@@ -46,19 +48,27 @@ class AcceptorIdentity:
     floor: int = 0
 
     def encode(self) -> bytes:
-        """Return the node's data."""
+        """Return `version`, `view` and `floor` as the JSON to store in the acceptor's ZooKeeper
+        node.
+        """
         return json.dumps([self.version, self.view, self.floor]).encode()
 
 
 class VersionedIdentity(NamedTuple):
-    """An acceptor's identity as it was read, with a version check that fails if it has changed."""
+    """A Paxos acceptor's id and quorum membership, as read from ZooKeeper.
+
+    `check` is a step for a ZooKeeper transaction, which fails if they have changed since the read.
+    """
 
     identity: AcceptorIdentity
     check: CheckVersion
 
 
 class IdentityNodes:
-    """Reads and writes the identity nodes of one acceptor, and caches the last read."""
+    """Reads and writes the two ZooKeeper nodes that hold a Paxos acceptor's id and membership.
+
+    The last read is cached.
+    """
 
     def __init__(self, top: str) -> None:
         self._pointer = f"{top}/seat"
@@ -86,7 +96,7 @@ class IdentityNodes:
         return cached
 
     def create(self, identity: AcceptorIdentity, send: SendRequests) -> bool:
-        """Create the identity nodes. Return False if they already exist."""
+        """Create the ZooKeeper nodes that store `identity`. Return False if they already exist."""
         path = self._path(identity.incarnation)
         make_parents(path, send)
         pointer = Create(path=self._pointer, data=identity.incarnation.encode())
@@ -95,7 +105,7 @@ class IdentityNodes:
         return not isinstance(result, ZooKeeperRefused)
 
     def remove(self, send: SendRequests) -> None:
-        """Delete the identity nodes."""
+        """Delete the ZooKeeper nodes that store the acceptor's id and quorum membership."""
         self.cached = None
         if (read := self.read(send)) is not None:
             send(Multi((Delete(self._pointer), Delete(read.check.path))))

@@ -46,9 +46,10 @@ class RedisFencedValueStore:
         call: FencedWriteId,
         expected: str | None = None,
     ) -> FencedWriteResult:
-        """Write the value (None deletes it), unless the stored token is newer than `fence`.
+        """Write the value (None deletes it), unless the stored fencing token is newer than `fence`.
 
-        With `fence=None`, nothing is checked.
+        With `expected`, write only if it equals the SHA-1 of the stored JSON text (of "" if there
+        is no value). With `fence=None`, neither the token nor `expected` is checked.
         """
         operation = "delete" if value is None else "set"
         return self._run(

@@ -218,11 +218,12 @@ class RedisLocks:
     def accept_handover(
         self, request: LockRequest, message: bytes, last_poll: LastPoll
     ) -> AcquiredLease | None:
-        """Return the short lease in `message`, a notification that this waiter was handed the lock.
+        """Accept a released lock that Redis passed to this waiter, and return its initial short
+        lease.
 
-        Also send the renewal that confirms the handover and extends the lease, without waiting for
-        its reply. Return None if the lease is unusable or the renewal cannot be sent; the waiter
-        must then call `acquire()`.
+        `message` is the notification that contains the lease. This also sends a renewal, which
+        confirms the handover and extends the lease, without waiting for its reply. Return None if
+        the lease is unusable or the renewal cannot be sent; the waiter must then call `acquire()`.
         """
         sent_at = clock.monotonic()
         lease = parse_handover(message, last_poll, now=sent_at)

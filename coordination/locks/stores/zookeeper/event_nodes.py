@@ -1,7 +1,7 @@
-"""Encodes and decodes the nodes of the event log.
+"""Encodes and decodes the ZooKeeper nodes that record lock events, one node per event.
 
-An event's time, and a grant's token and expiry, are known only after the node is written. They are
-therefore derived from the node's Stat.
+An event's time, and a grant's fencing token and expiry, are known only after the node is written.
+They are therefore derived from the node's Stat (ZooKeeper's metadata about the node).
 """
 
 import json
@@ -18,7 +18,7 @@ from coordination.locks.stores.zookeeper.claim_nodes import token_of
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LockLogEvent:
-    """One state change and its position in the event log."""
+    """One lock event, such as a grant or release, and its position in ZooKeeper's event log."""
 
     position: int
     kind: str

@@ -31,7 +31,9 @@ _MODES = {letter: mode for mode, letter in _LETTERS.items()}
 
 
 class LockPaths:
-    """Builds the paths below one root node."""
+    """Builds the ZooKeeper paths of locks, their events and their results, under
+    `<root>/concord`.
+    """
 
     def __init__(self, root: str) -> None:
         self.top = f"{root}/concord"

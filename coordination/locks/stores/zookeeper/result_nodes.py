@@ -9,7 +9,7 @@ from coordination.connections.zookeeper.requests import Create
 
 
 class RequestOutcome(StrEnum):
-    """How a request finished."""
+    """How a lock request finished. ZooKeeper stores this so that a retry gets the same result."""
 
     RELEASED = "released"
     LEFT = "left"
@@ -22,13 +22,15 @@ class RequestOutcome(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StoredLockResult:
-    """The contents of a result node."""
+    """The result of a finished lock request, kept in a ZooKeeper node for retries of the
+    request.
+    """
 
     outcome: RequestOutcome
     result_ttl_ms: int
-    """How long the result must be kept."""
+    """How long ZooKeeper must keep this result, so that a retry of the request gets it."""
     tokens: Sequence[int] = ()
-    """The tokens that a forced release removed."""
+    """For an operator's forced release, the fencing tokens of the holders that it removed."""
 
 
 def create_result(

@@ -247,8 +247,10 @@ class RabbitMQQueues(UnsupportedOperations):
         return extended
 
     def wakeup(self, queue: Declaration, op: str) -> AbstractContextManager[Wakeup]:
-        """Return a context manager for the `Wakeup` that signals new messages to the consumer
-        waiting under `op`.
+        """Return a context manager for the `Wakeup` on which a consumer sleeps until messages
+        arrive.
+
+        `op` is the id of the consumer's `reserve` call.
         """
         runtime.check_fork()
         return self._wakeups.register(op)
@@ -357,10 +359,11 @@ class RabbitMQQueues(UnsupportedOperations):
         lease_ends: float,
         due: float,
     ) -> list[ReservedMessage]:
-        """Apply the decision that `DeliveryState.start_attempts` made for each delivered message.
+        """Act on each message that RabbitMQ delivered, and return those that a handler may process.
 
-        Return the messages that a handler may process. The others are dropped, delayed,
-        dead-lettered, or set aside while another consumer has their lease.
+        `starts` says what to do with each message of `unacked`, as `DeliveryState.start_attempts`
+        decided. Messages that are not returned are dropped, delayed, dead-lettered, or set aside
+        while another consumer has their lease.
         """
         inbox.put_back(unacked[len(starts) :])
         reserved, done, dead = [], [], []

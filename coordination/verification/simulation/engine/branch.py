@@ -82,16 +82,19 @@ class SimulatedBranch:
         self.finished_manually = False
         """Whether an operator finished the branch manually."""
         self.was_orphan = False
-        """Whether the coordinator had already recorded the branch as finished when an operator
-        finished it manually. A late attempt had left the branch prepared, so only the auditor,
-        which reads the witness row, can detect the intervention.
+        """Whether an operator finished the branch by hand without the coordinator being able to
+        notice.
+
+        This happens if a late attempt prepares the branch after the coordinator has recorded it as
+        finished. Only the auditor can then detect the operator's action, from the row that proves
+        whether the branch committed (the witness row).
         """
         self.violation: str | None = None
         self.prepared_at_us = 0
         self.has_after_commit_task = False
         """Whether the participant's code schedules a task to run after its commit."""
         self.state_code = 0
-        """The branch's state, encoded as one number. It covers all that the invariant checks
+        """The branch's state as one number, which encodes every field that the invariant checks
         read.
         """
         self._holder: SimulatedTask | None = None

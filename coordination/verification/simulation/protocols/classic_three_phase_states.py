@@ -28,7 +28,7 @@ FINAL = (SiteState.COMMITTED, SiteState.ABORTED)
 
 
 class SiteTrigger(StrEnum):
-    """The trigger of a transition: a message, a timeout, or the site's recovery."""
+    """What makes a coordinator or participant change state: a message, a timeout or a restart."""
 
     CAN_COMMIT = "can-commit?"
     CAN_COMMIT_NO = "can-commit?, and it cannot"
@@ -45,7 +45,7 @@ class SiteTrigger(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class SiteTransition:
-    """The next state, and the message to broadcast."""
+    """A coordinator's or participant's next protocol state, and the message that it broadcasts."""
 
     to: SiteState
     send: str = ""

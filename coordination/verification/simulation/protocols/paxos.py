@@ -105,7 +105,7 @@ class PaxosCoordinator(SimulatedCoordinator):
 
 
 class PaxosTransitionCache(TransitionCache):
-    """The `TransitionCache` for Paxos commit.
+    """Memoizes the transaction engine's state transitions for simulations of Paxos commit.
 
     In this protocol the Paxos quorum decides. The transaction's row holds only a copy of the votes.
     """

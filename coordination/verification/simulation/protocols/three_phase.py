@@ -36,10 +36,10 @@ SHAPES = (
     TransactionShape((TCC, TCC)),
 )
 PRECOMMIT_SHIFT = 16
-"""The bit position at which the branches' pre-commit flags start in the `due` mask of
-`TransitionCache.effects`.
+"""The bit offset of the pre-commit flags in `due`, a bit mask passed to `TransitionCache.effects`.
 
-The lower bits mark the branches whose retry delay has passed.
+Bit `PRECOMMIT_SHIFT + n` is set if branch `n` has pre-committed. The lower bits mark the branches
+whose retry delay has passed.
 """
 
 
@@ -60,7 +60,10 @@ class ThreePhaseRules(EngineRules):
 
 
 class ThreePhaseTransitionCache(TransitionCache):
-    """A transition cache whose snapshots also show which branches are pre-committed."""
+    """Memoizes the transaction engine's state transitions for simulations of three-phase commit.
+
+    Unlike the base class, it also tells the engine which branches have pre-committed.
+    """
 
     def snapshot(
         self, row: int, *, expired: bool, continue_due: bool, due: int
@@ -195,7 +198,11 @@ class ThreePhaseCoordinator(SimulatedCoordinator):
     def precommit_here(
         self, process: SimulatedProcess, phase: Phase, seqs: Sequence[int], node: str
     ) -> Steps:
-        """Pre-commit the branches, then advance the transaction."""
+        """Pre-commit the branches `seqs` in this process, then run the transaction's next actions.
+
+        To pre-commit, a branch records in its database that all votes were yes. Nothing happens
+        unless `phase` is PRECOMMIT.
+        """
         if phase is Phase.PRECOMMIT and (yield from self._precommit(seqs)):
             yield from self.advance(process, here=node)
 
@@ -219,7 +226,7 @@ class ThreePhaseCoordinator(SimulatedCoordinator):
 
 
 class ThreePhaseWorld(EngineWorld):
-    """One three-phase transaction."""
+    """One simulated three-phase commit transaction, with its databases and processes."""
 
     phases = tuple(Phase)
 

@@ -1,4 +1,7 @@
-"""Optimistic values in Redis. One Lua script compares the version, writes and emits the event."""
+"""Versioned values in Redis, for optimistic locking.
+
+One Lua script compares the version, writes the value and emits the event.
+"""
 
 import zlib
 from contextlib import AbstractContextManager, nullcontext

@@ -54,7 +54,10 @@ class ReleaseBackoff:
 
 
 class OwnerCheckedScript(BatchedScript):
-    """A cache operation's Lua script, wrapped in check_owner.lua to enforce key ownership."""
+    """A cache operation's Lua script that runs only if no other process owns the cache key.
+
+    The script is wrapped in check_owner.lua, which makes that check.
+    """
 
     def __init__(
         self,
@@ -75,7 +78,8 @@ class OwnerCheckedScript(BatchedScript):
             prefix: the prefix of the cache's Redis keys.
             ownership: the keys that this node owns.
             next_owner: chooses the owner of a key that had none before the call.
-            mode: see check_owner.lua.
+            mode: how to treat another process that owns the key. REQUEST asks it to release the
+                key, and PASSIVE only reads. FORCE assigns even a contended key to `next_owner`.
             number_at: the index of the version number among the fields of a reply.
         """
         super().__init__(
@@ -204,7 +208,7 @@ class OwnerCheckedScript(BatchedScript):
         )
 
     def _number(self, reply: Any) -> int | None:
-        """Return the version number in a reply, or None if the reply has none."""
+        """Return the cache entry's version number from a script's reply, or None if it has none."""
         head = reply[0] if isinstance(reply, list) else reply
         return int(head[:64].split(None, 2)[self._number_at]) if head else None
 

@@ -70,7 +70,7 @@ CoordinationError.
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AdminAction:
-    """An action that can be applied to each selected row."""
+    """A Django admin action that runs on each selected row after the operator confirms it."""
 
     name: str
     """The action's name in the page's forms."""
@@ -138,7 +138,10 @@ class StatusFilter(admin.SimpleListFilter):
 
 
 class ReadOnlyAdmin(ModelAdmin):
-    """A page whose rows can be viewed but not edited. Changes go through Concord's operations."""
+    """An admin page whose rows can be viewed but not added, edited or deleted.
+
+    The data is changed only through Concord's operations, such as force-releasing a lock.
+    """
 
     show_full_result_count = False
     empty_value_display = EMPTY

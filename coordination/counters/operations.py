@@ -63,7 +63,9 @@ def adjust(displayed: DisplayedCounter, amount: int, *, actor: str, reason: str,
         message = _("The amount must not be 0.")
         raise InvalidArgument(f"{message} {NOTHING_DONE}", name=displayed.name)
     value = displayed.counter.adjust(amount, actor=actor, reason=reason, op_id=op_id)
-    logger.info("counter %s adjusted by %s to %s by %s", displayed.name, amount, value, actor)
+    logger.info(
+        "counter %s: added %s, new value %s (adjusted by %s)", displayed.name, amount, value, actor
+    )
     return value
 
 

@@ -28,7 +28,7 @@ _STATUS_LABELS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class DoctorFindings:
-    """Everything that the doctor reports."""
+    """The results of `manage.py concord doctor`: server probes, system checks and health."""
 
     probes: Sequence[Probe]
     messages: Sequence[CheckMessage]

@@ -1,4 +1,4 @@
-"""The manager of a model that is both fenced and versioned."""
+"""The manager of a model whose writes check both a lock's fencing token and the row's version."""
 
 from typing import TypeVar
 

@@ -1,4 +1,4 @@
-"""Turns stored buckets into the points of a chart. Does no I/O."""
+"""Turns measurements that are stored per time interval (bucket) into chart points. Does no I/O."""
 
 from __future__ import annotations
 
@@ -66,13 +66,16 @@ FORMULAS: Final[Mapping[Primitive, Mapping[str, _Formula]]] = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ChartGrid:
-    """The periods of a chart's points. Times are in seconds since the epoch."""
+    """The time axis of a chart: one point every `step_s` seconds from `start_s` to `end_s`.
+
+    The start and the end are Unix times.
+    """
 
     start_s: int
     end_s: int
     step_s: int
     bucket_s: int
-    """The length of the stored buckets from which the points are computed."""
+    """The seconds that each stored bucket of measurements covers. A point merges whole buckets."""
 
 
 def choose_grid(start_s: int, end_s: int, now_s: int) -> ChartGrid:
@@ -99,11 +102,14 @@ def compute_series(
     *,
     complete_until_s: int,
 ) -> dict[str, list[float | None]]:
-    """Return each series of a primitive, with one value per step. None means unknown.
+    """Return the chart lines of a primitive, such as locks or queues, by name.
+
+    Each line has one value for each point of `grid`. None means that the value is unknown.
 
     Args:
-        buckets: The start and the measurements of each stored bucket.
-        complete_until_s: Later times are unknown, because the observer has not finished them.
+        buckets: The start time and the measurements of each stored time interval.
+        complete_until_s: The Unix time up to which the observer has recorded all measurements.
+            Later values are unknown.
     """
     merged: dict[int, Measurements] = {}
     for start_s, values in buckets:

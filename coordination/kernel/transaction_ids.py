@@ -74,7 +74,7 @@ def is_gid(text: object) -> bool:
 def node_of(gid: str) -> str:
     """Return the name of the service (node) that began the transaction with the id `gid`."""
     if not is_gid(gid):
-        raise InvalidArgument(f"{short_repr(gid)} is not a gid.")
+        raise InvalidArgument(f"{short_repr(gid)} is not a gid (global transaction id).")
     return gid.rsplit("-", 2)[0]
 
 

@@ -10,10 +10,10 @@ from typing import Any
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Finding:
-    """One violated rule and its evidence."""
+    """One violation of a guarantee, found in an object's recorded events, with its evidence."""
 
     key: str
-    """The key of the object that was checked."""
+    """The key of the lock, counter or other object in which the violation was found."""
     ordinal: int
     """The number of this violation among those of the same object, starting at 1."""
     kind: StrEnum

@@ -24,7 +24,7 @@ from coordination.runtime import clock
 
 
 class MultiGrant:
-    """The grants of a multilock."""
+    """The locks that a `multilock()` has acquired, which are renewed and released together."""
 
     def __init__(self, grants: tuple[Grant, ...]) -> None:
         self.grants = grants

@@ -65,7 +65,11 @@ def request_revoke(expected: ExpectedLockState, *, actor: str, reason: str) -> i
         kind=expected.kind,
     )
     logger.info(
-        "%s %s: %s holder(s) asked to release it by %s", expected.kind, expected.name, count, actor
+        "%s %s: %s holder(s) were asked to release it (requested by %s)",
+        expected.kind,
+        expected.name,
+        count,
+        actor,
     )
     return count
 

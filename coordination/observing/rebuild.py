@@ -1,4 +1,7 @@
-"""Deleting all read models and rebuilding them from the events. Observers wait meanwhile."""
+"""Deletes the dashboard's derived tables (read models) and recomputes them from the event log.
+
+Running observer processes are paused until the rebuild ends.
+"""
 
 from __future__ import annotations
 

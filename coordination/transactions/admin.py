@@ -1,4 +1,7 @@
-"""Django admin for transactions. Rows are read-only, and every action calls `operations`."""
+"""Django admin pages for distributed transactions.
+
+Rows are read-only. Every admin action changes them through the `operations` module.
+"""
 
 from typing import TYPE_CHECKING, Any
 

@@ -44,7 +44,7 @@ class RecordedCall:
 
 
 class SequentialModel(Protocol[S]):
-    """The sequential specification of an object."""
+    """A model of how an object, such as a lock, must behave if its calls run one at a time."""
 
     def initial(self) -> S:
         """Return the state before any call."""
@@ -55,7 +55,10 @@ class SequentialModel(Protocol[S]):
 
 @dataclass(frozen=True, slots=True)
 class Linearizable:
-    """The history is linearizable. `order` is a valid sequential order."""
+    """The result for a history whose calls could have run one at a time with the same results.
+
+    `order` is one such order of the calls.
+    """
 
     order: tuple[RecordedCall, ...]
 
@@ -80,7 +83,7 @@ class NotLinearizable:
 
 @dataclass(frozen=True, slots=True)
 class SearchLimitReached:
-    """The search reached its limit before it found a result."""
+    """The result when the linearizability check used up `tries_max` tries without an answer."""
 
     tried: int
 
@@ -92,12 +95,16 @@ TRIES_MAX = 2_000_000
 def check(
     history: Sequence[RecordedCall], model: SequentialModel[S], *, tries_max: int = TRIES_MAX
 ) -> LinearizabilityResult:
-    """Search for a sequential order of the calls that the model allows."""
+    """Check whether a history of concurrent calls is linearizable.
+
+    Search for a one-at-a-time order of the calls in which `model` allows every recorded result.
+    Give up after `tries_max` tries.
+    """
     return _LinearizationSearch(history, model, tries_max).run()
 
 
 class _LinearizationSearch(Generic[S]):
-    """A depth-first search.
+    """A depth-first search for a one-at-a-time order of recorded calls that the model allows.
 
     It is iterative, because histories can exceed Python's recursion limit.
     """

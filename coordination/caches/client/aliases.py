@@ -10,7 +10,7 @@ from coordination.caches.client.tiers import Tiers
 def tiers_by_alias() -> dict[str, Tiers]:
     """Return the per-process cache state (`Tiers`) of each `CACHES` alias with a Concord backend.
 
-    Two aliases of the same cache both appear.
+    If several aliases refer to the same cache, each of them has an entry.
     """
     backends = {alias: caches[alias] for alias in settings.CACHES}
     return {

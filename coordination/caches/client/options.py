@@ -62,7 +62,7 @@ class CopyMode(StrEnum):
     """What a read of a local copy returns (`OPTIONS["COPY"]`)."""
 
     PICKLE = "pickle"
-    """A new object, which the caller may mutate."""
+    """Each read returns a newly deserialized object, which the caller may mutate."""
     FROZEN = "frozen"
     """The same object on every read, which callers must not mutate."""
 
@@ -178,8 +178,9 @@ def _local_copies(options: Mapping[str, object], where: str) -> tuple[bool, Mapp
 
 
 def format_of(options: CacheOptions) -> tuple[str, str | None]:
-    """Return the serializer and compressor, which two aliases must share to read each other's
-    values.
+    """Return the cache's (serializer, compressor), as dotted paths. None means no compression.
+
+    Two `CACHES` aliases can read each other's values only if both parts match.
     """
     serializer, compressor = options.serializer, options.compressor
     is_identity = compressor == "django_redis.compressors.identity.IdentityCompressor"
@@ -217,7 +218,7 @@ def _validate_keys(raw: object, where: str, known: Sequence[str]) -> Mapping[str
         if not has_own_codec:
             raise SettingsError(
                 f"{where}: {unknown_message('key', key, known)} Remove the key, or keep "
-                "django-redis for this alias if it is one of its extensions."
+                "django-redis for this alias if the key enables a django-redis extension."
             )
     for key in _DJANGO_REDIS_FLAGS:
         if options.get(key) is not None:

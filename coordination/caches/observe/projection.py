@@ -104,9 +104,9 @@ class CacheProjection:
         return interventions.save(rows)
 
     def clear(self) -> list[Statement]:
-        """Return the statements that delete all cache interventions."""
+        """Return the SQL that deletes the operator actions on caches from the intervention log."""
         return [Statement(_CLEAR)]
 
     def prune(self) -> list[Statement]:
-        """Prune nothing, because operator actions are rare."""
+        """Return no SQL: operator actions on caches are rare, so old ones need no deleting."""
         return []

@@ -122,9 +122,10 @@ def _with_hook(
 
 
 def intercept_use(connection: BaseDatabaseWrapper, ensure_connection: Callable[[], None]) -> None:
-    """Replace `ensure_connection()`, which Django calls before any use, until `restore_use`.
+    """Replace the connection's `ensure_connection()`, until `restore_use` is called.
 
-    Django's cursors fail in pipeline mode, so they must first wait for Concord's pending replies.
+    Django calls that method before every use of the connection. The replacement can thus wait for
+    Concord's pending replies first, because Django's cursors fail in libpq's pipeline mode.
     """
     connection.ensure_connection = ensure_connection  # type: ignore[method-assign]
 

@@ -105,7 +105,10 @@ class StatementBatch:
             log_unawaited_error(self.error)
 
     def replies(self) -> list[StatementResult]:
-        """Return the results in order, or raise the batch's error: see `database.run`."""
+        """Return the result of each statement in order, or raise the batch's error if it failed.
+
+        `database.run` documents the possible errors.
+        """
         if self.error is not None:
             raise self.error
         return self.results
@@ -121,7 +124,10 @@ class _AdaptContext:
 
 
 class Pipeline:
-    """The pending batches and the prepared statements of one connection."""
+    """Sends batches of statements on one PostgreSQL connection, in libpq's pipeline mode.
+
+    It tracks the batches that still await results, and the connection's prepared statements.
+    """
 
     def __init__(self, raw: psycopg.Connection[Any]) -> None:
         self.raw = raw
@@ -227,7 +233,10 @@ class Pipeline:
         self._fail_pending(lost)
 
     def _finish_and_close(self, connection: BaseDatabaseWrapper) -> None:
-        """Wait for the results before closing: a pool discards a connection that is still busy."""
+        """Wait for the results of all pending batches, then close the Django connection.
+
+        The wait is needed because a pool discards a connection that is returned while still busy.
+        """
         patches.restore_close(connection)
         if self._pending and not self.raw.closed:
             wait(self._pending[-1])

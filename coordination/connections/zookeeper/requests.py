@@ -82,7 +82,7 @@ class Exists:
 
 @dataclass(frozen=True, slots=True)
 class Sync:
-    """Make the server catch up with its leader before it serves the next read."""
+    """A request that makes a ZooKeeper server catch up with its leader before the next read."""
 
     path: str
 

@@ -1,1 +1,1 @@
-"""The objects that callers hold: a single register and a group of registers."""
+"""The client objects for registers (write-once values): one register, and a group of registers."""

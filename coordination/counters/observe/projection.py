@@ -42,7 +42,10 @@ class LastCounterChange:
     actor: str = ""
     reason: str = ""
     count: int = 1
-    """The number of consecutive changes that the importer merged into this entry."""
+    """The number of counter changes that this entry stands for.
+
+    It is above 1 if consecutive changes were merged into one event during the import.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -64,7 +67,7 @@ class CounterRecordState:
     minimum: int | None = None
     maximum: int | None = None
     shards: int = 1
-    """The `shards` option of the caller that last changed the counter."""
+    """The number of shards that the caller who last changed the counter passed to `counter()`."""
     changes: int = 0
     """The number of changes to the counter that the applied events describe."""
     changed_at: datetime
@@ -194,9 +197,9 @@ def apply(record: CounterRecordState | None, event: StoreEvent, seq: int = 0) ->
 
 
 def version_range(event: StoreEvent) -> tuple[int, int]:
-    """Return the first and last counter version in the event.
+    """Return the first and the last counter version that the event covers.
 
-    They differ if changes were merged.
+    They differ if consecutive changes were merged into this one event during the import.
     """
     last = int(event.data.get("v", event.version))
     return int(event.data.get("first", last)), last

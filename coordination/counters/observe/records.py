@@ -12,7 +12,10 @@ from django.utils.translation import gettext_lazy as _
 
 
 class CounterRecord(models.Model):
-    """The read model of a counter or of one of its shards. Times are by the store's clock."""
+    """The dashboard's row for a counter or one of its shards, computed from the counter's events.
+
+    Times are by the store's clock.
+    """
 
     key = models.TextField(primary_key=True)
     """The store alias, the counter's name and, unless it is 0, the shard number, separated by
@@ -46,7 +49,10 @@ class CounterRecord(models.Model):
     # Pairs of a five-second bucket's start, in Unix seconds, and its number of changes.
     rates = models.JSONField()
     rows = models.IntegerField()
-    """In the row of shard 0, how many of the counter's shards have a `CounterRecord` row."""
+    """The number of the counter's shards that have a `CounterRecord` row.
+
+    Read it from the row of shard 0, which holds the totals of the whole counter.
+    """
     # The options that the last caller declared.
     initial = models.BigIntegerField()
     minimum = models.BigIntegerField(null=True)
@@ -63,7 +69,10 @@ class CounterRecord(models.Model):
     The next consecutive change, or a fresh read of the counter from its store, clears the flag.
     """
     era = models.IntegerField()
-    """A number that increases each time the store loses events, as of this record's last event."""
+    """The generation of the store's event stream at the time of this row's last event.
+
+    The generation is a number that increases each time the store loses events.
+    """
     cell = models.JSONField()
 
     class Meta:

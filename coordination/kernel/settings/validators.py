@@ -156,7 +156,9 @@ def by_node(raw: object, where: str, *, own: str) -> dict[str, object]:
     for key, value in items(raw, where, what="nodes"):
         name = node(key, where)
         if name == own:
-            raise SettingsError(f"{where} names {own!r}, which is this node itself.")
+            raise SettingsError(
+                f"{where} names {own!r}, which is this node itself. List only other services."
+            )
         if name in entries:
             raise SettingsError(f"{where} names {name!r} twice. Remove one entry.")
         entries[name] = value
@@ -310,7 +312,7 @@ def duration(
 def count(
     table: Mapping[str, object], key: str, default: int, where: str, *, minimum: int = 1
 ) -> int:
-    """Validate an integer of at least `minimum`."""
+    """Return the setting `table[key]`, which must be an integer of at least `minimum`."""
     typed = optional(table, key, default)
     value = as_number(typed)
     # "1.000" is a thousand in many countries.
@@ -327,7 +329,7 @@ def count(
 
 
 def flag(table: Mapping[str, object], key: str, *, default: bool, where: str) -> bool:
-    """Validate a boolean."""
+    """Return the setting `table[key]` as a bool, or `default` if it is missing or blank."""
     value = as_flag(optional(table, key, default))
     if not isinstance(value, bool):
         raise SettingsError(

@@ -230,7 +230,10 @@ async def _log_errors(handler: Callable[[Continuation], Any], row: Continuation)
 
 
 async def _in_database(call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
-    """Run `call` in the one thread that has a database connection."""
+    """Run `call` in the scheduler's database thread, so that it does not block the event loop.
+
+    That thread is the only one of the scheduler that has a database connection.
+    """
 
     def with_connection() -> T:
         close_old_connections()

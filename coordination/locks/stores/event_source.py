@@ -29,13 +29,16 @@ class LockSnapshot:
 
 
 class LockEventSource(Protocol):
-    """Reads the events of one store. Every method may raise StoreUnavailable or OutcomeUnknown."""
+    """Reads the lock events, such as grants and releases, that one store has recorded.
+
+    Every method may raise StoreUnavailable or OutcomeUnknown.
+    """
 
     alias: str
     shards: int
 
     def shard_of(self, resource: Resource) -> int:
-        """Return the shard, counted from 0, that holds the events of the resource."""
+        """Return the number, from 0, of the event stream (shard) that holds this lock's events."""
 
     def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, LockEventPage]:
         """Return a page of lock events for each stream (shard) that is a key of `after`.
@@ -49,4 +52,4 @@ class LockEventSource(Protocol):
         """Return every resource that has a holder or a waiter. Idle resources may be included."""
 
     def snapshots(self, resources: Sequence[Resource]) -> Sequence[LockSnapshot]:
-        """Return the current state of the resources, omitting those that cannot be read."""
+        """Return the current holders and waiters of each lock, omitting unreadable locks."""

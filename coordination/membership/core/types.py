@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Member:
-    """A member of a ring."""
+    """A process that has joined a ring, a group that shares keys by consistent hashing."""
 
     name: str
     weight: int
@@ -30,7 +30,7 @@ class MemberSnapshot:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HeartbeatReply:
-    """A store's reply to a heartbeat."""
+    """A store's reply to the heartbeat with which a process keeps its membership in a ring."""
 
     is_member: bool
     """Whether the caller is a member. False if another process holds its name."""

@@ -61,7 +61,7 @@ class CheckerStateTable(Generic[StateT]):
         return self._read(using, _PAGE, after, limit)
 
     def save(self, states: Mapping[str, StateT]) -> Statement:
-        """Return the statement that upserts the states."""
+        """Return the SQL statement that inserts or updates each object's checker state, by key."""
         rows = [
             {"key": key, "version": state.version, "state": state.as_json()}
             for key, state in sorted(states.items())

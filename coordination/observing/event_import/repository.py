@@ -125,7 +125,10 @@ class ImportRepository:
         self._progress_saved_at: dict[str, float] = {}
 
     def cursors(self, alias: str, shards: int) -> dict[int, StreamCursor]:
-        """Return the import cursor of each shard. Create the cursors that do not exist yet."""
+        """Return how far each event stream (shard) of the store `alias` has been imported.
+
+        These positions are the import cursors. Those that do not exist yet are created.
+        """
         names = {cursor_name(self._object_type, alias, shard): shard for shard in range(shards)}
         statement = Statement(READ_CURSORS, (list(names),))
         rows = database.run(self.using, statement)[0].rows
@@ -137,7 +140,10 @@ class ImportRepository:
         return {names[name]: StreamCursor.parse(seq, epoch) for name, seq, epoch in rows}
 
     def is_backlogged(self) -> bool:
-        """Return whether at least `WAITING_MAX` events of this type still await the observer."""
+        """Return whether `WAITING_MAX` or more imported events still await the observer.
+
+        Only events of this repository's object type, such as locks or counters, are counted.
+        """
         counts = database.run(
             self.using, Statement(COUNT_WAITING, (self._object_type, WAITING_MAX))
         )[0].rows
@@ -209,7 +215,10 @@ def _values(index: int, row: ImportRow) -> dict[str, Any]:
 
 
 def _storable(value: Any) -> Any:
-    """Return the value with NUL characters, lone surrogates, NaN and infinities replaced."""
+    """Return `value` with everything that PostgreSQL's JSON cannot store replaced by text.
+
+    That means NUL characters, lone surrogates, NaN and infinities, at any depth.
+    """
     if isinstance(value, str):
         return text_sanitizer.storable(value)
     if isinstance(value, Mapping):

@@ -1,4 +1,4 @@
-"""The table of bulk operations: what an operator requested, and its progress."""
+"""The table that holds an operator's bulk move, redrive or purge of messages, and its progress."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class BulkState(StrEnum):
     The operation can be resumed.
     """
     FAILED = "failed"
-    """Failed permanently."""
+    """The bulk operation failed permanently and will not be retried."""
 
 
 class QueueSweep(models.Model):

@@ -146,7 +146,10 @@ def extend(
 def stale_receipt_error(
     declared: Declaration, stale: Sequence[str], *, store: QueueStore
 ) -> StaleReceipt:
-    """Build the error that lists stale receipts."""
+    """Build the StaleReceipt error for receipts that the store rejected as no longer valid.
+
+    A receipt is stale once its lease has expired or its message was acked, nacked or released.
+    """
     subject = (
         f"receipt {short_repr(stale[0])} is" if len(stale) == 1 else f"{len(stale)} receipts are"
     )

@@ -72,5 +72,5 @@ def event_name(store: str, event: QueueChange, *, position: int, generation: int
 
 
 def queue_key_of_event(name: str) -> str:
-    """Return the key of the queue that the event with this name belongs to."""
+    """Return the queue's key, "<store> <queue>", from an event's name in the event table."""
     return name.rpartition(" ")[0]

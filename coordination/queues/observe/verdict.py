@@ -29,11 +29,14 @@ class QueueAuditCoverage:
     unreadable: Mapping[str, str]
     """For each store whose events or queues could not be read, the reason."""
     oldest_unsequenced: datetime | None
-    """The time of the oldest event that the observer has not yet added to the feed, or None."""
+    """The time of the oldest event that still awaits its sequence number, or None if none does.
+
+    The observer assigns that number when it adds the event to the feed that the auditor reads.
+    """
     unimported: int
-    """The number of events that the importer has yet to copy."""
+    """The number of queue events that have yet to be copied from the stores to the database."""
     latest: datetime | None
-    """Time of the last event that this pass checked."""
+    """The time of the last queue event that this run of the audit checked."""
     lag: int
     """The number of entries in the event feed, of any event type, that the auditor has yet to
     read.

@@ -198,7 +198,7 @@ class QueueProjection:
         return [Statement(sql, (json.dumps(rows),)) for sql, rows in batches if rows]
 
     def clear(self) -> list[Statement]:
-        """Return the statements that delete everything derived from events."""
+        """Return the SQL statements that delete the dashboard's data derived from queue events."""
         return list(CLEAR)
 
     def prune(self) -> list[Statement]:

@@ -1,4 +1,4 @@
-"""The options that a queue gets if its first user does not pass them."""
+"""The default options of a queue, used for those that the call that creates the queue omits."""
 
 from typing import Any
 
@@ -6,6 +6,9 @@ from coordination import conf
 
 
 def default_fields() -> dict[str, Any]:
-    """Return the default `Declaration` fields from the settings."""
+    """Return a queue's default visibility timeout and maximum attempts, from the settings.
+
+    The keys are field names of `Declaration`.
+    """
     settings = conf.current().queues
     return {"visibility_ms": settings.visibility_ms, "max_attempts": settings.max_attempts}

@@ -201,9 +201,9 @@ def fetch_one(using: str, sql: str, *params: Any) -> tuple[Any, ...] | None:
 
 
 def is_connection_lost(using: str, error: Exception) -> bool:
-    """Return whether `error` means a lost connection, so that a commit's result is unknown.
+    """Return whether `error` means that the connection to the database `using` was lost.
 
-    A lost connection is closed.
+    If so, the result of a commit is unknown, and the lost connection is closed.
     """
     if not isinstance(error, DatabaseError | InterfaceError) or isinstance(error, MustRollBack):
         return False  # MustRollBack is raised before the commit is sent

@@ -47,7 +47,7 @@ class BlockingBranch:
 
     @property
     def sentence(self) -> str:
-        """Return a one-line summary."""
+        """Return one line that describes the prepared branch and what it blocks."""
         tables = f" on {', '.join(self.tables)}" if self.tables else ""
         waiting = f"{len(self.sessions)} sessions wait for it"
         if self.sessions:
@@ -104,7 +104,10 @@ class TransactionProgress:
     """Time until the deadline; negative once the deadline has passed."""
     decided_age_ms: int | None
     next_sweep_ms: int | None
-    """Time until the next sweep; negative if the sweep is overdue."""
+    """The time until the sweeper (recovery process) next examines the transaction.
+
+    It is negative if that is overdue, and None if no sweep is scheduled.
+    """
     continuation_pending: bool
     """Whether the transaction's `then` Celery task still has to be sent."""
     branches: tuple[BranchProgress, ...]
@@ -134,7 +137,7 @@ class Explanation:
 
     @property
     def sentence(self) -> str:
-        """Return a one-line summary."""
+        """Return one line that says what the transaction waits for and when it is retried."""
         if not self.next:
             return "Nothing is due."
         when = "" if self.retry_ms is None else f"; next retry in {self.retry_ms / 1000:.0f} s"

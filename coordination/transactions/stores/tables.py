@@ -54,11 +54,15 @@ class Transaction(models.Model):
     then_signature = models.JSONField(null=True)
     continued_at = models.DateTimeField(null=True)
     register = models.CharField(max_length=100, default=ROW_REGISTER)
-    """Where the outcome is decided: "database" (this row), "paxos" (the quorum) or a store's alias.
+    """Where the decision to commit or abort is stored.
+
+    The value is "database" (this row), "paxos" (a quorum of servers) or the alias of a store.
     """
     period = models.IntegerField(null=True)
-    """The day, counted from 1970, under which the outcome is stored if it is decided outside this
-    row. Such outcomes are deleted one whole day at a time.
+    """The day, counted from 1970, that groups this transaction's outcome with others for deletion.
+
+    It applies if the outcome is stored outside this row (see `register`). Such outcomes are deleted
+    one whole day at a time.
     """
 
     class Meta:

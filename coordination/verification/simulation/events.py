@@ -9,18 +9,18 @@ from coordination.verification.simulation.faults import FaultKind
 
 
 class EventKind(StrEnum):
-    """The type of an event, which determines how it is drawn."""
+    """The type of an event in a simulation's trace, which determines how a diagram draws it."""
 
     SENT = "sent"
-    """`who` sent a message to `whom`."""
+    """The event's process (`who`) sent a message to another process (`whom`)."""
     RECEIVED = "received"
-    """`who` received a message."""
+    """The event's process (`who`) received a message."""
     STEP = "step"
-    """`who` ran a statement on the server `whom`."""
+    """The event's process (`who`) ran a statement on a simulated server (`whom`)."""
     STATE = "state"
-    """`who` entered a new state."""
+    """The simulated process, server or branch that the event names (`who`) entered a new state."""
     NOTIFIED = "told"
-    """`who` learned the outcome."""
+    """The event's process (`who`) learned whether the transaction committed or aborted."""
     FAULT = "fault"
 
 
@@ -39,7 +39,10 @@ class FaultDetails:
     message: int = 0
     """The number of the message that the fault hit."""
     peers: tuple[str, ...] = ()
-    """The other end of the statement or message, or the names on one side of a partition."""
+    """The names of the other processes or servers that the fault involves.
+
+    They are the other end of the affected statement or message, or one side of a network partition.
+    """
 
 
 NO_DETAILS = FaultDetails()
@@ -47,7 +50,7 @@ NO_DETAILS = FaultDetails()
 
 @dataclass(frozen=True, slots=True)
 class TraceEvent:
-    """One event of a run. Times are virtual microseconds since the start."""
+    """One event in a simulation's trace. Times are virtual microseconds since the start."""
 
     at_us: int
     kind: EventKind

@@ -33,9 +33,9 @@ from coordination.verification.simulation.rng import SeededRandom
 
 Hops = tuple[tuple[int, int], ...]
 REPLY_TIMEOUT_US = 30_000
-"""How long a client waits for a reply before it gives up."""
+"""How long a simulated process waits for a server's reply, in virtual microseconds."""
 DUPLICATE_DELAYS_US = (0, 0, 10_000, 50_000, 2_000_000)
-"""The possible delays of a duplicate message."""
+"""The delays, in virtual microseconds, from which one is picked for a duplicated message."""
 HOPS_US = ((200, 1_000), (200, 5_000), (200, 60_000))
 """The network profiles from which each run picks one, ordered from fast to busy.
 
@@ -67,7 +67,7 @@ class SimulatedWorld(Protocol):
 
 
 class Simulation:
-    """The state of one run.
+    """One simulation run: its virtual clock, pending events, processes and injected faults.
 
     `fault_counts` counts the faults that occurred, `crashes` lists the steps at which a process
     crashed, and `broken` describes the first violated invariant. Any code that changes state that
@@ -151,7 +151,7 @@ class Simulation:
     # Tasks
 
     def start(self, process: SimulatedProcess, work: TaskSteps, message: object = None) -> None:
-        """Start a task in a process."""
+        """Start running the generator `work` as a new task of a simulated process."""
         task = SimulatedTask(process, work, message)
         process.tasks[task] = None
         self.busy += 1
@@ -342,7 +342,7 @@ class Simulation:
                 self.at(fault.at, self._inject_timed_fault, fault)
 
     def record_fault(self, kind: FaultKind, who: str, label: str, details: FaultDetails) -> None:
-        """Record that a fault occurred."""
+        """Count an injected fault that hit `who`, and add it to the trace if tracing is on."""
         self.fault_counts[kind] = self.fault_counts.get(kind, 0) + 1
         if self.tracing:
             self.trace.append(

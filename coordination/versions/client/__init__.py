@@ -1,1 +1,1 @@
-"""Optimistic attempts, and the version checks behind versioned models."""
+"""Optimistic concurrency: writes a value or a row only if it is unchanged since the read."""

@@ -61,7 +61,10 @@ class WriteMigrateTiers(Tiers):
         """Whether keys that other nodes own are always read from Redis."""
 
     def make_value_store(self, store: RedisStore) -> RedisValueStore:
-        """See `Tiers.make_value_store`."""
+        """Create the object that reads and writes the cache's values in Redis.
+
+        Also set up the tracking of which keys this process owns.
+        """
         self.ownership = NodeOwnership(max_keys=self.options.entries_max)
         self.placement = make_placement(self._owner_options.owner, self.ownership)
         return OwnedValueStore(
@@ -73,7 +76,10 @@ class WriteMigrateTiers(Tiers):
         )
 
     def make_listener(self, *, resend_after_s: float) -> ChangeListener:
-        """See `Tiers.make_listener`."""
+        """Create the listener for change notifications, which also renews key ownership.
+
+        `resend_after_s` is how long it waits for Redis to answer a ping before sending another.
+        """
         return OwnerListener(
             self.values,
             self.near,
@@ -84,7 +90,11 @@ class WriteMigrateTiers(Tiers):
         )
 
     def find_many(self, keys: Sequence[bytes]) -> dict[bytes, LocalCopy]:
-        """See `Tiers.find_many`."""
+        """Return the values that exist for `keys`, from memory for keys that this process owns.
+
+        The other keys are read from Redis, unless the option READS and the caller's consistency
+        level allow a local copy that is fresh enough.
+        """
         context = self.reading.get()
         copies = {key: copy for key in keys if (copy := self._owned_copy(key)) is not None}
         missing = [key for key in keys if key not in copies]
@@ -99,11 +109,19 @@ class WriteMigrateTiers(Tiers):
         return copies
 
     def local_copy(self, key: bytes) -> LocalCopy | None:
-        """See `Tiers.local_copy`."""
+        """Return the key's local copy if it may be served without asking Redis, or else None.
+
+        A current copy of a key that this process owns is always served. Other copies must be fresh
+        enough, and the option READS must allow them.
+        """
         return self._owned_copy(key) or (None if self.bypasses_copies else super().local_copy(key))
 
     def entry(self, key: bytes) -> CacheEntry | None:
-        """See `Tiers.entry`."""
+        """Return the key's value with its version, age, staleness bound and owner.
+
+        Return None on a cache miss. The bound is 0 if this process owns the key and has its current
+        value.
+        """
         entry = super().entry(key)
         if entry is None:
             return None
@@ -157,7 +175,7 @@ class OwnerListener(ChangeListener):
         Args:
             values: the cache's store.
             near: this process's local copies.
-            resend_after_s: see `ChangeListener`.
+            resend_after_s: how long to wait for Redis to answer a ping before sending another.
             lease_ms: how long this node keeps its keys without a renewal.
             fetch: loads the values of keys into the near cache.
             update_nodes: is called after each renewal with a function that lists the live nodes.
@@ -231,7 +249,11 @@ class OwnerListener(ChangeListener):
             return True
 
     def handle_message(self, message: bytes) -> None:
-        """See `ChangeListener.handle_message`."""
+        """Handle one Pub/Sub message, such as a change notification or a change of ownership.
+
+        An ownership message asks this process to release one key or all of its keys, or says that
+        it now owns a key.
+        """
         if message.startswith(RELEASE_REQUEST):
             epoch, _, key = message.removeprefix(RELEASE_REQUEST).partition(b" ")
             self._ownership.drop(key, int(epoch))

@@ -80,10 +80,10 @@ class BatchedScript(Script):
 
 
 class RedisValueStore:
-    """The values of one cache.
+    """Reads and writes the values of one cache in Redis.
 
-    Every method can raise StoreUnavailable (nothing was changed) or OutcomeUnknown within the
-    deadline.
+    Every method finishes within the store's deadline, and can raise StoreUnavailable (nothing was
+    changed) or OutcomeUnknown.
     """
 
     is_recomputable = True
@@ -136,7 +136,7 @@ class RedisValueStore:
         return commands
 
     def read_replies(self, replies: Sequence[Any]) -> list[StoredValue | None]:
-        """Return the values in the replies to `read_commands`."""
+        """Parse Redis's replies to `read_commands` into one value per key, or None for a miss."""
         return [
             parse_stored(cleared, value, remaining_ms)
             for (cleared, value), remaining_ms in zip(replies[::2], replies[1::2], strict=True)
@@ -295,7 +295,11 @@ class RedisValueStore:
         self._probe(self._numbers, (channel, probe_id))
 
     def send_probe_nowait(self, channel: str, probe_id: int) -> bool:
-        """Like `send_probe`, but without blocking. Return False if no connection is idle."""
+        """Ping Redis without blocking, to confirm that this process's local copies are current.
+
+        Redis replies on `channel`, as for `send_probe`. Return False, and send nothing, if no
+        connection is idle.
+        """
         keys = self._numbers
         sent = self.store.begin([("EVALSHA", self._probe.sha, len(keys), *keys, channel, probe_id)])
         if sent is None:
@@ -306,7 +310,7 @@ class RedisValueStore:
     def _set_call(
         self, key: bytes, payload: bytes, *, ttl_ms: int | None, send_value: bool, only_if: str = ""
     ) -> tuple[Sequence[Argument], Sequence[Argument]]:
-        """Return the KEYS and ARGV of set.lua."""
+        """Return the KEYS and ARGV for set.lua, the script that writes one cached value."""
         kind = UPDATED if send_value else INVALIDATED
         keys, arguments = self._call(key, kind, payload=payload, ttl_ms=ttl_ms, only_if=only_if)
         return (*keys, self._lease + key), arguments
@@ -320,7 +324,10 @@ class RedisValueStore:
         ttl_ms: int | None = None,
         only_if: str = "",
     ) -> tuple[Sequence[Argument], Sequence[Argument]]:
-        """Return the KEYS and ARGV that all mutation scripts share; see set.lua."""
+        """Return the KEYS and ARGV that are common to all Lua scripts that change a cached value.
+
+        `kind` is the type of the change notification to publish. set.lua documents the arguments.
+        """
         shard = shard_of(key)
         return (
             (self._value + key, self._numbers[shard], self._cleared[shard]),

@@ -1,1 +1,4 @@
-"""Redis as one Paxos acceptor. A single Redis cannot be a register store of its own."""
+"""Uses a Redis server as one acceptor (voting member) of a Paxos quorum.
+
+A single Redis server cannot store registers (write-once values) by itself.
+"""

@@ -25,7 +25,10 @@ from coordination.observing.event_import.streams import entry_checksum
 
 
 class RedisCounterEvents:
-    """Implements `CounterEventSource` for Redis."""
+    """Reads the change events and current values of the counters in one Redis store.
+
+    Implements `CounterEventSource`.
+    """
 
     shards = SHARDS
 
@@ -34,7 +37,7 @@ class RedisCounterEvents:
         self._store = store
 
     def shard_of(self, name: str) -> int:
-        """Return the stream shard, from 0, that holds the counter's events."""
+        """Return the number, from 0, of the Redis stream (shard) that holds a counter's events."""
         return shard_of(name)
 
     def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, CounterStreamPage]:

@@ -74,7 +74,7 @@ WHERE position <= (SELECT max(position) FROM concord_counter_event) - ?
 
 
 class SqliteCounterStore:
-    """Implements `CounterStore` for SQLite."""
+    """Stores counters in the project's SQLite database. Implements `CounterStore`."""
 
     def __init__(self, settings: StoreSettings, *, node: str) -> None:
         limits: Mapping[str, Any] = settings.options
@@ -93,19 +93,19 @@ class SqliteCounterStore:
         return self.file.reading(self.deadline_ms)
 
     def cell(self, rules: CounterRules) -> "SqliteCounter":
-        """Return the handle of one counter. Does no I/O."""
+        """Return the object that reads and changes the counter declared by `rules`. Does no I/O."""
         return SqliteCounter(self, rules)
 
 
 class SqliteCounter:
-    """Implements `StoredCounter` for SQLite."""
+    """Reads and changes one counter in a SQLite database. Implements `StoredCounter`."""
 
     def __init__(self, store: SqliteCounterStore, rules: CounterRules) -> None:
         self._store = store
         self._rules = rules
 
     def read(self) -> CounterReading:
-        """Return the value and version."""
+        """Return the counter's value and its version, which is the number of writes so far."""
         with self._store.reading() as raw:
             return self._read(raw)
 

@@ -83,7 +83,7 @@ class LogHeader:
     version: int = 0
 
     def packed(self) -> bytes:
-        """Encode the header as node data."""
+        """Encode the event log's header as the JSON that is stored in its ZooKeeper node."""
         fields = asdict(self)
         del fields["version"]
         return json.dumps(fields).encode()
@@ -341,7 +341,7 @@ class LockEventLog:
         return int(log.start + stat.children - 1)
 
     def events(self, op: ZooKeeperOperation, *, after: int, limit: int) -> list[LockLogEvent]:
-        """Return up to `limit` retained events after a position, in order."""
+        """Return up to `limit` decoded lock events after the log position `after`, in order."""
         return [decode_event(*entry) for entry in self.entries(op, after=after, limit=limit)]
 
     def entries(self, op: ZooKeeperOperation, *, after: int, limit: int) -> list[RawEvent]:

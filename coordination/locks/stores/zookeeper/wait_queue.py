@@ -51,7 +51,10 @@ class ClaimQueue:
     path: str
     names: Sequence[ClaimName]
     version: int
-    """The data version of the parent node. Every request that joins the queue increments it."""
+    """The ZooKeeper data version of the lock's node, the parent of its holders' and waiters' nodes.
+
+    Every request that joins the wait queue increments it.
+    """
 
     @cached_property
     def admitted(self) -> int:
@@ -64,7 +67,7 @@ class ClaimQueue:
         return mode is not LockMode.PARTY and grant_rules.count_grantable(joined, ()) == len(joined)
 
     def index(self, id_: str) -> int | None:
-        """Return a request's index in the queue, or None."""
+        """Return the index of the lock request `id_` in the wait queue, or None if it is absent."""
         return next((at for at, each in enumerate(self.names) if each.id == id_), None)
 
     def path_of(self, name: ClaimName) -> str:
@@ -73,7 +76,10 @@ class ClaimQueue:
 
 
 def queue_from_reply(shared: SharedStoreState, resource: Resource, reply: Any) -> ClaimQueue | None:
-    """Build a resource's queue from a GetChildren reply, or return None if it has no node."""
+    """Build a lock's queue of holders and waiters from ZooKeeper's reply to GetChildren.
+
+    Return None if the lock has no ZooKeeper node.
+    """
     if isinstance(reply, ZooKeeperRefused):
         if reply.error_code != "NoNode":
             raise reply
@@ -89,7 +95,7 @@ def read_queue(
     *,
     watch: WatchCallback | None = None,
 ) -> ClaimQueue | None:
-    """Read the queue of a resource. Return None if the resource has no node."""
+    """Read a lock's queue of holders and waiters. Return None if the lock has no ZooKeeper node."""
     (reply,) = op.send(GetChildren(shared.tree.name(resource), watch))
     return queue_from_reply(shared, resource, reply)
 
@@ -110,7 +116,10 @@ def read_claims(
 def find_claim(
     shared: SharedStoreState, op: ZooKeeperOperation, resource: Resource, id_: str
 ) -> ClaimNode | None:
-    """Return the node of a request, whichever process created it, or None."""
+    """Read the ZooKeeper node of the lock request `id_`, whichever process created it.
+
+    Return None if the request neither holds nor waits for `resource`.
+    """
     queue = read_queue(shared, op, resource)
     index = None if queue is None else queue.index(id_)
     if queue is None or index is None:

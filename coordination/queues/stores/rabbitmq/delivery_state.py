@@ -119,8 +119,9 @@ def parse_receipt(receipt: str) -> AttemptRef:
 
 
 def outcome_of(settlement: Settlement) -> AttemptOutcome:
-    """Convert a `Settlement` to an `AttemptOutcome`. Raises InvalidArgument if its delay is too
-    long for RabbitMQ.
+    """Convert a consumer's ack, retry, dead-letter or release into the attempt result to save.
+
+    Raises InvalidArgument if a retry's delay is too long for RabbitMQ.
     """
     id_, number, reserved_by = parse_receipt(settlement.receipt)
     delay_ms = 0
@@ -204,7 +205,7 @@ class DeliveryState(Protocol):
         """Mark messages as completed or moved away, so that redeliveries are dropped."""
 
     def reset_attempts(self, queue: str, ids: Sequence[str]) -> None:
-        """Delete the state of messages, which resets their attempts."""
+        """Delete the saved delivery state of these messages, which resets their attempt counts."""
 
     def count_delayed(self, queue: str) -> int:
         """Return the number of messages that are waiting for a retry."""

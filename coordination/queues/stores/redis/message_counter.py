@@ -19,7 +19,7 @@ by one. Counting this many takes about 30 ms.
 
 
 class RedisMessageCounter:
-    """Counts the queues of a Redis store with the script `count_messages.lua`."""
+    """Counts the messages in each queue of a Redis store, with the script `count_messages.lua`."""
 
     def __init__(self, store: RedisStore, queues: QueueStore) -> None:
         self.alias = store.alias
@@ -32,7 +32,7 @@ class RedisMessageCounter:
         return self._queues.names()
 
     def count(self, queue: str) -> QueueCounts:
-        """Return the counts and totals of a queue, read in one atomic step."""
+        """Return a queue's current message counts and its running totals, read atomically."""
         keys = keys_of(queue)
         script_keys = (
             *keys[:RESULT_KEY_INDEX],

@@ -20,7 +20,10 @@ from coordination.transactions.core.types import (
 
 
 def status_of(rows: list[tuple[Any, ...]]) -> TransactionStatus | None:
-    """Build a transaction's status from the result of a store operation."""
+    """Build a transaction's status from the row that a coordinator SQL function returned.
+
+    Return None if there is no row.
+    """
     if not rows:
         return None
     outcome, reason, decided_now, mailbox, pending, unfinished, ended, *rest = rows[0]

@@ -1,4 +1,8 @@
-"""The coordinator's steps, which any process can run. This models `transactions/execution`."""
+"""The simulated coordinator of a distributed transaction, a model of `transactions/execution`.
+
+It records votes, decides the outcome and finishes the branches. Any simulated process can run these
+steps.
+"""
 
 from collections.abc import Generator, Sequence
 from typing import Any
@@ -323,7 +327,10 @@ class SimulatedCoordinator:
     # Finishing branches
 
     def finish_branches(self, seqs: Sequence[int], outcome: Outcome) -> Steps:
-        """Finish the branches and record their results. Schedule a retry for those that fail."""
+        """Commit or roll back the branches numbered `seqs`, and record their results.
+
+        Schedule a retry for each branch that is locked or whose connection breaks.
+        """
         if not self.rules.finishes_before_ack:
             expected = ActualOutcome(outcome.value)
             yield from self._record_results(tuple([(seq, expected) for seq in seqs]))

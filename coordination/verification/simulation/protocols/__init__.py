@@ -22,9 +22,15 @@ ADAPTERS = {
         ClassicThreePhaseAdapter,
     )
 }
-"""The adapters, keyed by their names in `manage.py concord simulate`."""
+"""The classes that adapt each commit protocol to the simulator.
+
+The keys are the protocol names that `manage.py concord simulate` accepts.
+"""
 
 
 def adapter(name: str, *, kinds: tuple[FaultKind, ...] | None = None) -> ProtocolAdapter:
-    """Return a protocol's adapter. `kinds` restricts the injected faults. Raises KeyError."""
+    """Return the adapter through which the simulator runs the commit protocol `name`.
+
+    `kinds` restricts the kinds of fault to inject. Raises KeyError for an unknown name.
+    """
     return ADAPTERS[name](kinds)

@@ -71,7 +71,7 @@ class DurabilityPolicy(Protocol):
     """The checks and waits that make a write-back write durable before it is acknowledged."""
 
     def verify(self) -> None:
-        """Raise NotSupportedByStore if Redis cannot provide the durability."""
+        """Raise NotSupportedByStore if Redis cannot provide the cache's configured DURABILITY."""
 
     def handle_full_journal(self, retry: Send, write_through: Send, key: bytes) -> Any:
         """Handle a write that found the journal full.
@@ -149,7 +149,11 @@ class MissLocation(NamedTuple):
 
 
 class JournalValueStore(RedisValueStore):
-    """The values of one write-back cache."""
+    """Reads and writes the values of one write-back cache in Redis.
+
+    Each change is also appended to the journal, the log of changes that are not in the database
+    yet.
+    """
 
     is_recomputable = False
 
@@ -182,7 +186,7 @@ class JournalValueStore(RedisValueStore):
         self._load = load
         self._can_load = can_load
         self.loaded_ttl_ms: int | None = None
-        """The time to live of values loaded from the source."""
+        """The time to live in Redis of values loaded from the cache's SOURCE (backing storage)."""
         self._locate_missing = store.script(lua_source("write_back/locate_missing"))
         self._restore = store.script(lua_source("write_back/restore"))
         self._evict = store.script(lua_source("write_back/evict"))
@@ -194,7 +198,11 @@ class JournalValueStore(RedisValueStore):
     def read(
         self, keys: Sequence[bytes], *, deadline_ms: int | None = None
     ) -> list[StoredValue | None]:
-        """Return the values of these keys from Redis, the journal or the source."""
+        """Return the values of these keys, with None for a key that has no value.
+
+        A key that is missing from Redis is loaded from the journal of unflushed changes, or else
+        from the cache's SOURCE (backing storage).
+        """
         found = super().read(keys, deadline_ms=deadline_ms)
         for attempt in range(1, ATTEMPTS + 1):
             missing = [index for index, stored in enumerate(found) if stored is None]
@@ -267,7 +275,7 @@ class JournalValueStore(RedisValueStore):
         return parse_deletions(self._evict.many(calls))
 
     def is_unflushed(self, keys: Sequence[bytes]) -> list[bool]:
-        """Return for each key whether its latest change is still unflushed."""
+        """Return for each key whether its latest change has yet to be written to the database."""
         commands = [("HEXISTS", self.dirty[shard_of(key)], key) for key in keys]
         return [reply == 1 for reply in self.store.pipeline(commands)]
 

@@ -61,7 +61,9 @@ async def abind(call: Callable[[], T]) -> Callable[[], T]:
 
 
 def bind_worker(serve: Callable[[], T]) -> Callable[[], T]:
-    """Wrap `serve` like `bind`, for a long-lived thread that runs concurrently with the caller.
+    """Wrap `serve` so that a long-lived thread can run it with the caller's context and tenant.
+
+    Unlike `bind`, this is for a thread that runs concurrently with the caller.
 
     The thread does not inherit the caller's `asgiref.local.Local` values, because they include the
     clients of Django's caches, some of which are not thread-safe. The deadlock detector also does

@@ -14,9 +14,15 @@ RETENTION_S: Final[Mapping[int, int]] = {
     600: 8 * 86_400,
     3_600: 31 * 86_400,
 }
-"""The retention period for each bucket length. One time series has 4,536 buckets in all."""
+"""Maps the length of a time bucket of statistics to how long it is kept, both in seconds.
+
+One time series has 4,536 buckets in all.
+"""
 OBJECTS_MAX: Final = 50
-"""Only this many of the most active queues, and as many caches, get their own bucket per period."""
+"""The maximum number of queues that get their own statistics in each time bucket.
+
+The most active queues are chosen. The same limit applies to caches.
+"""
 TOTAL: Final = ""
 """The `key` of a bucket that holds the totals for all objects of one kind, such as all queues."""
 
@@ -44,7 +50,10 @@ class Primitive(StrEnum):
 
 
 class BucketId(NamedTuple):
-    """Identifies a bucket. Times are in seconds since the epoch."""
+    """Identifies the measurements of one object, or the totals of one kind, over one time span.
+
+    `start_s` is in seconds since the epoch.
+    """
 
     primitive: Primitive
     key: str
@@ -93,9 +102,10 @@ def keep_most_active(buckets: Buckets) -> Buckets:
 
 
 def roll_up(buckets: Buckets, now_s: int) -> Buckets:
-    """Aggregate ten-second `buckets` into every bucket length, and return the increments to store.
+    """Aggregate ten-second `buckets` of statistics into buckets of every length in `RETENTION_S`.
 
-    Buckets that are already older than the retention period of their length are left out.
+    Return the measurements to merge into the stored buckets. A bucket that is already too old to be
+    kept is left out.
     """
     active = keep_most_active(buckets)
     return collect(

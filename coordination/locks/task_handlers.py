@@ -113,7 +113,7 @@ def run_locked(
     if isinstance(signature, dict) and signature.get("options"):
         raise InvalidArgument(
             "The signature for run_locked cannot have options, because the task runs inside the "
-            "worker that receives the grant. Remove the options."
+            "worker that is granted the lock. Remove the options."
         )
     return _enqueue(id_, resource, lock_options, ContinuationForm.RUN, signature, on_timeout)
 
@@ -257,7 +257,10 @@ def _request_for_grant(
 
 
 def _request_id(op_id: object, resource: Resource, *, prefix: str = "") -> str:
-    """Derive a request id from an op id. The id is different for each lock."""
+    """Return the id of a lock request, hashed from the caller's idempotency key `op_id`.
+
+    The hash includes the lock's name, so one `op_id` gives a different id for each lock.
+    """
     op = names.validate_name(op_id, what="op_id")
     text = f"{prefix}{resource.kind} {names.quote_name(resource.name)} {op}"
     return hashlib.sha256(text.encode()).hexdigest()[:32]

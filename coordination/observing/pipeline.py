@@ -23,15 +23,15 @@ class LoopRole(Enum):
     IMPORTER = auto()
     """Copies events from the stores' own streams into the event log."""
     OBSERVER = auto()
-    """Applies the event log to the read models and the feed."""
+    """Applies logged events to the monitoring tables, and to the dashboard's feed of changes."""
     SAMPLER = auto()
     """Polls the stores for their current state."""
     AUDITOR = auto()
-    """Checks a guarantee and saves a verdict."""
+    """Checks that a guarantee, such as mutual exclusion, was kept, and saves the result."""
     PRUNER = auto()
     """Deletes history that is past its retention."""
     TRACKER = auto()
-    """Opens and closes incidents."""
+    """Records when each health problem starts and ends, as an `Incident` row."""
 
 
 INTERVALS = {
@@ -46,7 +46,11 @@ INTERVALS = {
 
 @dataclass(frozen=True, slots=True)
 class ObserverLoop:
-    """One thread of the observer process. See `run_loop` for `step` and `periodic`."""
+    """A background loop of `concord observe`, which runs in its own thread.
+
+    `step` does one batch of work and returns how many items it processed. `periodic`, if set, is
+    called at regular intervals, whether or not there is work.
+    """
 
     name: str
     role: LoopRole
@@ -72,11 +76,14 @@ class ObserverLoop:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ObserverPipeline:
-    """The projection and the background loops that `concord observe` runs for one primitive."""
+    """The work that `concord observe` does for one feature, such as locks or queues.
+
+    It consists of a projection, which builds monitoring rows from events, and background loops.
+    """
 
     make_projection: Callable[[], Projection]
     make_loops: Callable[[str], Sequence[ObserverLoop]]
-    """A function that returns the primitive's background loops, and does no I/O.
+    """A function that returns the background loops for one feature, such as locks. It does no I/O.
 
     Its argument is the alias of the database that holds the event log.
     """

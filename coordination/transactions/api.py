@@ -514,9 +514,10 @@ class NestedTransaction(DistributedTransaction):
             )
 
     def _check_outside_atomic(self, using: str, what: str) -> None:
-        """Skip the check, because the enclosing participant always runs inside `atomic()`.
+        """Allow a nested transaction inside `atomic()`, where an ordinary one is rejected.
 
-        The nested branches start only after that participant has been prepared.
+        The participant that begins a nested transaction always runs inside `atomic()`. The nested
+        branches start only after that participant has been prepared.
         """
 
 

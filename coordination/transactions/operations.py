@@ -192,7 +192,11 @@ def resolve_orphan(gid: str, *, outcome: str, actor: str, reason: str) -> int:
 
 
 class _OpenWork(NamedTuple):
-    """The prepared branches and counter or queue reservations of this node's transactions."""
+    """What this node's transactions have not yet committed or rolled back.
+
+    `branches` are prepared database transactions, and `holds` are capacity reserved in counters and
+    queues.
+    """
 
     branches: Sequence[orphans.PreparedBranch]
     holds: Sequence[open_holds.OpenHold]

@@ -32,8 +32,9 @@ class ChangeNotification(NamedTuple):
 
     @property
     def is_cleared(self) -> bool:
-        """Whether this notification comes from `clear()`, and invalidates every key of its
-        shard.
+        """Whether this notification comes from `clear()`.
+
+        It then invalidates a whole group of cache keys (a shard) instead of one key.
         """
         return self.fields[0] == CLEARED
 
@@ -54,8 +55,9 @@ class ChangeNotification(NamedTuple):
 
 
 class ProbeReply(NamedTuple):
-    """Redis's reply to this process's ping (sync probe): the latest sequence number of every
-    shard.
+    """Redis's reply to a ping (sync probe), which shows whether this process missed a cache write.
+
+    It has the sequence number of the latest write in each group of keys (shard).
     """
 
     probe_id: int
@@ -77,7 +79,10 @@ def encode_copy_query(id_: str, key: bytes) -> bytes:
 
 
 def notification_prefix(kind: bytes, shard: int, key: bytes, ttl_ms: int | None) -> bytes:
-    """Return the start of a change notification. The Lua script appends the version."""
+    """Return the start of the Pub/Sub message that announces a cache write to every process.
+
+    The Lua script that makes the write appends the new version.
+    """
     ttl = NO_TTL if ttl_ms is None else b"%d" % ttl_ms
     return b"%b %d %d %b " % (kind, shard, len(key), ttl)
 

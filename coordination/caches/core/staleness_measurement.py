@@ -25,7 +25,8 @@ if TYPE_CHECKING:
 PROBES_MAX: Final = 256
 """How many answered pings to Redis (sync probes) are remembered.
 
-The staleness bound of a read that came before the oldest remembered ping is unknown.
+The last ping before a cache read shows how far out of date that read could have been. This is
+unknown for a read that came before the oldest remembered ping.
 """
 VIOLATIONS_MAX: Final = 5
 PENDING_READS_MAX: Final = 1_000
@@ -128,9 +129,9 @@ class StalenessTracker:
     def __init__(self) -> None:
         self.clock_offset: ClockOffset | None = None
         self.stale = 0
-        """The number of copies whose last read came after the change that outdated them."""
+        """How many local copies of cached values were still read after the value had changed."""
         self.violation_count = 0
-        """The number of copies whose last read exceeded its staleness bound."""
+        """How many local copies were last read when they were more out of date than allowed."""
         self.max_stale_us = self.max_stale_error_us = 0
         """The highest staleness since `reset_max()`, and the uncertainty of that measurement."""
         self.violations: deque[StaleReadEvidence] = deque(maxlen=VIOLATIONS_MAX)
@@ -143,10 +144,10 @@ class StalenessTracker:
         self.max_stale_us = self.max_stale_error_us = 0
 
     def record_probe(self, *, sent_at: float, received_at: float, at_us: int) -> None:
-        """Process Redis's reply to a ping: refine the clock offset and check the queued reads.
+        """Process Redis's reply to a ping, and check the recent reads of outdated local copies.
 
-        The queue holds reads of local copies that turned out to be outdated. Each is compared with
-        its staleness bound.
+        The reply refines the estimated offset to Redis's clock. Each queued read is then compared
+        with its staleness bound: how far out of date the read was allowed to be.
 
         `sent_at` and `received_at` are the ping's times in monotonic seconds, and `at_us` is the
         Redis time in the reply. The two times are saved for `bound_at`, because any copy that is
@@ -183,8 +184,9 @@ class StalenessTracker:
         """Queue the last read of an outdated local copy, to check later how stale that read was.
 
         The change that outdated the copy has sequence number `number` and was made at Redis time
-        `at_us`. `by_comparison` means that a spot check found the change, not a notification.
-        Nothing is queued if the copy already has that version, or was last read before the change.
+        `at_us`. `by_comparison` means that the change was found by comparing the copy with Redis,
+        and no notification announced it. Nothing is queued if the copy already has that version, or
+        was last read before the change.
         """
         offset = self.clock_offset
         if offset is None or copy.number >= number:

@@ -25,7 +25,7 @@ class CacheRecord(models.Model):
     seen_at = models.DateTimeField(null=True)
     """When the auditor last read the cache's Redis successfully."""
     heard_at = models.DateTimeField(null=True)
-    """When the auditor last found a new report from a process."""
+    """When the auditor last found a new staleness report from a process that uses the cache."""
     # Totals over all processes since the record was created.
     hits = models.BigIntegerField(default=0)
     """Reads served from local copies."""
@@ -34,7 +34,7 @@ class CacheRecord(models.Model):
     absent = models.BigIntegerField(default=0)
     """Reads that went to Redis and found no value."""
     above = models.BigIntegerField(default=0)
-    """Reads that exceeded their staleness bound."""
+    """The number of reads that returned a value more out of date than the cache allows."""
     compared = models.BigIntegerField(default=0)
     gaps = models.BigIntegerField(default=0)
     gap_at = models.DateTimeField(null=True)
@@ -44,9 +44,12 @@ class CacheRecord(models.Model):
     # The `Balance` of a write-back cache, as a dict.
     journal = models.JSONField(null=True)
     found = models.IntegerField(default=0)
-    """The number of violations recorded so far."""
+    """How many violations of the cache's guarantees, such as overly stale reads, were recorded."""
     disputed = models.TextField(default="")
-    """The summary of an unacknowledged violation, or empty if there is none."""
+    """A summary of a violated cache guarantee, such as an overly stale read.
+
+    Empty if there is no violation, or once an operator has acknowledged it.
+    """
 
     class Meta:
         db_table = "concord_cache_record"
@@ -69,7 +72,7 @@ class CacheBucket(models.Model):
     """The highest measured staleness: how long after a change an outdated copy was still read."""
     error_us = models.BigIntegerField()
     bound_us = models.BigIntegerField()
-    """The highest staleness bound of a read."""
+    """The highest staleness bound of any read: how far out of date the read could have been."""
     lag_us = models.BigIntegerField()
     """The longest delay of a change notification."""
 

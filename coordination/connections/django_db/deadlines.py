@@ -81,7 +81,10 @@ def translate_connection_errors(using: str) -> Iterator[None]:
 
 @contextmanager
 def atomic_with_deadline(using: str) -> Iterator[None]:
-    """Combine `atomic()` and `translate_timeouts`, for a write that takes several statements."""
+    """Like `atomic()`, but limit each query to `STATEMENT_MS` and raise a Concord error on timeout.
+
+    Use it for a write that takes several statements. `translate_timeouts` lists the errors.
+    """
     in_outer_transaction = in_transaction(using)
     with translate_timeouts(using), transaction.atomic(using=using):
         if not in_outer_transaction:
@@ -180,7 +183,7 @@ def _cancel_statement(raw: psycopg.Connection[Any]) -> None:
 
 
 def lift_deadline(using: str) -> None:
-    """Remove the query deadline from the alias's connection before the block that set it ends.
+    """Remove the query deadline from the database `using`, before the block that set it ends.
 
     `atomic_with_deadline` calls this right after the commit, so that the deadline does not limit
     the project's `on_commit` callbacks.

@@ -43,7 +43,7 @@ class BallotNumber:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Parse the stored form."""
+        """Parse a ballot number from the "round:nonce" text that `str()` returns."""
         number, _, nonce = text.partition(":")
         return cls(int(number), nonce)
 
@@ -68,10 +68,10 @@ class Register:
     The application assigns the periods, and all callers of one register must pass the same one.
     """
     opening: str | None = None
-    """A value, declared in advance, that Paxos can write in one round trip instead of two.
+    """An optional value, declared in advance, that Paxos can write in one round trip, not two.
 
-    That write uses ballot 0, which must never carry two different values. This field is therefore
-    part of the register's identity.
+    That write uses ballot 0, which is only safe if all proposers use it for the same value. To
+    ensure this, registers with different `opening` values are separate registers.
     """
 
     def __post_init__(self) -> None:
@@ -94,7 +94,10 @@ class Register:
 
     @property
     def key(self) -> str:
-        """The register's storage key within its retention period."""
+        """The key under which this register is stored: its name, and its `opening` if it has one.
+
+        The key does not include `period`, so it is unique only among the registers of one period.
+        """
         name = quote_name(self.name)
         return name if self.opening is None else f"{name} {self.opening}"
 
@@ -160,7 +163,10 @@ class AcceptedReply:
 
 @dataclass(frozen=True, slots=True)
 class RejectedReply:
-    """The acceptor rejected `ballot` because it has promised a higher one."""
+    """An acceptor's reply that rejects a Paxos request with `ballot`.
+
+    The acceptor has already promised to accept nothing below the higher ballot `promised`.
+    """
 
     ballot: BallotNumber
     promised: BallotNumber
@@ -248,7 +254,10 @@ class QuorumView:
 
     @property
     def majority(self) -> int:
-        """The number of votes needed. Members that cannot vote still count towards the total."""
+        """The number of acceptors that must agree: more than half of all members.
+
+        Members that currently cannot vote still count towards the total.
+        """
         return len(self.members) // 2 + 1
 
     def incarnation(self, alias: str) -> str:

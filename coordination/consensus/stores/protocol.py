@@ -49,10 +49,10 @@ class RegisterStore(Protocol):
     def peek_many(
         self, registers: Sequence[Register], *, deadline_ms: int | None = None
     ) -> dict[Register, RegisterResult]:
-        """Read each register without writing.
+        """Read each register (write-once value) without writing anything.
 
-        With a Paxos quorum, the result can be Unknown if an interrupted write left a value on only
-        some acceptors.
+        With a Paxos quorum, an interrupted write can leave a value on only some acceptors. This
+        call does not complete such a write, so the register's result can be Unknown.
         """
 
     def forget_before(self, period: int, *, deadline_ms: int | None = None) -> None:
@@ -140,10 +140,14 @@ class Acceptor(Protocol):
         """
 
     def keys(self, *, deadline_ms: int) -> Iterator[tuple[int, str]]:
-        """Yield the retention period and key of each register that has an accepted value."""
+        """Yield (retention period, key) for each register in which this acceptor accepted a value.
+
+        A register is a write-once value. Its retention period is a number that groups the registers
+        that are deleted together.
+        """
 
     def wipe(self, *, deadline_ms: int) -> None:
-        """Delete all registers and the acceptor's identity.
+        """Delete all of this Paxos acceptor's data: its registers (write-once values) and its id.
 
-        This is only safe if the acceptor has no vote in the quorum's current membership.
+        This is only safe if the acceptor is not a voting member of the current quorum.
         """

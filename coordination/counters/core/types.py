@@ -36,12 +36,12 @@ class CounterRules(NamedTuple):
 
     @property
     def lowest(self) -> int:
-        """The effective lower bound."""
+        """The counter's lowest allowed value: `minimum`, or -INTEGER_MAX if there is none."""
         return -INTEGER_MAX if self.minimum is None else self.minimum
 
     @property
     def highest(self) -> int:
-        """The effective upper bound."""
+        """The counter's highest allowed value: `maximum`, or INTEGER_MAX if there is none."""
         return INTEGER_MAX if self.maximum is None else self.maximum
 
 
@@ -162,7 +162,7 @@ class WindowSpec(NamedTuple):
     width_us: int
     """The length of one time slot of the window, in microseconds."""
     back: int
-    """How many slots before the current one belong to the window."""
+    """How many earlier time slots the window covers, in addition to the current one."""
 
 
 class WindowResult(NamedTuple):

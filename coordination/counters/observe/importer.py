@@ -54,7 +54,9 @@ class CounterImporter(EventImporter[CounterChangeEvent]):
         resyncs = {source.alias: CounterResync(using, source) for source in sources}
         super().__init__(using, sources, resyncs)
         self._op_ids: dict[str, dict[tuple[str, str], int]] = {alias: {} for alias in resyncs}
-        """The op ids of merged changes, which are remembered to detect duplicates.
+        """The op ids (idempotency keys) of counter changes that were merged into one event.
+
+        They are remembered to detect a change that was applied twice.
 
         Maps a store alias, and then (counter name, op id), to the time when the store forgets the
         op id.

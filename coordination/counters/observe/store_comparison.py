@@ -63,7 +63,7 @@ class StoreComparisonResult:
 @dataclass(frozen=True, slots=True)
 class _PendingMismatch:
     version: int
-    """The version of the last event that was checked."""
+    """The version of the counter's last audited event at the time when the mismatch was found."""
     stored: CounterReading
     since: float
 
@@ -132,7 +132,10 @@ class StoreComparer:
     def _read_stores(
         self, states: Mapping[str, CounterAuditState], now: float
     ) -> tuple[dict[str, CounterReading], set[str]]:
-        """Return the stored values, and the aliases of the stores that could not be read."""
+        """Read from the stores the current value of each counter in `states`.
+
+        Return (readings by counter key, aliases of the stores that could not be read).
+        """
         cells: dict[str, dict[CounterShardKey, str]] = {}
         for key in states:
             alias, name, shard = parse_counter_key(key)

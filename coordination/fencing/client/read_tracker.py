@@ -12,13 +12,17 @@ from hashlib import sha1
 from coordination.locks.client.grant import unreleased_tokens
 
 Digests = dict[int, str]
-"""Maps a fencing token to the digest of the value that its next write expects to replace."""
+"""Maps a fencing token to the hash of the value that was last read or written with that token.
+
+The next write with the token expects to replace that value.
+"""
 
 OTHER_PROCESS = 0
-"""The key in `Digests` under which the thread's latest read is recorded.
+"""A placeholder for a fencing token that was granted to another process.
 
-A write uses this entry if its fencing token was granted to another process. This process does not
-know when that lock was acquired, so it cannot tell which reads were made under the lock.
+The thread's latest read is recorded under this key in `Digests`, and a write with such a token is
+checked against that read. This process does not know when the other process acquired the lock, so
+it cannot tell which reads were made under the lock.
 """
 NAMES_MAX = 256
 """The maximum number of fenced values whose last read is remembered in `_in_context`.
@@ -29,7 +33,7 @@ Each `FencedValue` object also remembers its own reads.
 _in_context: ContextVar[dict[tuple[str, str], Digests] | None] = ContextVar(
     "concord_fenced_reads", default=None
 )
-"""The digests of the fenced values that this thread or asyncio task read, by store and name.
+"""Hashes of the fenced values that this thread or asyncio task read, by store alias and name.
 
 With these, a write can detect a concurrent change even if the caller read through one
 `fenced_value(name)` object and writes through another.

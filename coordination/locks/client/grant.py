@@ -42,9 +42,10 @@ number of seconds on top.
 RENEWALS_PER_LEASE = 3
 """A lease is renewed after a third of it has passed, which leaves time for two failed attempts."""
 CONFIRMATION_WAIT_S = 0.25
-"""How long a release waits for the reply to this grant's pending confirmation call.
+"""How many seconds `release()` waits for the store to confirm a lock that was just handed over.
 
-A waiter makes that call to accept a lock that the store passed to it from the previous holder.
+When the store passes a released lock to a waiter, the waiter sends a confirmation to accept the
+lock. The reply to that confirmation may still be pending at the release.
 """
 
 
@@ -186,7 +187,9 @@ class Grant:
     def extend_for_reentry(
         self, *, ttl_ms: int, max_hold_ms: int | None, renewals: GrantRenewer | None
     ) -> None:
-        """Extend this grant for reuse by another `with` block in the same transaction.
+        """Extend the lease so that another `with lock` block can reuse this grant.
+
+        This happens when one database transaction acquires the same lock again.
 
         The grant then lasts at least as long as a new grant with these options would. Raises the
         same errors as `renew()` if the store has to be contacted.
@@ -326,7 +329,7 @@ class Grant:
     gone = mark_removed
 
     def hear(self, *, patience_s: float) -> bool:
-        """Alias of `read_confirmation()`."""
+        """Alias of `read_confirmation()`, which waits for the store to extend a new lease."""
         return self.read_confirmation(timeout_s=patience_s)
 
     def _not_owner_error(self, problem: str) -> NotOwner:

@@ -32,7 +32,7 @@ OBJECT = "lock"
 The `name` of such an event is the key of the `LockRecord` that the event updates.
 """
 RESYNCED = "lock.resynced"
-"""The type of an event that carries the full state of a resource, in place of missing events."""
+"""The type of an event that carries a lock's full state, to make up for lost events."""
 
 HOLD_TIMES_MAX = 50
 """How many recent durations of holding a lock are kept, to compute their 95th percentile."""
@@ -44,7 +44,10 @@ _UNCHANGED = ("lock.renewed", "lock.release_refused")
 
 
 def key_of(store: str, kind: str, name: str) -> str:
-    """Return the key of a resource's record, which is also the `name` of its events."""
+    """Return the `LockRecord` key of a lock, semaphore, election or barrier.
+
+    The events of that object have this key as their `name`.
+    """
     return f"{store} {kind} {name}"
 
 

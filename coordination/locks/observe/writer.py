@@ -138,7 +138,7 @@ class LockProjection:
     pruned = True
 
     def load(self, using: str, names: Sequence[str]) -> Mapping[str, LockRecordState]:
-        """Return the existing records for the keys in `names`."""
+        """Load the existing `LockRecord` rows whose keys are in `names`, and return them by key."""
         rows = database.run(using, Statement(LOAD, (list(names),)))[0].rows
         return {record.key: record for record in map(_record, rows)}
 
@@ -147,7 +147,10 @@ class LockProjection:
         return record.version
 
     def apply(self, record: LockRecordState | None, event: StoreEvent, seq: int) -> LockRecordState:
-        """Return the record after `event`, whose sequence number in the change feed is `seq`."""
+        """Return a lock's monitoring record, updated with `event`.
+
+        `seq` is the event's sequence number in the feed of changes that the dashboard follows.
+        """
         return projection.apply(record, event, seq)
 
     def row(self, record: LockRecordState) -> dict[str, Any]:

@@ -100,7 +100,10 @@ def preference_order(name: str, replica: int) -> Sequence[int]:
 
 
 def rank(name: str, weight: int, slot: int) -> int:
-    """Return the slot's position in the member's preference order. Lower is better."""
+    """Return how strongly the ring member `name` prefers to own a hash slot. Lower is stronger.
+
+    The result is the slot's position in the member's order of preference for all slots.
+    """
     return min(_rank(name, replica, slot) for replica in range(weight))
 
 
@@ -119,8 +122,9 @@ def _rotations(name: str, replica: int) -> tuple[int, ...]:
 
 @cache
 def _shared_permutation() -> tuple[list[int], list[int]]:
-    """Return the fixed shuffle of the slots that all preference orders derive from, and its
-    inverse.
+    """Return a fixed shuffle of all hash slots, and the position of each slot in that shuffle.
+
+    Each ring member's order of preference for the slots is derived from this one shuffle.
     """
     sort_keys = struct.unpack(f"<{SLOTS}Q", shake_128(b"concord ring").digest(8 * SLOTS))
     shuffled = sorted(range(SLOTS), key=sort_keys.__getitem__)

@@ -29,7 +29,7 @@ EventT = TypeVar("EventT", bound=TimestampedEvent)
 
 @dataclass(frozen=True, kw_only=True)
 class StreamEntry(Generic[EventT]):
-    """One entry of a shard's stream."""
+    """One event as read from a store's event stream, with its position in that stream."""
 
     position: int
     checksum: str
@@ -37,7 +37,10 @@ class StreamEntry(Generic[EventT]):
     event: EventT | None
     """The parsed event, or None if the entry cannot be parsed."""
     ignored: bool = False
-    """Whether the importer skips this event, because it is about the store and not an object."""
+    """Whether the importer skips this event.
+
+    A skipped event concerns the store as a whole, and not one object in it, such as a lock.
+    """
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -56,16 +59,16 @@ class StreamPage(Generic[EventT]):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StreamCursor:
-    """How far the events of one shard have been imported."""
+    """How far one of a store's event streams (a shard) has been imported into the event log."""
 
     position: int = 0
     generation: int = 0
-    """A counter that increases each time the shard loses events.
+    """A counter that increases each time this event stream loses events.
 
-    In stored events and read models, its name is `era`.
+    Stored events, and the monitoring rows that are built from them, call it `era`.
     """
     missing: bool = False
-    """Whether the shard has lost events, and the read models have not been repaired yet."""
+    """Whether the monitoring rows that are built from this stream need repair after lost events."""
     checksum: str = ""
     """The checksum of the entry at `position`, or empty if it is unknown."""
     newest_us: int = 0
@@ -77,9 +80,10 @@ class StreamCursor:
     """
 
     def text(self) -> str:
-        """Serialise all fields except `position` as one string.
+        """Serialise all fields except `position` as one string, which `parse` reads back.
 
-        The string is stored in the `epoch` column of the `Cursor` row, and `parse` reads it back.
+        The importer saves its progress in a row of the `Cursor` model, with this string in the
+        `epoch` column.
         """
         status = "missing" if self.missing else "whole"
         return f"{self.generation}:{status}:{self.checksum}:{self.newest_us}:{self.floor_us}"
@@ -138,10 +142,11 @@ class EventSource(Protocol[EventT]):
     shards: int
 
     def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, StreamPage[EventT]]:
-        """Read from each shard the entry at its position in `after`, and up to `limit` more.
+        """Read the next page of events from each of the store's event streams (shards).
 
-        The entry at that position was already imported. It is read again to detect lost events: if
-        it still exists, no later event has been trimmed.
+        `after` maps each shard to the position of its last imported entry. A page has that entry
+        and up to `limit` more. The entry is read again to detect lost events: if it still exists,
+        no later event has been trimmed.
         """
 
 
@@ -157,7 +162,9 @@ def entry_checksum(entry: bytes) -> str:
 def page_from_rows(
     rows: Sequence[Any], event: Callable[[Any], EventT | None], *, first: int | None, limit: int
 ) -> StreamPage[EventT]:
-    """Build a page from the rows of a table whose first column numbers the events from 1.
+    """Build a page of events from the rows of an event table.
+
+    The first column of each row is the event's position, which counts from 1.
 
     Args:
         rows: at most `limit` rows, and one more if further rows exist.

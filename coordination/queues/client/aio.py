@@ -79,7 +79,10 @@ class _AsyncReservation:
 async def reserve(
     store: QueueStore, declared: Declaration, *, op: str, count: int, wait_s: float | None
 ) -> ReservedBatch:
-    """Async version of `reservation.reserve`. Cancellation releases any reserved messages."""
+    """Reserve up to `count` messages, waiting up to `wait_s` (None: forever) for the first.
+
+    If the asyncio task is cancelled, any messages that it reserved are released.
+    """
     pending = _AsyncReservation(store, declared, op=op, count=count)
     try:
         batch, poll_after_s = await pending.call_once(keep_waiting=wait_s != 0)

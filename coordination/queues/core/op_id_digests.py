@@ -34,8 +34,9 @@ def digest_of(batch: Sequence[OutgoingMessage]) -> str:
 
 
 def result_suffix(digest: str) -> str:
-    """Return the text that a store appends to the saved result of a publish call: a newline and the
-    batch's digest, or '' if there is no digest.
+    """Return a newline and `digest`, the hash of a publish call's messages, or '' without one.
+
+    A store appends this text to the result that it saves for retries of that call.
     """
     return f"\n{digest}" if digest else ""
 

@@ -147,7 +147,10 @@ class ReceiptBatch:
 
     def __init__(self, receipts: Sequence[str]) -> None:
         self._first: dict[str, int] = {}
-        """The index of each receipt's first occurrence. A repeated receipt is settled only once."""
+        """Maps each receipt to its first index in the caller's list.
+
+        A message whose receipt is listed twice is acked, nacked or released only once.
+        """
         for index, receipt in enumerate(receipts):
             self._first.setdefault(receipt, index)
         self._count = len(receipts)
@@ -165,9 +168,10 @@ class ReceiptBatch:
         """
 
     def encode_actions(self, batch: Sequence[Settlement]) -> tuple[str, str, str]:
-        """Return the action, delay in microseconds and error of each message, as three
-        newline-separated strings. All three are empty if the batch consists of acks of distinct
-        messages.
+        """Encode what to do with each reserved message, such as ack or nack, as SQL arguments.
+
+        Return (actions, delays in microseconds, errors): three strings with one line per message.
+        All three are empty if the batch consists of acks of distinct messages.
         """
         if self._each_seq_once and all(each.action is SettleAction.ACK for each in batch):
             return "", "", ""
@@ -200,7 +204,7 @@ def parse_receipt(receipt: str) -> tuple[int, str]:
 
 
 def decode_peeked(row: Sequence[Any], state: MessageState) -> PeekedMessage:
-    """Decode a row of `PEEK_COLUMNS`."""
+    """Decode a database row with the `PEEK_COLUMNS` into a message, for a peek at a queue."""
     id_, sort, attempts, priority, group, at, expires, source, error, headers, body = row
     return PeekedMessage(
         id=id_,

@@ -117,7 +117,7 @@ def _call_concurrently(
 
 
 def request_body(work: BranchWork, phase: str) -> dict[str, object]:
-    """Build the JSON body of a request to a service."""
+    """Build the JSON body that asks an HTTP participant to run one `phase` of its branch."""
     return {
         "version": VERSION,
         "phase": phase,

@@ -79,9 +79,9 @@ The timeout doubles with each further attempt.
 
 
 def decided_timeout_ms(work: BranchWork) -> int:
-    """Return the statement timeout for a step that runs after the decision.
+    """Return the SQL statement timeout for participant code that runs after the outcome is decided.
 
-    The timeout doubles with each attempt, because such a step must eventually succeed.
+    The timeout doubles with each attempt, because that code must eventually succeed.
     """
     # A peer does not count its attempts, but knows how long the step is overdue.
     longest_ms = max(DECIDED_STATEMENT_MS << min(work.attempt - 1, 16), -work.remaining_ms)
@@ -230,14 +230,18 @@ class XaAttempt:
     def begin(self) -> None:
         """Open the database transaction and request the branch's lock, without waiting.
 
-        A failure is stored in `refusal` or `error`.
+        A failure is not raised. It is stored in `refusal` if the branch votes no, or in `error` if
+        the branch cannot vote.
         """
         self._span = spans.start_prepare_span(self.work)
         if self.open():
             self.enter()
 
     def begin_and_run(self) -> None:
-        """Call `begin` and then `run`, for a branch that does not run alongside others."""
+        """Open the database transaction, lock the branch and run the participant's function.
+
+        This combines `begin` and `run`, for a branch that does not run alongside others.
+        """
         self.begin()
         self.run()
 
@@ -295,7 +299,7 @@ class XaAttempt:
         return replies[1:]
 
     def close(self) -> None:
-        """Close Django's transaction. Work that was not persisted is rolled back."""
+        """Exit this attempt's `atomic()`, rolling back work that was not prepared or committed."""
         if self.persisted:
             # Django reconnects here if the connection was lost; the work is durable either way.
             with suppress(DatabaseError, InterfaceError):

@@ -132,8 +132,9 @@ class OutcomeWaiter:
         return decision.outcome.value
 
     def poll(self) -> Decision | None:
-        """Read the decision from the coordinator's database or, if that is down, from the
-        quorum.
+        """Read the transaction's decision to commit or abort, or return None if none is known.
+
+        It is read from the coordinator's database or, if that is down, from the Paxos quorum.
         """
         try:
             status = store().status(self.gid)
@@ -147,7 +148,7 @@ class OutcomeWaiter:
         return self.known_decision()
 
     async def apoll(self) -> Decision | None:
-        """Async version of `poll`."""
+        """Read the transaction's decision once, in a thread. Async version of `poll`."""
         return await in_thread(self.poll)
 
     def _read_quorum(self) -> Decision | None:

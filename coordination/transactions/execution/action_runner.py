@@ -196,7 +196,9 @@ def decide(
 
 
 def cancel(gid: str, *, reason: str) -> TransactionStatus | None:
-    """Abort an undecided transaction, durably even if the caller's `atomic()` is rolled back.
+    """Abort an undecided transaction, and return its status.
+
+    The abort stays in effect even if the caller's `atomic()` block is rolled back.
 
     Raises StoreUnavailable (not applied) or OutcomeUnknown.
     """
@@ -256,8 +258,9 @@ def start_votes(
 def finish_votes(votes: PendingVote) -> TransactionStatus | None:
     """Wait until the votes sent by `start_votes` are recorded; return the transaction's status.
 
-    If the votes call for an outcome that an external register must store, propose it there. If the
-    transaction is now decided, notify the caller that waits for it.
+    If the votes determine the outcome, and this transaction stores its outcome outside the
+    coordinator's database, propose the outcome there. If the transaction is now decided, notify the
+    caller that waits for it.
     """
     try:
         status = store().finish_vote(votes)
@@ -341,14 +344,13 @@ def vote_unavailable(work: BranchWork, open_circuit: OpenCircuit) -> BranchBallo
 
 
 def outcome_if_skipped(work: BranchWork) -> ActualOutcome | None:
-    """Return the result to record for a branch that this process skips instead of running.
+    """Return ABORTED if a branch that this process skips needs no rollback, and otherwise None.
 
-    ABORTED means that the branch needs no rollback request. That is so only on the first attempt of
-    an XA branch: if another process prepared it meanwhile, the sweeper finds the prepared
-    transaction and rolls it back.
+    Only the first attempt of an XA branch needs no rollback request. If another process prepared
+    that branch meanwhile, the sweeper finds the prepared transaction and rolls it back.
 
-    None means that the branch must still be rolled back. An earlier attempt may have left work
-    behind, or a worker may have run a TCC branch's `reserve`, which only `cancel` undoes.
+    Any other branch must still be rolled back. An earlier attempt may have left work behind, or a
+    worker may have run a TCC branch's `reserve`, which only `cancel` undoes.
     """
     first = work.attempt == 1 and work.mode is Mode.XA
     return ActualOutcome.ABORTED if first else None

@@ -70,7 +70,11 @@ def commit_inline(begin: PendingBegin) -> InlineResult:
     except RETRYABLE as error:
         if begin.result is None:
             raise
-        logger.warning("Transaction %s continues without its caller: %s", new.gid, error)
+        logger.warning(
+            "Could not run transaction %s in this process; workers will continue it: %s",
+            new.gid,
+            error,
+        )
         if (no_vote := group.no_vote) is not None:
             abort_reason = f"{group.participant_of(no_vote)} voted no: {no_vote.reason}"
     with suppress(*RETRYABLE):  # the outcome is decided, so a worker can finish the rest
@@ -212,9 +216,10 @@ class BranchGroup:
         self._collect_votes()
 
     def _start_prepares(self, attempts: list[XaAttempt]) -> list[tuple[XaAttempt, StatementBatch]]:
-        """Send PREPARE for each attempt, after waiting until the coordinator's rows are durable.
+        """Send PREPARE for each XA branch in `attempts`, without waiting for the replies.
 
-        Empties `attempts`, and returns each attempt with its in-flight statements.
+        First waits until the transaction's rows are durable in the coordinator's database. Empties
+        `attempts`, and returns each attempt with its in-flight statements.
         """
         self._wait_for_rows()
         in_flight = [(attempt, xa.start_prepare(attempt)) for attempt in attempts]
@@ -383,7 +388,7 @@ class BranchGroup:
         return next((ballot for ballot in self.ballots if ballot.vote is Vote.NO), None)
 
     def participant_of(self, ballot: BranchBallot) -> str:
-        """Return the name of the participant that cast a ballot."""
+        """Return the name of the participant that cast the vote `ballot`."""
         return next(work.participant for work in self.works if work.seq == ballot.seq)
 
     @property
@@ -419,9 +424,8 @@ class BranchGroup:
 def finish(*groups: BranchGroup, finish_locally: bool) -> None:
     """Commit or roll back the branches in `groups` whose transactions are decided.
 
-    Those transactions may have other branches, which are not in `groups`. Workers are asked to
-    finish them. With `finish_locally`, this process itself finishes the ones that are prepared on
-    this node.
+    Workers are asked to finish any other branches of those transactions. With `finish_locally`,
+    this process does that itself for the other branches that are prepared on this node.
     """
     by_outcome: dict[Outcome, list[BranchWork]] = {}
     for group in groups:

@@ -87,7 +87,10 @@ def send(
 def _messages(
     wanted: Sequence[tuple[Phase, str, AnyBranch]],
 ) -> Iterator[tuple[Phase, str, dict[str, Sequence[AnyBranch]]]]:
-    """Group requests by phase and node, and split each group into messages."""
+    """Split the `wanted` (phase, gid, branch) requests into Celery messages.
+
+    Each message is for one phase and one node (project). Yield (phase, node, branches by gid).
+    """
     size = conf.current().transactions.branches_per_message
     grouped: dict[tuple[Phase, str], dict[str, list[AnyBranch]]] = {}
     for phase, gid, branch in wanted:

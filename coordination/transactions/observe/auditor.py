@@ -103,7 +103,10 @@ WHERE name = %s
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InDoubtBranch:
-    """A prepared branch and the state of its transaction's row. Ages are in seconds."""
+    """A branch that is prepared, but not yet committed or rolled back, and its transaction's state.
+
+    Ages are in seconds.
+    """
 
     branch_gid: str
     using: str
@@ -114,7 +117,11 @@ class InDoubtBranch:
 
 
 class AtomicityAuditor:
-    """Audit the transactions of `node` whose tables are in the database alias `using`."""
+    """Checks that each completed transaction committed all of its branches or none of them.
+
+    It audits the transactions of `node`, which is this project's name among its peers. `using` is
+    the alias of the coordinator's database.
+    """
 
     def __init__(self, using: str, *, node: str) -> None:
         self._using, self._node = using, node
@@ -169,8 +176,10 @@ class AtomicityAuditor:
         }
 
     def _find_in_doubt(self, prepared: Sequence[PreparedXact]) -> list[InDoubtBranch]:
-        """Return the prepared branches that need attention: old ones, and those whose transaction
-        has no row or ended long ago.
+        """Return the prepared branches that an operator should look at, oldest first.
+
+        These are the branches that have been prepared for a long time, and those whose transaction
+        has no row in the coordinator's database or ended long ago.
         """
         parsed_branches = [
             (branch, parsed[0])

@@ -26,7 +26,10 @@ JUMP_MAX_US = 600_000_000
 
 
 class FaultRule(StrEnum):
-    """A rule that a fault must follow. The dashboard has a message for each."""
+    """A validation rule for a fault, such as a crash, that a user wants to simulate.
+
+    The dashboard has an error message for each rule.
+    """
 
     SYNTAX = "syntax"
     KNOWN_KIND = "known kind"
@@ -41,7 +44,11 @@ class FaultRule(StrEnum):
 
 
 class InvalidFault(ValueError):
-    """A fault breaks `rule`. `params` holds the invalid value and the valid ones."""
+    """A fault that a user wants to simulate, such as a crash, is malformed or not possible.
+
+    `rule` is the validation rule that it breaks. `params` holds the invalid value and the valid
+    ones.
+    """
 
     def __init__(self, rule: FaultRule, **params: str | int) -> None:
         super().__init__(f"The fault breaks the rule {rule.value!r}: {params}")

@@ -1,1 +1,4 @@
-"""The store protocol of optimistic values, its implementations, and the table that selects one."""
+"""Storage for the values that `optimistic()` updates: the interface and its backends.
+
+The package also has the table that selects the backend for a store.
+"""

@@ -1,7 +1,8 @@
 """Write-back with django-tenants: each key is read from and flushed to its own tenant's schema.
 
-One journal holds the changes of all tenants, and any process may flush it, so the schema has to
-come from the key. Only the keys of django-tenants' own KEY_FUNCTION have a known layout.
+The pending writes of all tenants share one log (the journal), and any process may flush it. The
+schema must therefore be parsed from the cache key, which is possible only for keys that
+django-tenants' own KEY_FUNCTION built.
 """
 
 import re

@@ -1,1 +1,5 @@
-"""SQL used by write-back flushes: watermarks, bulk upserts and version conflict checks."""
+"""The SQL that flushes a write-back cache's pending writes to the database.
+
+It covers bulk upserts, version conflict checks and the rows that record how far the writes have
+been flushed (watermarks).
+"""

@@ -41,7 +41,7 @@ class ComputeLease(NamedTuple):
     status: LeaseStatus
     token: str = ""
     remaining_ms: int = 0
-    """How much longer to wait for the current lease holder."""
+    """How many more milliseconds to wait for the other caller that is computing the value."""
 
 
 class ComputeLeaseStore:

@@ -15,8 +15,8 @@ from coordination.runtime import clock
 GRACE_S = 0.05
 """Extra seconds to wait for the remaining acceptors when reloading the quorum's membership.
 
-This applies if a majority has replied, but with an older membership version than one that is known
-to exist.
+The wait applies if a majority has replied, but a newer membership version than theirs is known to
+exist.
 """
 
 

@@ -153,7 +153,10 @@ class ZooKeeperAcceptor:
         return _PlannedRequest(path, requests, reply, _RegisterNode(after, node.version + 1))
 
     def cache_state(self, path: str, node: _RegisterNode) -> None:
-        """Cache the state that was written, for the next request to the same register."""
+        """Remember the Paxos state that was just written to the register at `path`.
+
+        The next request for that register then need not read it from ZooKeeper first.
+        """
         if len(self._cache) >= CACHE_SIZE:
             self._cache.clear()
         self._cache[path] = node
@@ -232,7 +235,7 @@ class ZooKeeperAcceptor:
                     tree.remove(old, send)
 
     def wipe(self, *, deadline_ms: int) -> None:
-        """Delete all registers and the acceptor's identity."""
+        """Delete all of this acceptor's data: its registers (write-once values) and its id."""
         send = self._with_deadline(deadline_ms)
         self._identity.remove(send)
         self._clear(send)

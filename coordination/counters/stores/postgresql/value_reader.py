@@ -1,4 +1,7 @@
-"""Reads counter values from PostgreSQL for the auditor. The events need no import."""
+"""Reads counters' current values from PostgreSQL, for the auditor to compare with their events.
+
+Unlike the events of other stores, PostgreSQL's need not be imported into the event log.
+"""
 
 from __future__ import annotations
 
@@ -15,14 +18,18 @@ WHERE name = ANY (string_to_array({}, E'\\n'))
 
 
 class PostgresCounterStateReader:
-    """Implements `CounterStateReader` for PostgreSQL."""
+    """Reads counters' current values from PostgreSQL. Implements `CounterStateReader`."""
 
     def __init__(self, counters: PostgresCounterStore) -> None:
         self.alias = counters.alias
         self._counters = counters
 
     def states(self, cells: Sequence[CounterShardKey]) -> Mapping[CounterShardKey, CounterReading]:
-        """Return the value and version of each requested shard that exists, read in one query."""
+        """Return the value and version of each counter row in `cells` that exists, in one query.
+
+        A counter can be spread over several rows (shards), so each item is a name and a shard
+        number.
+        """
         names = "\n".join(sorted({cell.name for cell in cells}))
         stored = {
             CounterShardKey(name, int(shard)): CounterReading(int(value), int(version))

@@ -76,8 +76,9 @@ class Redelivery:
         *,
         deadline_ms: int | None,
     ) -> None:
-        """Republish a failed message so that it is retried after a delay. If publishing fails, it
-        is tried again when RabbitMQ redelivers the original.
+        """Republish a message whose processing failed, so that it is retried after a delay.
+
+        If the publish fails, it is repeated when RabbitMQ redelivers the original message.
         """
         outcome = outcome_of(settlement)
         copy = delayed_copy_id(outcome.attempt, outcome.reserved_by)

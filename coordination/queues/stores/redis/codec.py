@@ -80,8 +80,9 @@ def encode_full(message: OutgoingMessage) -> tuple[Any, ...]:
 
 
 def encode_settlements(batch: Sequence[Settlement], *, dead_letter: str) -> list[Any]:
-    """Encode acks, nacks and releases as arguments for `settle.lua`, in the most compact format
-    that fits.
+    """Encode acks, nacks and releases of messages as arguments for `settle.lua`.
+
+    A batch that consists only of acks gets a shorter format.
     """
     if not all(each.action is SettleAction.ACK for each in batch):
         args: list[Any] = ["full", dead_letter]
@@ -222,7 +223,10 @@ def decode_stats(reply: Sequence[Any], queue: Declaration, *, store: str) -> Que
 
 
 def decode_totals(config: Mapping[str, str]) -> QueueTotals:
-    """Decode the totals from a queue's config hash."""
+    """Return a queue's cumulative message counts (published, acked and so on).
+
+    `config` is the content of the queue's config hash in Redis, which holds those counts.
+    """
     counted = {field: int(config.get(field, 0)) for field in _TOTAL_FIELDS}
     # Every message that entered the queue used one sequence number.
     published = int(config.get("s", 0)) - counted["moved_in"] - counted["redriven"]
@@ -235,6 +239,6 @@ def decode_totals(config: Mapping[str, str]) -> QueueTotals:
 
 
 def decode_declaration(text: str, name: str) -> Declaration:
-    """Decode a saved declaration."""
+    """Decode the options of the queue `name` from the JSON text that is saved in Redis."""
     fields: Mapping[str, Any] = json.loads(text)
     return declarations.from_fields(name, fields)

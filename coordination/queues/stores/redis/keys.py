@@ -41,14 +41,19 @@ def events_key(number: int) -> str:
 
 
 def dedup_key(name: str, dedup: str) -> str:
-    """Return the key that holds the id of the first message with this dedup id."""
+    """Return the Redis key that detects duplicate messages with the deduplication id `dedup`.
+
+    The key holds the id of the first such message in the queue `name`.
+    """
     return f"{shard_prefix(shard_of(name))}dedup:{len(name)}:{name}:{dedup}"
 
 
 @lru_cache(maxsize=4096)
 def keys_of(name: str) -> tuple[str, ...]:
-    """Return a queue's Redis keys in the order that `prelude.lua` expects. The key at
-    `RESULT_KEY_INDEX` is only a prefix, to which the caller appends the op id.
+    """Return a queue's Redis keys, in the order that the Lua scripts (`prelude.lua`) expect.
+
+    The item at `RESULT_KEY_INDEX` is only a prefix. The caller appends the op id (idempotency key)
+    to get the key that saves the call's result for retries.
     """
     number = shard_of(name)
     prefix = shard_prefix(number)

@@ -49,7 +49,10 @@ class BranchExecutor:
         self.sim, self.rules, self.rows = sim, rules, rows
 
     def run(self, work: ClaimedBranch) -> Steps:
-        """Run the branch and return its vote. Raises BranchLocked or ConnectionBroken."""
+        """Simulate one attempt to run a transaction branch, and return the branch's vote.
+
+        Raises BranchLocked if another attempt holds the branch's lock, or ConnectionBroken.
+        """
         branch, form = work.branch, work.branch.kind.form
         if work.late:
             return (yield from self._vote_after_deadline(branch))

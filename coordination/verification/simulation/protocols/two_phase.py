@@ -36,7 +36,9 @@ SHAPES = (
 
 
 class TwoPhaseAdapter:
-    """The simulator's adapter for `2pc`, and the base class for the protocols that extend it.
+    """Sets up two-phase commit scenarios for the fault simulator.
+
+    The adapters of the protocols that extend two-phase commit are subclasses.
 
     Args:
         kinds: The faults to inject. The default is every kind.

@@ -43,9 +43,10 @@ UNCONTENDED_MS = 1_000
 After repeated quick changes, the key is left unowned for a cooldown; see `FREE_TRANSFERS`.
 """
 FREE_TRANSFERS, COOLDOWN_MS, COOLDOWN_MS_MAX = 3, 100, 10_000
-"""After `FREE_TRANSFERS` quick changes of owner, a key stays unowned for a cooldown.
+"""Limits that stop a contended cache key from moving between processes all the time.
 
-The cooldown doubles each time, from `COOLDOWN_MS` up to `COOLDOWN_MS_MAX`.
+After `FREE_TRANSFERS` quick changes of owner, the key stays unowned for a cooldown. The cooldown
+doubles each time, from `COOLDOWN_MS` up to `COOLDOWN_MS_MAX`.
 """
 
 
@@ -61,7 +62,7 @@ class NodeStatus(Enum):
     """
     RENEWED = b"renewed"
     DRAINED = b"drained"
-    """The node was told to stop owning keys, and gets no new lease."""
+    """The process was told to stop owning cache keys, and gets no new lease."""
 
 
 class OwnedValueStore(RedisValueStore):
@@ -103,7 +104,10 @@ class OwnedValueStore(RedisValueStore):
         self._renew_lease = store.script(lua_source("write_migrate/renew_node_lease"))
 
     def mutation_script(self, operation: str) -> Script:
-        """See `RedisValueStore.mutation_script`."""
+        """Return the Lua script for an operation that changes values, such as "set".
+
+        Unlike the base class's script, this one checks which process owns the key.
+        """
         if operation == "delete":
             # A deleted key needs no owner. The version is the second field of the reply.
             return OwnerCheckedScript(
@@ -152,9 +156,10 @@ class OwnedValueStore(RedisValueStore):
         return [values[key] for key in keys]
 
     def clear(self) -> list[int]:
-        """See `RedisValueStore.clear`. Also waits until every owner has released its keys.
+        """Delete every value of this cache, and wait until every process has released its keys.
 
-        Until then, an owner can still read a cleared value from its memory.
+        Until then, a process can still read a cleared value that it owns from its memory. Return
+        the sequence number of the clear in each shard (group of keys).
         """
         cleared = super().clear()
         owned = self.ownership.tracked_keys
@@ -275,8 +280,9 @@ class OwnedValueStore(RedisValueStore):
         )
 
     def _read_script(self, key: bytes) -> OwnerCheckedScript | None:
-        """Return the script that reads the key and acquires or renews its ownership, or None for a
-        plain read.
+        """Return the Lua script that reads a key and makes or keeps this process its owner.
+
+        Return None if this process should read the key without owning it.
         """
         ownership = self.ownership
         if ownership.is_drained:

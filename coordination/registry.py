@@ -111,7 +111,8 @@ def rabbitmq_store(alias: str) -> "RabbitMQStore":
 def aconnection(alias: str) -> AsyncRedisConnection:
     """Return a new asyncio connection to a Redis store, which the caller must close.
 
-    Raises like ``redis_store``.
+    Raises InvalidArgument if no store has this alias, and NotSupportedByStore if the store is not
+    Redis.
     """
     store = settings_of(alias)
     if store.backend != REDIS:

@@ -16,7 +16,7 @@ Only the form fields enforce this limit. The Python API accepts longer reasons.
 
 
 def require_actor(actor: str) -> None:
-    """Raise InvalidArgument if the actor is empty."""
+    """Raise InvalidArgument if `actor`, the name of the user behind a manual action, is empty."""
     if not actor:
         raise InvalidArgument(
             "an actor is needed: pass the name of the user or service that performs this action."

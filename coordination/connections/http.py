@@ -77,7 +77,7 @@ class _HttpConnection:
 
 
 class _DeadlineReader(io.RawIOBase):
-    """A socket reader whose every read ends by the deadline."""
+    """Reads from a socket, and times out at one fixed deadline that all reads share."""
 
     def __init__(self, sock: socket.socket, until: float) -> None:
         self._socket, self._until = sock, until
@@ -98,7 +98,7 @@ class _DeadlineReader(io.RawIOBase):
 
 
 class _HttpPool:
-    """This process's idle connections, by origin."""
+    """A pool of this process's idle HTTP connections, grouped by scheme, host, port and CA file."""
 
     def __init__(self) -> None:
         self._mutex = threading.Lock()

@@ -105,7 +105,8 @@ def bootstrap(registers: PaxosRegisters, *, deadline_ms: int) -> QuorumView:
 def _installed_view(infos: dict[str, AcceptorInfo]) -> QuorumView | None:
     """Return the newest quorum membership that any acceptor has, or None before the bootstrap.
 
-    Raises ConflictError if an acceptor does not match that membership.
+    Raises ConflictError if the acceptors in `infos` are not the ones that the membership lists, for
+    example because one has lost its data.
     """
     views = [info.view for info in infos.values() if info.view is not None and info.view.version]
     if not views:

@@ -1,4 +1,7 @@
-"""The Django admin for counters. Records are read-only, and actions go through `operations`."""
+"""Django admin pages for counters.
+
+The rows cannot be edited. Admin actions change counters by calling the `operations` module.
+"""
 
 import secrets
 from dataclasses import dataclass

@@ -22,7 +22,7 @@ class Way(Enum):
     UNFENCED = "UNFENCED"
     """The caller explicitly opted out of fencing."""
     RAW = "RAW"
-    """`loaddata` writes the row with the token that it had when it was dumped."""
+    """A write by `loaddata`, which saves the row with the fencing token from the fixture."""
 
     def __repr__(self) -> str:
         return self.value
@@ -43,9 +43,9 @@ class FencingGrant(Protocol):
 
 
 Token = FencingGrant | int | Literal[Way.UNFENCED]
-"""The token argument of the public API."""
+"""What a fenced write accepts as `token`: a lock's grant, a fencing token, or `UNFENCED`."""
 Fence = int | Way
-"""A `token` argument after validation: the token's number, or a `Way` to write without one."""
+"""A validated `token` argument: a fencing token, or a `Way` member for a write that has none."""
 
 
 def validate_token(token: Token | None, *, what: str) -> int | Literal[Way.UNFENCED]:

@@ -1,4 +1,7 @@
-"""Django admin pages for locks. They are read-only, and their actions go through `operations`."""
+"""Django admin pages for locks.
+
+The rows cannot be edited. Admin actions change locks by calling the `operations` module.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,4 +1,7 @@
-"""Chooses which new events may enter the feed now, and in which order. Pure."""
+"""Chooses which new events the observer can process now, and in which order. No I/O.
+
+Each object's events must enter the feed (the numbered sequence of all events) in version order.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +27,7 @@ class PendingEvent:
 
     @property
     def key(self) -> tuple[str, str]:
-        """The type and the name of the event's object."""
+        """The `(type, name)` of the object, such as a lock, that the event is about."""
         return self.event.object, self.event.name
 
 
@@ -45,8 +48,8 @@ class EventSelection:
 def limit_batch(pending: Sequence[PendingEvent], *, most: int) -> Sequence[PendingEvent]:
     """Return the first events of `pending`, so that one batch does not take too long to process.
 
-    The lists in the events' data may have `most` items in total. Items are counted instead of
-    events because one event can be large: a single call may publish a thousand messages. The first
+    One event can cover many items, such as a thousand messages published in one call. So `most`
+    limits the total length of the lists in the events' data, not the number of events. The first
     event is always included.
     """
     listed = 0

@@ -1,4 +1,4 @@
-"""Operator actions on verdicts: acknowledging violations, with a name and a reason."""
+"""Lets an operator acknowledge the violations that auditors found, giving a name and a reason."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Projections turn events into read models. Each primitive implements `Projection` once."""
+"""Defines projections: classes that build the dashboard's tables (read models) from events.
+
+Each primitive, such as locks or queues, has one implementation of `Projection`.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,7 @@ class Projection(Protocol):
         """Return the read model rows (records) that exist for the objects `names`, by name."""
 
     def version(self, record: Any) -> int:
-        """Return the version of the last event that was applied to the record."""
+        """Return the version of the last event applied to `record`, an object's dashboard row."""
 
     def apply(self, record: Any, event: StoreEvent, seq: int) -> Any:
         """Return the object's read model row (`record`) with `event` applied. Has no side effects.

@@ -1,4 +1,4 @@
-"""The states of an auditor's verdict. Pure."""
+"""The possible conclusions (verdicts) of an auditor about whether a guarantee holds. No I/O."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The sequential specification of a lock with fencing tokens and of the resource that it guards."""
+"""A model of a correct lock with fencing tokens, and of the resource that the lock guards.
+
+The linearizability checker tests recorded lock calls against this model.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace

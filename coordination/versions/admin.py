@@ -59,7 +59,7 @@ class VersionedAdmin:
         return made
 
     def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> list[Any]:
-        """Return the admin's fieldsets, with the hidden field in the last one."""
+        """Return the admin's fieldsets, with the hidden version field added to the last one."""
         own: Any = super()
         return extend_fieldsets(own.get_fieldsets(request, obj), VERSION_FIELD)
 
@@ -120,7 +120,7 @@ class VersionedInline:
         return own.get_formset(request, obj, **kwargs)
 
     def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:
-        """Return the inline's fieldsets, with the hidden field."""
+        """Return the inline's fieldsets, plus the hidden field that carries the row's version."""
         own: Any = super()
         inline: Any = self
         fieldsets = own.get_fieldsets(request, obj)

@@ -111,8 +111,9 @@ class AuditTarget(Protocol):
         """The alias in `CACHES`."""
 
     def describe(self) -> Mapping[str, Any]:
-        """Return the `CacheRecord` columns from settings: name, policy, address and maximum
-        staleness.
+        """Return the cache's name, policy, address and maximum staleness, from its settings.
+
+        The dict keys are columns of the cache's dashboard row, `CacheRecord`.
         """
 
     def reports(self) -> Mapping[str, ProcessReport]:
@@ -230,13 +231,17 @@ class CacheAuditor:
             try:
                 reports[cache.alias] = cache.reports()
             except CoordinationError as error:
-                logger.info("Could not read the reports of cache %s: %s", cache.alias, error)
+                logger.info(
+                    "Could not read the staleness reports of cache %s: %s", cache.alias, error
+                )
                 unreadable[cache.alias] = f"the Redis of cache {cache.alias} is unreachable"
                 continue
             try:
                 journals[cache.alias] = cache.journal()
             except CoordinationError as error:
-                logger.info("Could not count the changes of cache %s: %s", cache.alias, error)
+                logger.info(
+                    "Could not count the write-back writes of cache %s: %s", cache.alias, error
+                )
         return reports, journals, unreadable
 
     def _save(

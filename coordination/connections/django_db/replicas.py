@@ -6,14 +6,18 @@ from coordination.connections.django_db.errors import close_if_standby
 from coordination.runtime import clock
 
 RECHECK_S = 5.0
-"""How long an alias counts as a replica before it is checked again. It may have been promoted."""
+"""The seconds for which a database that was found to be a read replica is assumed to stay one.
+
+It is then checked again, because it may have been promoted to primary.
+"""
 
 _replica_until: dict[str, float] = {}
 
 
 def is_replica(using: str) -> bool:
-    """Return whether the alias has TEST["MIRROR"] or leads to a read-only PostgreSQL server.
+    """Return whether the database `using` is a read replica.
 
+    That is the case if it has the TEST["MIRROR"] setting or its PostgreSQL server is read-only.
     Inside `atomic()`, the server is not checked and counts as writable. A connection to a read-only
     server is closed. Raises Django's OperationalError if connecting fails.
     """

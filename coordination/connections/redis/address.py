@@ -141,7 +141,10 @@ def redis_urls_in(locations: object) -> Sequence[str]:
 
 
 def split_locations(text: str) -> list[str]:
-    """Split a list of URLs, but not at a comma in a password or between the hosts of Sentinels."""
+    """Split a string of several Redis URLs into the individual URLs.
+
+    A comma inside a password, or between the hosts of one Sentinel URL, is not a separator.
+    """
     return [url for url in _SEPARATOR.split(canonical(text)) if url]
 
 

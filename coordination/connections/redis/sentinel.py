@@ -22,7 +22,7 @@ SENTINEL_TIMEOUT_S = 0.5
 
 
 class Sentinels:
-    """The Sentinels of one service."""
+    """A client for the Redis Sentinel servers that monitor one primary and its replicas."""
 
     def __init__(self, sentinel: SentinelLocation) -> None:
         self._service = sentinel.service

@@ -282,7 +282,7 @@ class RedisStore:
         return self._server, self._server.send(commands, until)
 
     def _servers(self, until: float) -> Sequence[RedisServer]:
-        """Return every primary."""
+        """Return every primary of the Redis Cluster, or the single server outside a cluster."""
         if self._may_be_cluster:
             self._exchange((("PING",),), until)
         return (self._server,) if self._cluster is None else self._cluster.primaries(until)

@@ -1,1 +1,1 @@
-"""Concord's ZooKeeper client, built on kazoo. Start at `store`."""
+"""Concord's ZooKeeper client, built on kazoo. The `store` module is the entry point."""

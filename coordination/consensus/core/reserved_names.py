@@ -1,4 +1,7 @@
-"""The store alias and the register names that Concord reserves."""
+"""Names that Concord reserves: the store alias "paxos", and a prefix of register names.
+
+A register is a named value that can be written only once.
+"""
 
 from coordination.exceptions import InvalidName
 from coordination.kernel.names import validate_name_keeping_type

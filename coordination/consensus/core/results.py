@@ -14,7 +14,7 @@ from coordination.exceptions import (
 
 @dataclass(frozen=True, slots=True)
 class Chosen:
-    """The register holds this value permanently."""
+    """The result for a register (a write-once value) that is set: it holds `value` permanently."""
 
     value: str
 

@@ -34,7 +34,7 @@ class Window:
         return self._count(_positive(amount, self.name), INTEGER_MAX, op_id).counted
 
     def get(self) -> int:
-        """Return the window's total."""
+        """Return the sum of the amounts that were added within the current time window."""
         return self._windows.count(self._span, 0, limit=INTEGER_MAX, id_="").counted
 
     async def aadd(self, amount: int = 1, *, op_id: Name | None = None) -> int:

@@ -20,7 +20,7 @@ def counter_key(store: str, name: str, shard: int = 0) -> str:
 
 
 def parse_counter_key(key: str) -> tuple[str, str, int]:
-    """Return the store, the name and the shard that `counter_key` was given."""
+    """Split a key that `counter_key` built into `(store alias, counter name, shard number)`."""
     store, _, fields = key.partition(" ")
     name, shard = split_quoted_name(fields)
     if shard and not (shard.isascii() and shard.isdigit()):
@@ -69,7 +69,7 @@ def parse_packed(packed: str) -> tuple[str, CounterHistoryEntry]:
 def history_entry(
     data: Mapping[str, Any], *, kind: str, version: int, at_us: int, node: str
 ) -> CounterHistoryEntry:
-    """Build a history entry from the parts of an event."""
+    """Convert a counter event's `data` and metadata to an entry of the counter's history."""
     return CounterHistoryEntry(
         version=version,
         kind=kind,

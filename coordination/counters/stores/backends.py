@@ -105,7 +105,10 @@ def _backend(alias: str) -> CounterBackend:
 
 
 def counter_store(alias: str) -> CounterStore:
-    """Return the counter store of an alias. Raises NotSupportedByStore."""
+    """Return the object that reads and writes counters in the store `alias`.
+
+    Raises NotSupportedByStore if that kind of store cannot hold counters.
+    """
     return _backend(alias).store
 
 
@@ -121,7 +124,10 @@ def counter_holds(alias: str) -> CounterHolds | None:
 
 @conf.cached
 def window_store(alias: str) -> RedisWindows:
-    """Return the windowed counters of an alias. Raises NotSupportedByStore."""
+    """Return the object that runs windowed counters and rate limits in the store `alias`.
+
+    Raises NotSupportedByStore unless the store is Redis.
+    """
     settings = registry.settings_of(alias)
     if settings.backend in (DATABASE, ZOOKEEPER, RABBITMQ):
         raise NotSupportedByStore(
@@ -141,12 +147,15 @@ def event_sources() -> list[CounterEventSource]:
 
 
 def state_readers() -> list[CounterStateReader]:
-    """Return a reader of current values for each configured store."""
+    """Return one object per configured store that reads the current values of its counters."""
     return [backend.states for backend in _configured()]
 
 
 def unmonitored_stores() -> list[str]:
-    """Return the stores that write their events to a database that the observer does not read."""
+    """Return the aliases of the counter stores that the dashboard and the auditor cannot see.
+
+    These stores write their events to a database other than the one that the observer reads.
+    """
     settings = conf.current()
     aliases = [backend.store.alias for backend in _configured() if backend.events is None]
     using = settings.transactions.using

@@ -25,7 +25,7 @@ SERVICE_KEYS = ("URL", "KEYS", "TIMEOUT", "CA", "PLAIN_HTTP")
 CALLER_KEYS = ("KEYS", "PARTICIPANTS")
 _URL = re.compile(r"[!-~]+")
 _KEY_ID = re.compile(r"[!-~]{1,100}")
-"""A key id must be valid in an HTTP header without escaping."""
+"""The valid ids of signing keys. An id is sent in an HTTP header, so it must need no escaping."""
 
 
 def http_participants(raw: object, root: str) -> tuple[tuple[str, HttpService], ...]:

@@ -92,7 +92,7 @@ class LeaseRenewer:
             self._wake(due)
 
     def stop_renewing(self, grant: Grant) -> None:
-        """Stop renewing the grant."""
+        """Stop the automatic renewal of this grant's lease. This does not release the lock."""
         if sys.is_finalizing():
             return
         with self._mutex:

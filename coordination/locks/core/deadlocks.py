@@ -63,7 +63,7 @@ class DeadlockCycle:
         )
 
     def as_json(self) -> list[dict[str, str]]:
-        """Return the cycle in the format that the history stores."""
+        """Return the deadlock as JSON for the lock history, with one dict per waiting request."""
         others = (*self.waits[1:], self.waits[0])
         return [
             {
@@ -123,7 +123,7 @@ def _blocked_request(info: LockInfo, index: int) -> BlockedRequest:
 
 
 def _conflicts(one: Claimant, other: Claimant) -> bool:
-    """Return whether the two modes exclude each other."""
+    """Return whether two lock requests cannot hold the lock at the same time, given their modes."""
     # A barrier waits for parties that have not arrived, so no known context blocks it.
     if LockMode.PARTY in (one.mode, other.mode):
         return False

@@ -25,7 +25,7 @@ ENDINGS = {"lock.released": "released", "lock.expired": "expired", "lock.forced"
 
 
 class LockViolationKind(StrEnum):
-    """The rule that a finding violates."""
+    """The kinds of violation that the checker can find in a lock's event history."""
 
     OVERLAP = "overlap"
     """Two holders with conflicting modes held the resource at the same time."""
@@ -77,7 +77,10 @@ class LockAuditCounts:
 
 @dataclass(slots=True)
 class LockAuditState:
-    """The checker's knowledge of one resource. The field names are stored as JSON keys."""
+    """What the mutual exclusion checker has learned about one lock from the events so far.
+
+    This includes its holders and latest fencing token. The field names are stored as JSON keys.
+    """
 
     key: str
     version: int = 0
@@ -85,11 +88,11 @@ class LockAuditState:
     token: int = 0
     """The most recently issued token."""
     floor: int = 0
-    """The value that the next fencing token must exceed. This is normally the latest token.
+    """The lock's next fencing token must be greater than this number, normally the latest token.
 
-    While `known` is False because events were lost, the value is not raised. A lost event may have
-    offered the lock to a waiter, whose lower token would appear only when that waiter accepts. That
-    is not a violation.
+    After events were lost (`known` is False), this number stays as it is. A lost event may have
+    given a waiter a lower token, which shows up only later, when the waiter accepts the lock.
+    Raising the number would wrongly report that token as a violation.
     """
     known: bool = True
     """Whether `holds` is known to list every holder of the lock. False after events were lost."""
@@ -107,7 +110,7 @@ class LockAuditState:
         self.holds = values
 
     def as_json(self) -> dict[str, Any]:
-        """Return the state as JSON values, without the key and the version."""
+        """Return this lock's audit state as JSON values, without `key` and `version`."""
         return {
             "era": self.era,
             "token": self.token,

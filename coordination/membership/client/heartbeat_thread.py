@@ -12,13 +12,13 @@ from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnav
 logger = logging.getLogger(__name__)
 
 HEARTBEAT_INTERVAL_S = 0.3
-"""The heartbeat interval. Other processes learn of a change within this time."""
+"""The seconds between heartbeats. Processes learn that a member joined or left within this time."""
 EXIT_WAIT_S = 0.5
 """How long an exiting process waits for the stores to remove it from the hash rings it joined."""
 
 
 class HeartbeatTarget(Protocol):
-    """What the heartbeat thread needs from a membership."""
+    """The interface through which the heartbeat thread keeps this process in one hash ring."""
 
     @property
     def source(self) -> object:
@@ -29,10 +29,13 @@ class HeartbeatTarget(Protocol):
         """
 
     def heartbeat(self) -> None:
-        """Renew the lease and fetch membership changes. Raises CoordinationError."""
+        """Renew this process's lease in the hash ring, and fetch any change to the ring's members.
+
+        Raises CoordinationError if the store call fails.
+        """
 
     def leave(self) -> None:
-        """Release the lease. Raises CoordinationError."""
+        """Remove this process from the hash ring. Raises CoordinationError on failure."""
 
     def notify_watchers(self) -> None:
         """Call each `watch()` callback that has not received the current hash ring yet."""
@@ -89,7 +92,7 @@ class HeartbeatThread:
         atexit.register(self.leave_at_exit)
 
     def unpin(self, membership: HeartbeatTarget) -> None:
-        """Let a membership that has left be garbage-collected."""
+        """Undo `pin`, so that a membership can be garbage-collected after leaving its hash ring."""
         with self._mutex:
             self._pinned.discard(membership)
 

@@ -6,10 +6,10 @@ from coordination.membership.core.types import HeartbeatReply, Member
 
 
 class MemberStore(Protocol):
-    """The members of all rings in one store.
+    """The interface of a store that tracks which processes are members of each hash ring.
 
-    Every method can raise StoreUnavailable (nothing was changed) or OutcomeUnknown within the
-    deadline.
+    Every method returns or raises within its deadline. It raises StoreUnavailable if nothing was
+    changed, and OutcomeUnknown if the change may have been made.
     """
 
     alias: str

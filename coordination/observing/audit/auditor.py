@@ -72,10 +72,13 @@ SELECT {columns} FROM concord_event WHERE seq > %s AND seq <= %s AND {condition}
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AuditSpec:
-    """The names that one auditor uses in the database: object type, verdict, cursor and table."""
+    """The configuration of one auditor: which events it checks, and where it saves its results.
+
+    It names the audited object type, the auditor's verdict and cursor rows, and the objects' table.
+    """
 
     object_type: str
-    """The `object` column of the events, such as "lock"."""
+    """The type of object to audit, such as "lock". It selects events by their `object` column."""
     verdict: str
     cursor: str
     records_table: str
@@ -143,7 +146,10 @@ class PassResult(Generic[StateT]):
 
 
 class HistoryAuditor(ABC, Generic[StateT]):
-    """Audits the events of one object type. A subclass supplies the checker."""
+    """Base class of the auditors that check recorded events for violations of a guarantee.
+
+    A subclass handles one object type, such as locks, and implements `check`.
+    """
 
     spec: ClassVar[AuditSpec]
     state_table: CheckerStateTable[StateT]

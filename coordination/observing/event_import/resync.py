@@ -49,15 +49,16 @@ class GapHandler:
         """
 
     def handle(self, batch: ShardBatch[Any]) -> tuple[StreamCursor, Sequence[ImportRow]]:
-        """Return the import cursor to save for the batch's shard, and any snapshot rows to insert.
+        """Return `(cursor, rows)` for a batch of events from one shard of the store's event stream.
 
-        This base class takes no snapshots. It clears the cursor's `missing` flag, so that the
-        import continues without repairing lost events.
+        `cursor` is the import position to save. `rows` are extra events that make up for lost ones;
+        this base class returns none. It clears the cursor's `missing` flag, so that the import
+        continues without repairing the loss.
         """
         return replace(batch.end, missing=False), ()
 
     def after_commit(self) -> None:
-        """A hook that is called after the batch was committed."""
+        """Let a subclass react once a batch of imported events is committed. Does nothing here."""
 
     def reset(self) -> None:
         """Discard the handler's state after a batch failed because another importer committed
@@ -89,7 +90,7 @@ class SnapshotResync(GapHandler, ABC, Generic[NameT, SnapshotT]):
 
     @abstractmethod
     def shard_of(self, name: NameT) -> int:
-        """Return the shard that holds the object's events."""
+        """Return which shard of the store's event stream holds the events of the object `name`."""
 
     @abstractmethod
     def recorded_names(self) -> Iterable[NameT]:
@@ -120,10 +121,11 @@ class SnapshotResync(GapHandler, ABC, Generic[NameT, SnapshotT]):
         self._pending |= dict.fromkeys(names)
 
     def read_records(self, cursors: Mapping[int, StreamCursor]) -> None:
-        """Find the shards that have lost events and whose objects are not yet queued for snapshots.
+        """Prepare to repair the dashboard's records if a shard of the event stream has lost events.
 
-        If there are any, load the names of this store's objects from the read models, for
-        `read_store` to queue.
+        `cursors` shows which shards have a loss that is not being repaired yet. If any has, load
+        the names of this store's objects from the dashboard's tables. `read_store` then queues
+        those objects to have their current state read from the store.
         """
         self._unlisted = {
             shard: cursor.generation

@@ -61,7 +61,7 @@ def require_match(declared: Declaration, given: Mapping[str, Any], *, store: str
 
 
 def with_changes(declared: Declaration, given: Mapping[str, Any]) -> Declaration:
-    """Return a copy of the declaration with the `given` fields replaced."""
+    """Return a copy of the queue options `declared`, updated with the values in `given`."""
     return replace(declared, **given)
 
 
@@ -73,7 +73,7 @@ def to_fields(declared: Declaration) -> dict[str, Any]:
 
 
 def from_fields(name: str, fields: Mapping[str, Any]) -> Declaration:
-    """Build a declaration from saved fields, ignoring those added by later versions."""
+    """Build a queue's options from the saved dict, ignoring keys from newer Concord releases."""
     return Declaration(name=name, **{option: fields[option] for option in OPTION_NAMES})
 
 

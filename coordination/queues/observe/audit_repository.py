@@ -117,7 +117,7 @@ class QueueAuditPosition:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueueAuditResult:
-    """The result of one audit pass."""
+    """The result of checking one batch of queue events for violations (an audit pass)."""
 
     until: int
     state: VerdictState

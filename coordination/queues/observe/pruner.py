@@ -59,7 +59,7 @@ DELETE FROM concord_queue_watched WHERE id = ANY(ARRAY(
 
 
 class QueuePruner:
-    """Prunes queue events and audit state in the database alias `using`."""
+    """Deletes old queue events and the queue auditor's old state from the database `using`."""
 
     def __init__(self, using: str) -> None:
         """Create a pruner for the database `using`, with COORDINATION["HISTORY"] as retention."""

@@ -41,9 +41,10 @@ class _CachedDeclaration:
     declaration: Declaration
     fetched_at: float = field(default_factory=clock.monotonic)
     matched: set[Given] = field(default_factory=set)
-    """The sets of `queue()` options that matched the queue's saved options at some point.
+    """Each combination of `queue()` options that has passed the check against the saved options.
 
-    They stay accepted, so that changing the saved options does not break a running process.
+    These combinations are not checked again. A running process can therefore keep using them after
+    another process has changed the queue's saved options.
     """
 
 
@@ -83,7 +84,7 @@ def redeclare(store: QueueStore, name: str, given: Mapping[str, Any]) -> Declara
 
 
 def _put(store: QueueStore, declaration: Declaration) -> Declaration:
-    """Cache a declaration and return it."""
+    """Cache a queue's options in this process, and return them."""
     before = _cache.get((store.alias, declaration.name))
     _cache[store.alias, declaration.name] = _CachedDeclaration(
         declaration, matched=before.matched if before else set()
@@ -98,8 +99,9 @@ def _matches(entry: _CachedDeclaration, given: Mapping[str, Any]) -> bool:
 
 
 def _refresh(store: QueueStore, entry: _CachedDeclaration) -> None:
-    """Refresh a cached declaration. If the store does not respond, keep the entry and retry
-    later.
+    """Read a queue's options from the store again, and update the cached copy `entry`.
+
+    If the store does not respond, keep the cached options and retry later.
     """
     entry.fetched_at, name = clock.monotonic(), entry.declaration.name
     try:

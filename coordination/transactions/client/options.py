@@ -27,7 +27,10 @@ OPTION_NAMES = {"protocol", "deadline", "key", "wait", "then", "register"}
 
 
 def check_option_names(options: Iterable[str]) -> None:
-    """Raise InvalidArgument for an unknown option, with a hint for `timeout`."""
+    """Raise InvalidArgument if an option of `distributed_transaction` has an unknown name.
+
+    For `timeout`, the error suggests `deadline=` or `wait=` instead.
+    """
     if "timeout" in options:
         raise InvalidArgument(
             "distributed_transaction takes no timeout=: pass deadline= for how long it may stay "

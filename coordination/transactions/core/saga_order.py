@@ -70,7 +70,10 @@ class SagaOrder:
         return numbers
 
     def add(self, numbers: tuple[int, ...], *, pivot: bool) -> Step:
-        """Add the next step, after `check` has accepted it."""
+        """Append a step to the saga and return its handle. Validate it with `check` first.
+
+        `numbers` are the steps that it waits for. `pivot` is whether its commit decides the saga.
+        """
         self._after.append(numbers)
         number = len(self._after)
         if pivot:
@@ -80,7 +83,10 @@ class SagaOrder:
         return Step(self._gid, number)
 
     def is_after_pivot(self, numbers: tuple[int, ...]) -> bool:
-        """Return whether a saga step with the predecessors `numbers` would run after the pivot."""
+        """Return whether a new saga step would run after the pivot, the step that decides the saga.
+
+        `numbers` are the numbers of the steps that the new step waits for.
+        """
         return any(number == self._pivot or number in self._after_pivot for number in numbers)
 
     def ranks(self, effects: int) -> list[Rank]:

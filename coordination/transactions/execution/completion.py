@@ -125,7 +125,10 @@ def _can_try(work: BranchWork) -> bool:
 
 
 def finish_branch(work: BranchWork, outcome: Outcome) -> BranchResult:
-    """Finish one branch. Raises BranchBusy or InDoubt if its result is not known yet."""
+    """Commit or roll back one branch according to the transaction's `outcome`; return its result.
+
+    Raises BranchBusy or InDoubt if that result is not known yet.
+    """
     open_circuit = breakers.check(work)
     if open_circuit is not None:
         raise InDoubt(open_circuit.reason)
@@ -153,9 +156,11 @@ def _start(work: BranchWork, outcome: Outcome) -> StatementBatch | None:
 
 
 def _complete(work: BranchWork, outcome: Outcome, request: StatementBatch | None) -> BranchResult:
-    """Finish a branch: read the reply to `_start`, or call its participant or HTTP service.
+    """Commit or roll back a branch according to `outcome`, and return its result.
 
-    Raises the same errors as `finish_branch`.
+    `request` is the COMMIT PREPARED or ROLLBACK PREPARED that was already sent, if any, and its
+    reply is read here. Otherwise the branch's participant or HTTP service is called. Raises
+    BranchBusy or InDoubt if the result is not known yet.
     """
     if work.mode is Mode.HTTP:
         result = http.finish(work, outcome)

@@ -1,4 +1,7 @@
-"""Record the votes and results that peers (other projects, which cannot reach our tables) send."""
+"""Records the votes and results of transaction branches that ran in other projects (peers).
+
+A peer cannot write to the coordinator's database, so it sends them as messages.
+"""
 
 from collections.abc import Mapping
 from dataclasses import replace
@@ -77,7 +80,7 @@ def receive(message: object) -> dict[str, Any]:
 
 
 def _node(snapshot: TransactionSnapshot, seq: int) -> str | None:
-    """Return the node that runs the branch, or None if there is no such branch."""
+    """Return the project (node) that runs branch `seq`, or None if there is no such branch."""
     return next((branch.node for branch in snapshot.branches if branch.seq == seq), None)
 
 

@@ -39,9 +39,10 @@ class RecordState(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BranchRecord:
-    """One branch, as derived from events. `phase` is its outstanding request, if any.
+    """The dashboard's view of one transaction branch, built from the transaction's events.
 
-    The field names are stored as JSON keys.
+    `phase` is the step that the branch has been asked to run, such as "prepare", if any. The field
+    names are stored as JSON keys.
     """
 
     seq: int
@@ -86,7 +87,7 @@ class ProjectedTransaction:
     gap: bool = False
 
     def branch(self, seq: int) -> BranchRecord:
-        """Return branch `seq`, or an empty placeholder if no event has introduced it."""
+        """Return the transaction's branch number `seq`, or an empty record if it is unknown."""
         return next((known for known in self.branches if known.seq == seq), BranchRecord(seq=seq))
 
     def with_branch(self, changed: BranchRecord) -> ProjectedTransaction:
@@ -96,7 +97,7 @@ class ProjectedTransaction:
         return replace(self, branches=tuple(ordered))
 
     def as_row(self) -> dict[str, Any]:
-        """Return the row as JSON values, with times in ISO 8601 and branches as a list of dicts."""
+        """Return this record as JSON values, with ISO 8601 times and a dict per branch."""
         row: dict[str, Any] = {column: getattr(self, column) for column in COLUMNS}
         row["state"] = self.state.value
         row["branches"] = [
@@ -343,10 +344,10 @@ def _new_branch(branch: Mapping[str, Any]) -> BranchRecord:
 
 
 def _on_enlisted(record: ProjectedTransaction, event: StoreEvent) -> ProjectedTransaction:
-    """Add a nested transaction's branches to the record.
+    """Add a nested transaction's branches to the outer transaction's dashboard record.
 
-    A branch whose own commit would have decided the outcome becomes an ordinary branch that
-    prepares.
+    An existing branch that was going to skip PREPARE and decide the outcome by committing can no
+    longer do so. The record now shows it as an ordinary two-phase branch.
     """
     known = tuple(
         replace(branch, form="prepare") if branch.form in ("last", "one_phase") else branch

@@ -1,4 +1,4 @@
-"""Aggregate transaction events into time buckets for rates and latencies. Pure."""
+"""Counts transaction events per time interval, for throughput and latency statistics. No I/O."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ Maps each bin's upper bound, in milliseconds, to the `RollUpBucket` field that h
 
 
 def bucket_of(at: datetime) -> datetime:
-    """Return the start of the bucket that contains `at`."""
+    """Return the start of the statistics interval, `BUCKET_S` seconds long, that contains `at`."""
     second = int(at.timestamp())
     return datetime.fromtimestamp(second - second % BUCKET_S, tz=UTC)
 

@@ -1,4 +1,7 @@
-"""Load and save transaction records, roll-ups and interventions for the observer."""
+"""Maintains the dashboard's tables about transactions, for `manage.py concord observe`.
+
+They hold one record per transaction, statistics per time interval, and a log of operator actions.
+"""
 
 from __future__ import annotations
 
@@ -99,7 +102,7 @@ class TransactionProjection:
         return transaction_record.apply(record, event, seq)
 
     def row(self, record: ProjectedTransaction) -> dict[str, Any]:
-        """Return the record as JSON values."""
+        """Return a transaction's dashboard record as a JSON-serializable dict."""
         return record.as_row()
 
     def save(self, steps: Sequence[ProjectedEvent]) -> list[Statement]:

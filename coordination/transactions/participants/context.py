@@ -42,9 +42,10 @@ class Context:
     enlisted: "list[Enlistment]" = field(default_factory=list)
     """The branches that the participant's code has added by opening nested transactions."""
     joined: tuple[int, ...] | None = None
-    """The numbers of the branches that nested transactions added to run in this process.
+    """The numbers of the branches that this participant added by opening nested transactions.
 
-    None until those branches are stored in the coordinator's database.
+    Only branches that run in this process are listed. None until the added branches are saved in
+    the coordinator's database.
     """
     started: float = field(default_factory=clock.monotonic)
 

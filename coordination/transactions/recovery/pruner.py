@@ -35,12 +35,12 @@ logger = logging.getLogger(__name__)
 
 PAGE = 200
 PEER_RETENTION_FACTOR = 3
-"""How many retention periods to keep a transaction that has branches on other nodes.
+"""How many retention periods to keep a transaction that has branches in other projects.
 
-This applies only if the transaction has an idempotency key, which must not be reused until those
-nodes have pruned their rows for it. Another node needs longer than one period: it starts counting
-only when it first sees a branch as old, which is at most one retention period after the branch was
-prepared.
+This applies only if the transaction has an idempotency key. The key must not be reused until the
+other projects have deleted their rows for the transaction, and they need more than one period. They
+take up to one period after the prepare to notice that a branch is old, and only then start counting
+its retention period.
 """
 
 
@@ -142,14 +142,21 @@ class PruneCandidate:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PreparedScan:
-    """The prepared branches in this node's databases, and the databases that are unreachable."""
+    """The result of searching this project's databases for branches that are still prepared.
+
+    `prepared` has the ids of those branches. `unreachable` has the aliases of the databases that
+    could not be searched.
+    """
 
     prepared: frozenset[str]
     unreachable: frozenset[str]
 
 
 class TransactionPruner:
-    """Scan this node's old transactions repeatedly, oldest first, and delete the prunable ones."""
+    """Deletes this project's transactions whose retention period is over, oldest first.
+
+    It scans them repeatedly in batches, and skips those that are still needed.
+    """
 
     def __init__(self) -> None:
         self._after: PruneCandidate | None = None
@@ -248,7 +255,11 @@ def _prune_branches(prunable: Sequence[PruneCandidate]) -> set[str]:
                 for table in (Witness, Barrier):
                     table.objects.using(using).filter(branch_gid__in=branches).delete()
         except (django.db.Error, CoordinationError) as error:
-            logger.warning("Cannot delete witnesses and barriers in database %s: %s", using, error)
+            logger.warning(
+                "Cannot delete the records of old transaction branches in database %s: %s",
+                using,
+                error,
+            )
             connections[using].close()
             unreachable.add(using)
     return unreachable

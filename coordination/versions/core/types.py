@@ -7,7 +7,7 @@ VALUE_BYTES_MAX = 256 * 1024
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VersionSnapshot:
-    """A value and its version, as an attempt read them."""
+    """A versioned value and its version number, as read at the start of an update attempt."""
 
     version: int
     """The number of writes to the value so far; 0 if it was never written."""

@@ -33,14 +33,20 @@ class OwnerOptions:
     """The parsed write-migrate options of one cache."""
 
     owner: str
-    """The policy that chooses the owner of an unowned key; see `initial_owner`."""
+    """The `OWNER` option: the policy that chooses which process gets a cache key without an owner.
+
+    The `initial_owner` module implements the policies.
+    """
     non_owner_reads: NonOwnerReads
     lease_ms: int
     """How long a process keeps the ownership of its cache keys without renewing its lease."""
 
 
 def parse_owner_options(options: CacheOptions) -> OwnerOptions:
-    """Parse the options. Raises a settings error if one is invalid."""
+    """Parse a write-migrate cache's `OWNER`, `READS` and `OWNER_LEASE` options.
+
+    Raises SettingsError if one is invalid.
+    """
     raw: Mapping[str, object] = options.backend_options
     default_s = options.deadline_ms / 1000 * LEASE_SHARE
     lease_ms = duration(raw, "OWNER_LEASE", default_s, OPTIONS_PATH)

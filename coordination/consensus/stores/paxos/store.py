@@ -173,7 +173,10 @@ class PaxosRegisters:
 
 
 class _PaxosCall:
-    """One call on a batch of registers, with its deadline."""
+    """The state of one Paxos read or write of several registers (write-once values).
+
+    The call sends rounds of requests until each register has a result or the deadline passes.
+    """
 
     def __init__(
         self, registers: PaxosRegisters, proposals: Sequence[RegisterProposal], *, until: float
@@ -183,7 +186,7 @@ class _PaxosCall:
         self._proposals = proposals
         self._failures = 0
         self._errors: dict[str, str] = {}
-        """Why each acceptor could not vote in the last round."""
+        """Why each Paxos acceptor could not vote in the last round of requests, by store alias."""
         self._reply_lost = False
         """Whether an acceptor may have applied a request whose reply was lost."""
         self._is_cut_short = False
@@ -276,7 +279,7 @@ class _PaxosCall:
         def request(acceptor: Acceptor, left_ms: int) -> list[AcceptorReply]:
             if self._registers.closed:
                 raise StoreUnavailable(
-                    "The request was not sent because the settings have changed.",
+                    "The Paxos request was not sent: a settings change closed this client.",
                     store=acceptor.alias,
                 )
             stamp = RequestStamp(view.incarnation(acceptor.alias), view.version)

@@ -68,7 +68,7 @@ class PostgresAcceptor:
     def request(
         self, stamp: RequestStamp, messages: Sequence[AcceptorRequest], *, deadline_ms: int
     ) -> list[AcceptorReply]:
-        """Handle all requests in one transaction and return the replies."""
+        """Run Paxos requests on this acceptor in one transaction, and return the replies."""
         rows = self._run(REQUEST_SQL, *_parameters(stamp, messages), deadline_ms=deadline_ms)
         return _parse_replies(rows, messages)
 

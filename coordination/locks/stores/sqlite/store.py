@@ -287,9 +287,9 @@ class SqliteLocks:
     def accept_handover(
         self, _request: LockRequest, _message: bytes, _last_poll: LastPoll
     ) -> AcquiredLease | None:
-        """Return None, so that a notified waiter calls `acquire()` to get its lease.
+        """Return None: this store cannot pass a lease to a waiter inside the wake-up notification.
 
-        This store's notifications do not contain the lease.
+        A waiter that was woken must call `acquire()` to get its lease.
         """
         return None
 

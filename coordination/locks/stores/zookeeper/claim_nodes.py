@@ -36,7 +36,10 @@ class ClaimRecord:
     lasts_ms: int
     """How long the lease or queue position lasts after this record is written."""
     until_ms: int | None = None
-    """A fixed expiry that overrides `lasts_ms`, for writes that must not extend the lease."""
+    """A fixed expiry time, for updates of the ZooKeeper node that must not extend the lease.
+
+    If None, the lease expires `lasts_ms` after the node's last update.
+    """
     epoch: int | None = None
     base: int | None = None
     """The fencing token is this number plus the low 32 bits of the zxid of the write that granted
@@ -51,7 +54,8 @@ class ClaimRecord:
     """
     revoked_at_ms: int | None = None
     index: int = 0
-    """For a barrier, the party's index within the group that passed together."""
+    """For a barrier: the index of this caller among the callers that passed the barrier together.
+    """
 
     def packed(self) -> bytes:
         """Encode the record as node data."""
@@ -145,7 +149,7 @@ class ClaimNode:
         )
 
     def to_claimant(self, state: ClaimState) -> Claimant:
-        """Convert the node to the `Claimant` that `info()` returns."""
+        """Describe this node's lock holder or waiter as the `Claimant` that `info()` lists."""
         record = self.record
         revoked_ms = record.revoked_at_ms
         return Claimant(
@@ -174,8 +178,9 @@ def counter_of(zxid: int) -> int:
 
 
 def token_of(zxid: int, *, epoch: int | None, base: int) -> int | None:
-    """Return the fencing token of the write `zxid`: `base` plus the zxid's low 32 bits.
+    """Compute the fencing token of a lock that was granted by the ZooKeeper transaction `zxid`.
 
-    `base` is valid only for the leader epoch `epoch`. Return None for a write from another epoch.
+    The token is `base` plus the zxid's low 32 bits. Each ZooKeeper leader needs its own `base`, so
+    return None if the transaction is not from the leader whose term is `epoch`.
     """
     return base + counter_of(zxid) if epoch_of(zxid) == epoch else None

@@ -183,9 +183,9 @@ class ZooKeeperLocks:
     def accept_handover(
         self, _request: LockRequest, _message: bytes, _last_poll: LastPoll
     ) -> AcquiredLease | None:
-        """Return None, so that a notified waiter calls `acquire()` to get its lease.
+        """Return None: this store cannot pass a lease to a waiter inside the wake-up notification.
 
-        This store's notifications do not contain the lease.
+        A waiter that was woken must call `acquire()` to get its lease.
         """
         return None
 
@@ -202,9 +202,10 @@ class ZooKeeperLocks:
             yield wakeup
 
     def events(self, *, after: int = -1, limit: int = EVENTS_MAX) -> list[LockLogEvent]:
-        """Return up to `limit` retained events after a position, in order.
+        """Return up to `limit` lock events that follow position `after` in the event log, in order.
 
-        A jump in the positions means that the events in between have been deleted.
+        If two consecutive events' positions differ by more than 1, the events in between were
+        deleted.
         """
         op = self._shared.start_operation()
         return self._shared.event_log.events(op, after=after, limit=limit)
@@ -220,8 +221,9 @@ class ZooKeeperLocks:
         )
 
     def last_position(self) -> int:
-        """Return the position of the last event recorded before this call, or -1 if there is
-        none.
+        """Return the event log position of the last lock event recorded before this call.
+
+        Return -1 if the log has no events.
         """
         return self._shared.event_log.last(self._shared.start_operation())
 

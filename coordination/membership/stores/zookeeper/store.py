@@ -45,13 +45,20 @@ class ZooKeeperMemberStore:
 
     @property
     def lease_ms(self) -> int:
-        """The session timeout, which the server can change on each connection."""
+        """How long a member stays in the ring without a heartbeat: the ZooKeeper session timeout.
+
+        The server can set a different timeout on each connection.
+        """
         return self._store.session_ms
 
     def heartbeat(
         self, ring: str, me: Member | None, *, known_epoch: int, deadline_ms: int
     ) -> HeartbeatReply:
-        """See `MemberStore.heartbeat`."""
+        """Ensure that `me` is a member of the hash ring, and check for changes to its members.
+
+        If `me` is None, only check for changes. The reply lists the members only if the list's
+        version differs from `known_epoch`.
+        """
         operation = _RingOperation(
             self._store, f"{self._top}/{quote_node_name(ring)}", deadline_ms=deadline_ms
         )
@@ -59,13 +66,17 @@ class ZooKeeperMemberStore:
         return HeartbeatReply(is_member=is_member, snapshot=operation.snapshot(known_epoch))
 
     def leave(self, ring: str, me: Member, *, deadline_ms: int) -> None:
-        """See `MemberStore.leave`."""
+        """Remove the member `me` from the hash ring, unless another process now uses its name."""
         _RingOperation(
             self._store, f"{self._top}/{quote_node_name(ring)}", deadline_ms=deadline_ms
         ).leave(me)
 
     def ring_names(self, *, within_s: float) -> tuple[list[str], bool]:
-        """See `MemberStore.ring_names`."""
+        """Return `(names, True)`, where `names` are the sorted names of the store's hash rings.
+
+        True means that the list is complete. One request lists all rings, so `within_s` is not
+        needed.
+        """
         _, children = self._store.execute(
             Sync(self._top), GetChildren(self._top), deadline_ms=self.deadline_ms
         )

@@ -242,7 +242,10 @@ class PostgreSQLQueues:
         lease_ms: int,
         deadline_ms: int | None = None,
     ) -> list[bool]:
-        """Extend leases. Return False for each stale receipt."""
+        """Extend the leases of in-flight messages to `lease_ms` from now.
+
+        Return one bool for each of the deliveries' `receipts`: False if it is no longer valid.
+        """
         receipt_batch = sql_codec.ReceiptBatch(receipts)
         args = (queue.name, lease_ms * 1000, *receipt_batch.columns[:2])
         digits = self._with_redeclare(
@@ -359,7 +362,10 @@ class PostgreSQLQueues:
         metadata: Mapping[str, str],
         deadline_ms: int | None = None,
     ) -> bool:
-        """Move one message by id, or delete it."""
+        """Move the message with the id `message` to the queue `to`, or delete it if `to` is None.
+
+        Return False if the message is missing or in flight.
+        """
         args = (
             RESULT_TTL_MS,
             message,
@@ -397,7 +403,10 @@ class PostgreSQLQueues:
     # Calling the SQL functions
 
     def _wait_ms(self, deadline_ms: int | None) -> int:
-        """Return a call's lock timeout in ms: the fraction `WAIT_SHARE` of its deadline."""
+        """Return how many milliseconds a call may wait for PostgreSQL locks.
+
+        This is the fraction `WAIT_SHARE` of the call's timeout, `deadline_ms`.
+        """
         return max(1, int((deadline_ms or self.deadline_ms) * WAIT_SHARE))
 
     def _with_redeclare(self, call: Any, *queues: Declaration) -> str:

@@ -1,4 +1,7 @@
-"""Move, redrive and purge on SQLite, in steps or for a single message."""
+"""Moves, redrives (requeues dead letters) and deletes the messages of SQLite queues.
+
+Each call handles one batch of messages, or a single message chosen by id.
+"""
 
 from collections.abc import Mapping, Sequence
 

@@ -58,7 +58,10 @@ def create_queue(db: sqlite3.Connection, queue: Declaration, *, node: str) -> in
 
 
 def dead_letter_id(db: sqlite3.Connection, queue: Declaration, *, node: str) -> int | None:
-    """Return the row id of the queue's dead-letter queue, creating it if needed, or None."""
+    """Return the row id of the queue's dead-letter queue, which is created if it is missing.
+
+    Return None if the queue is configured without a dead-letter queue.
+    """
     if queue.dead_letter is None:
         return None
     cursor = db.execute("SELECT id FROM concord_queue WHERE name = ?", (queue.dead_letter,))
@@ -68,13 +71,13 @@ def dead_letter_id(db: sqlite3.Connection, queue: Declaration, *, node: str) -> 
 
 
 def read_declaration(tx: QueueTransaction) -> Declaration:
-    """Return the queue's saved declaration."""
+    """Return the queue's options as saved in the database."""
     ((text,),) = tx.db.execute(READ_DECLARATION, (tx.id,))
     return declarations.from_fields(tx.name, json.loads(text))
 
 
 def replace_declaration(tx: QueueTransaction, new: Declaration) -> Declaration:
-    """Replace the queue's declaration."""
+    """Overwrite the queue's saved options with `new`."""
     text = json.dumps(declarations.to_fields(new))
     if read_declaration(tx) != new:
         tx.db.execute(REDECLARE, (text, tx.id))
@@ -281,8 +284,9 @@ def _update_waiter(tx: QueueTransaction, *, waiter_ttl_ms: int, channel: str) ->
 
 
 def cancel_wait(tx: QueueTransaction) -> None:
-    """Unregister the waiting consumer `tx.op`. If it was already notified, notify the next one
-    instead.
+    """Stop notifying a consumer that no longer waits for messages. `tx.op` identifies it.
+
+    If that consumer was already notified of a message, notify the next waiting consumer instead.
     """
     if tx.db.execute(REMOVE_WAITER, (tx.id, tx.op)).rowcount == 0:
         tx.wake(1)
@@ -306,7 +310,10 @@ def _reserved_message(row: Row, op: str) -> ReservedMessage:
 
 
 def _row_for_receipt(tx: QueueTransaction, receipt: str) -> Row | None:
-    """Return the message row that a receipt is valid for, or None."""
+    """Return the row of the message that was delivered with `receipt` (the token for acking it).
+
+    Return None if the receipt is no longer valid.
+    """
     seq, id_ = parse_receipt(receipt)
     attempts, _, rest = receipt.partition(".")
     rows = tx.rows(BY_RECEIPT, tx.id, seq, rest.partition(".")[0], int(attempts))
@@ -367,7 +374,10 @@ def _apply_settlement(tx: QueueTransaction, each: Settlement, row: Row) -> tuple
 
 
 def extend(tx: QueueTransaction, receipts: Sequence[str], *, lease_ms: int) -> list[bool]:
-    """Extend leases. Return False for each stale receipt."""
+    """Extend the leases of in-flight messages to `lease_ms` from now.
+
+    Return one bool for each of the deliveries' `receipts`: False if it is no longer valid.
+    """
     ends_us = tx.now_us + lease_ms * 1_000
     rows = [_row_for_receipt(tx, receipt) for receipt in receipts]
     for row in rows:

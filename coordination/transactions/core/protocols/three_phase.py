@@ -24,7 +24,10 @@ to_finish = two_phase.to_finish
 
 
 def decision(snapshot: TransactionSnapshot) -> tuple[Outcome, str] | None:
-    """Return the outcome to propose and its reason, or None while replies may still arrive."""
+    """Return `(outcome, reason)`: whether three-phase commit should commit or abort, and why.
+
+    Return None while the participants' votes or pre-commit confirmations may still arrive.
+    """
     proposal = two_phase.decision(snapshot)
     if proposal is None or proposal[0] is Outcome.ABORTED:
         return proposal

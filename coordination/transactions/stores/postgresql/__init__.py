@@ -1,1 +1,1 @@
-"""The coordinator's store on PostgreSQL."""
+"""The PostgreSQL storage of distributed transactions' state: their branches, votes and outcomes."""

@@ -88,7 +88,7 @@ class CoordinatorDatabase:
 
     @property
     def ended(self) -> bool:
-        """Whether the rows show the transaction as finished."""
+        """Whether the transaction is decided and finished, and no follow-up task is due."""
         return self.outcome is not None and not self.facts.unfinished and not self.continue_due
 
     # Statements
@@ -115,9 +115,11 @@ class CoordinatorDatabase:
         return self.facts, self.deadline_us - self.now_us, tuple(self.attempts)
 
     def vote(self, cast: VoteBatch) -> tuple[Outcome | None, bool] | None:
-        """Record votes, and return the outcome and whether this call decided it.
+        """Record branches' votes, and return `(outcome, whether this call decided it)`.
 
-        Return None if the transaction has no rows yet. Raises LastAgentRejected.
+        Return None if the transaction has no rows yet. Raises LastAgentRejected if the coordinator
+        rejects the vote of the branch whose own commit would decide the transaction (the last
+        agent).
         """
         if self.row < 0:
             return None
@@ -200,7 +202,7 @@ class CoordinatorDatabase:
         return True
 
     def snapshot(self) -> RowSnapshot | None:
-        """Return the transaction's state and the actions that the engine wants to take next.
+        """Read the transaction's rows as a `RowSnapshot`: its state, and what should be done next.
 
         Return None if the transaction has no rows yet.
         """

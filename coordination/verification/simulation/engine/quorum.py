@@ -1,7 +1,7 @@
 """Simulated write-once registers on three Paxos acceptors.
 
-The rules are the real ones from `consensus.core`. The flow follows `proposal_progress`,
-except that this proposer contacts the acceptors one at a time.
+The simulation uses the production Paxos rules from `consensus.core`. It also takes the same steps
+as the production proposer (`proposal_progress`), but contacts the acceptors one at a time.
 """
 
 from collections.abc import Callable, Generator
@@ -40,12 +40,15 @@ class SimulatedAcceptor:
     states: dict[int, AcceptorState] = field(default_factory=dict)
 
     def prepare(self, key: int, ballot: BallotNumber) -> PromiseReply | RejectedReply:
-        """Handle Paxos phase 1."""
+        """Handle a Paxos prepare request (phase 1): promise to reject ballots lower than `ballot`.
+
+        The request is rejected if the acceptor has already promised a higher ballot.
+        """
         self.states[key], reply = acceptor.prepare(self.states.get(key, AcceptorState()), ballot)
         return reply
 
     def accept(self, key: int, ballot: BallotNumber, value: str) -> AcceptedReply | RejectedReply:
-        """Handle Paxos phase 2."""
+        """Handle a Paxos accept (phase 2): store `value` unless a higher ballot was promised."""
         before = self.states.get(key, AcceptorState())
         self.states[key], reply = acceptor.accept(before, ballot, value)
         if self.states[key].accepted != before.accepted:

@@ -158,7 +158,7 @@ def renew_heartbeats(receipts: Mapping[str, str], *, using: str) -> None:
 
 
 def prune(*, using: str, at_most: int) -> int:
-    """Delete expired results and return how many were deleted."""
+    """Delete task results whose retention period has ended, and return how many were deleted."""
     now = timezone.now()
     old = TaskRow.objects.using(using).filter(forget_at__lt=now)
     old = old.exclude(status=RUNNING, heard_until__gt=now)

@@ -37,7 +37,7 @@ class WriteOutcome(Enum):
 
 
 class WriteGroup:
-    """The writes between two savepoints of a transaction, which share one outcome."""
+    """The database writes between two savepoints, which commit or roll back together."""
 
     def __init__(self, using: str, position: int, xid: str | None) -> None:
         self.outcome = WriteOutcome.PENDING
@@ -102,9 +102,10 @@ class WriteLog:
         return self._current
 
     def note(self, key: Hashable, value: Any) -> None:
-        """Attach `value` to the writes since the last savepoint, for `notes(key)` to return.
+        """Remember `value` under `key` until the current writes are rolled back.
 
-        If the current `WriteGroup` already has a value under `key`, that value is kept.
+        For example, a save notes the row's previous version, and `notes(key)` returns it. Only the
+        first value for a key since the last savepoint is kept.
         """
         write, notes = self.write(), self.notes(key)
         if not notes or notes[-1][0] is not write:

@@ -1,9 +1,9 @@
-"""Adds new measurements to the history, every ten seconds.
+"""Adds new measurements to the table behind the history charts, every ten seconds.
 
-Two cursors record what has been added: a position in the event feed, and a time for the sampled
-records. They move by compare-and-set in the transaction that adds the measurements, so nothing is
-counted twice however many observers run. PostgreSQL aggregates the events, so the number of
-statements and of written rows does not depend on the number of events.
+Two cursors record the progress: the last event that was counted, and the time up to which queue and
+cache samples were copied. They move by compare-and-set in the transaction that adds the
+measurements, so nothing is counted twice however many observers run. PostgreSQL aggregates the
+events, so the number of statements and of written rows does not depend on the number of events.
 """
 
 from __future__ import annotations
@@ -40,10 +40,15 @@ TIME_CURSOR: Final = "history-time"
 """The name of the cursor that holds the time (epoch seconds) up to which history is complete."""
 
 SETTLE_S: Final = 2
-"""The delay between a bucket's end and reading its data, so that its last writes can commit."""
+"""The seconds to wait after a time bucket ends before reading its data, so that its last writes can
+commit.
+"""
 EVENTS_MAX: Final = 20_000
 PERIOD_MAX_S: Final = 300
-"""One batch adds at most `EVENTS_MAX` events and `PERIOD_MAX_S` seconds of stored samples."""
+"""The longest period, in seconds, whose queue and cache samples one batch adds to the history.
+
+`EVENTS_MAX` likewise limits the number of events in a batch.
+"""
 BACKFILL_EVENTS: Final = 1_000_000
 """The maximum number of past events that are counted when the history is first created.
 
@@ -88,7 +93,11 @@ _DELETE_OLD: Final = "DELETE FROM concord_history WHERE length_s = %s AND start 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HistoryPosition:
-    """The history sampler's two cursors, with the database's time and the end of the event feed."""
+    """How far the history charts have been filled, and how far they could be.
+
+    Events are counted up to number `counted_seq`, and the newest is `feed_seq`. Queue and cache
+    samples are copied up to the time `sampled_until_s`, and the database's time is `now_s`.
+    """
 
     now_s: float
     feed_seq: int
@@ -97,12 +106,15 @@ class HistoryPosition:
 
     @property
     def settled_s(self) -> int:
-        """The end time of the newest bucket whose writes have had `SETTLE_S` to commit."""
+        """The end of the newest time bucket that is safe to read, in epoch seconds.
+
+        That bucket ended at least `SETTLE_S` seconds ago, so its writes have had time to commit.
+        """
         return round_down(int(self.now_s) - SETTLE_S)
 
 
 class HistorySampler:
-    """Maintains the `HistoryBucket` rows in the database alias `using`."""
+    """Writes the data of the history charts (`HistoryBucket` rows) to the database `using`."""
 
     def __init__(self, using: str) -> None:
         self._using = using
@@ -124,7 +136,9 @@ class HistorySampler:
         return 0
 
     def read_position(self) -> HistoryPosition:
-        """Read the cursors, and create them if they do not exist."""
+        """Read up to which event and time the history is filled. Create the cursor rows that record
+        this if they do not exist.
+        """
         statement = Statement(_POSITION, (FEED_CURSOR, EVENT_CURSOR, TIME_CURSOR))
         now_s, feed_seq, counted_seq, until_s = database.run(self._using, statement)[0].rows[0]
         if counted_seq is None or until_s is None:
@@ -163,7 +177,11 @@ class HistorySampler:
         return seq == position.feed_seq and until_s >= position.settled_s
 
     def _period_end(self, position: HistoryPosition) -> int:
-        """Return the end of the next period, skipping times for which nothing is stored."""
+        """Return the time, in epoch seconds, up to which the next batch adds samples to the
+        history.
+
+        A batch covers at most `PERIOD_MAX_S` seconds, not counting an initial stretch without data.
+        """
         since_s, settled_s = position.sampled_until_s, position.settled_s
         if settled_s - since_s <= PERIOD_MAX_S:
             return max(since_s, settled_s)  # the clock may have been set back
@@ -172,16 +190,17 @@ class HistorySampler:
 
 
 def _recent_buckets(since_s: int, until_s: int) -> list[int]:
-    """Return the start times of the buckets to which a sample taken now applies.
+    """Return the start times of the time buckets to fill with a sample of the current state.
 
-    That is every bucket of the period, or only the last one if the period exceeds `RECENT_S`.
+    That is every bucket from `since_s` to `until_s`, or only the last one if that period is longer
+    than `RECENT_S`.
     """
     first_s = since_s if until_s - since_s <= RECENT_S else until_s - BUCKET_S
     return list(range(first_s, until_s, BUCKET_S))
 
 
 def save_statements(buckets: Buckets) -> list[Statement]:
-    """Return the SQL statements that add `buckets` to the stored buckets.
+    """Return the SQL statements that add the measurements in `buckets` to the history table.
 
     They also delete all but the `OBJECTS_MAX` most active queues and caches of each period.
     """
@@ -195,5 +214,7 @@ def save_statements(buckets: Buckets) -> list[Statement]:
 
 
 def make_loops(using: str) -> list[ObserverLoop]:
-    """Return the observer's loops for the history in the database alias `using`. Does no I/O."""
+    """Return the loops that `concord observe` runs to fill the history charts in the database
+    `using`. Does no I/O.
+    """
     return [ObserverLoop("history sampler", LoopRole.SAMPLER, HistorySampler(using).step)]

@@ -1,4 +1,4 @@
-"""Reads measurements from the event log and from the observer's other records.
+"""Reads the measurements for the history charts, from the event log and the monitoring tables.
 
 Events are counted at the time when they happened, however late they were imported. Queues and
 caches are sampled, so they have no measurements for a time when no observer ran.
@@ -25,7 +25,10 @@ _COUNTED: Final = {
     Primitive.LOCKS: ("grants", "waits", "deadlocks", "stale_writes"),
     Primitive.COUNTERS: ("changes",),
 }
-"""The measurements that are counted from events, and that are zero if there was no event."""
+"""The names of the chart measurements that are counted from events, for each kind of primitive.
+
+They are zero for a time interval without events.
+"""
 _EVENT_COLUMNS: Final = (
     *("committed", "aborted", "decide_ms", "decide_ms_max", "grants", "waits", "deadlocks"),
     "changes",
@@ -99,7 +102,10 @@ SELECT EXISTS (SELECT FROM concord_transaction_record), EXISTS (SELECT FROM conc
 
 
 def read_events(using: str, after: int, until: int) -> Parts:
-    """Count the events whose feed position is above `after` and at most `until`."""
+    """Yield counts of commits, lock grants, counter changes and so on, for each time bucket.
+
+    Only events whose sequence number is above `after` and at most `until` are counted.
+    """
     statement = Statement(_EVENTS, (after, until, _COUNTED_KINDS, list(VICTIM_EVENTS)))
     for name, start_s, *counts in database.run(using, statement)[0].rows:
         primitive, values = Primitive(name), dict(zip(_EVENT_COLUMNS, counts, strict=True))
@@ -110,9 +116,10 @@ def read_events(using: str, after: int, until: int) -> Parts:
 
 
 def first_stored(using: str, since_s: int) -> int | None:
-    """Return the earliest time, from `since_s` on, that has stored data for `read_period()`.
+    """Return the time of the first queue sample, cache sample or rejected lock operation since
+    `since_s`.
 
-    Return None if there is no such data.
+    Both times are in epoch seconds. Return None if the database `using` has no such row.
     """
     first_s: int | None = database.run(using, Statement(_FIRST_STORED, (since_s,) * 3))[0].rows[0][
         0
@@ -121,9 +128,10 @@ def first_stored(using: str, since_s: int) -> int | None:
 
 
 def read_period(using: str, since_s: int, until_s: int, recent: Sequence[int]) -> Parts:
-    """Yield the measurements of stale writes, queues and caches for a period that has ended.
+    """Yield the chart measurements of queues, caches and writes rejected for a stale fencing token.
 
-    `recent` holds the start times of the buckets to which each queue's latest sample also applies.
+    They cover the finished period from `since_s` to `until_s`, in epoch seconds. `recent` holds the
+    start times of the time buckets in which a queue without a sample gets its latest one.
     """
     stale_writes, caches, queues = database.run(
         using,
@@ -141,7 +149,7 @@ def read_period(using: str, since_s: int, until_s: int, recent: Sequence[int]) -
 
 
 def _queue_parts(rows: Sequence[Sequence[Any]]) -> Parts:
-    """Yield each queue's buckets, followed by the totals of all queues.
+    """Yield each queue's measurements per time bucket, followed by the totals of all queues.
 
     In the totals, the messages in a dead-letter queue count as `dead` and not as `backlog`.
     """
@@ -166,10 +174,11 @@ def _with_sampled_time(values: dict[str, int]) -> dict[str, int]:
 
 
 def read_current(using: str, recent: Sequence[int]) -> Parts:
-    """Yield zero counts, and the number of in-doubt transactions, for the `recent` buckets.
+    """Yield measurements for the latest time buckets: zero event counts, and the current number of
+    in-doubt (prepared but undecided) transactions.
 
     `recent` holds the buckets' start times. The zeros show that a period was observed even if it
-    had no events. Call this only while the observer's records are current.
+    had no events. Call this only while `concord observe` has the monitoring tables up to date.
     """
     *in_use, in_doubt = database.run(using, Statement(_IN_USE))[0].rows[0]
     for (primitive, columns), is_used in zip(_COUNTED.items(), in_use, strict=True):

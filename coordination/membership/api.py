@@ -95,7 +95,7 @@ class Membership:
         self._mutex = threading.Lock()
 
     def ring(self) -> Ring:
-        """Return the last known ring. While the store responds, it is at most a second old.
+        """Return the last known hash ring. While the store responds, it is at most a second old.
 
         The first call in a process queries the store, and can raise StoreUnavailable or
         OutcomeUnknown.
@@ -129,8 +129,7 @@ class Membership:
 
         Raises:
             InvalidName, InvalidArgument: an argument is invalid, or this object has already joined
-                under
-                another name. Nothing was sent.
+                under another name. Nothing was sent.
             ConflictError: another live process holds the name.
             StoreUnavailable, OutcomeUnknown: the process did not join.
         """
@@ -212,7 +211,7 @@ class Membership:
                 try:
                     watcher.call(ring)
                 except BaseException:  # SystemExit would end the heartbeats of every ring
-                    logger.exception("%r: a callback failed.", self)
+                    logger.exception("%r: a watch() callback raised an exception.", self)
 
     # Former names, which subclasses may also override.
     beat = heartbeat

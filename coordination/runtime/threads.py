@@ -98,8 +98,10 @@ def start_thread(
 ) -> threading.Thread:
     """Start a daemon thread, and return it.
 
-    Before gevent's patching or a fork by uWSGI, `paused()` waits for the thread to end, unless
-    `joined` is False. Raises ImproperlyConfigured if uWSGI runs with threads disabled.
+    Concord stops its threads with `paused()` before gevent patches the process or uWSGI forks. With
+    `joined=False`, `paused()` does not wait for this thread to end.
+
+    Raises ImproperlyConfigured if uWSGI runs with threads disabled.
     """
     if not getattr(sys.modules.get("uwsgi"), "has_threads", True):
         raise ImproperlyConfigured(
@@ -149,7 +151,11 @@ def keeps_sessions() -> bool:
 
 @contextmanager
 def paused(*, keep_sessions: bool) -> Iterator[None]:
-    """End the background threads before the block, and restart those still needed after it."""
+    """Stop Concord's background threads for the duration of the block, such as a fork.
+
+    Threads that are still needed restart afterwards. With `keep_sessions`, ZooKeeper sessions stay
+    open.
+    """
     hooks.check_fork()
     _threads.pausing, _threads.keeps_sessions = True, keep_sessions
     try:

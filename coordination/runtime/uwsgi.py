@@ -23,7 +23,7 @@ must then stay open, so their threads cannot be stopped.
 
 
 class _Master:
-    """The fork handlers of the process that loads the application."""
+    """The fork handlers that pause Concord's threads while uWSGI's master forks a worker."""
 
     def __init__(self, uwsgi: Any) -> None:
         self._uwsgi = uwsgi
@@ -56,7 +56,7 @@ class _Master:
 
 
 def install() -> None:
-    """Register the fork handlers if this process is a uWSGI master."""
+    """If this process is a uWSGI master, make it pause Concord's threads whenever it forks."""
     uwsgi: Any = sys.modules.get("uwsgi")
     if not hasattr(uwsgi, "worker_id") or uwsgi.worker_id() != 0 or uwsgi.mule_id() != 0:
         return

@@ -22,7 +22,10 @@ _GUARD: Final = (
 
 
 class GuardedGroup:
-    """Starts processes in one guarded process group."""
+    """Starts child processes in a process group that is killed when this process exits.
+
+    A separate guard process does the killing, so it works even after `kill -9`.
+    """
 
     def __init__(self) -> None:
         self._read_end, self._write_end = os.pipe()

@@ -39,7 +39,7 @@ class SupervisedProcess:
     start_at: float = 0.0
     """When to start the next process, on the monotonic clock."""
     delay_s: float = 0.0
-    """The delay before the latest restart."""
+    """The seconds waited before the process's latest restart. The next backoff is based on it."""
 
 
 def restart_delay_s(previous_s: float, *, ran_s: float) -> float:

@@ -13,7 +13,7 @@ class TransactionFilter(logging.Filter):
     """
 
     def filter(self, record: logging.LogRecord) -> bool:
-        """Add the attributes and accept the record."""
+        """Add the current transaction's `gid` and `branch` to the log record, and return True."""
         context = current()
         for name in ("gid", "branch"):
             # Keep values that the caller passed in `extra`.

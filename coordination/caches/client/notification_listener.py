@@ -124,7 +124,11 @@ class ChangeListener:
             return  # the process is exiting or at its thread limit, so reads go to Redis
         except ImproperlyConfigured as error:
             self._is_closed = True
-            logger.warning("Every read of %s goes to Redis. %s", self._values.alias, error)
+            logger.warning(
+                "Local copies are disabled, so every read of %s goes to Redis. %s",
+                self._values.alias,
+                error,
+            )
 
     def _has_recent_probe(self) -> bool:
         newest = max(self._pending_probes.values(), default=0.0)

@@ -75,10 +75,10 @@ class Tiers:
     """The state of one cache in this process. Reads and writes both the local copies and Redis."""
 
     OPTIONS: ClassVar[tuple[str, ...]] = ()
-    """The additional OPTIONS keys of this kind of cache."""
+    """The keys that this kind of cache accepts in its `CACHES` OPTIONS, beyond the common ones."""
 
     def __init__(self, location: str, *, name: str, options: CacheOptions) -> None:
-        """Set up the tiers. No connection is opened before the first call.
+        """Set up the cache's Redis store and local copies. No connection is opened until first use.
 
         Args:
             location: the URL of a Redis database.
@@ -155,9 +155,10 @@ class Tiers:
         return self.find_many([key]).get(key)
 
     def find_many(self, keys: Sequence[bytes]) -> dict[bytes, LocalCopy]:
-        """Return the values that exist. Keys without a fresh copy are read from Redis together.
+        """Return the cached values of those `keys` that have one.
 
-        Raises like `find`.
+        Keys without a fresh local copy are read from Redis together. Raises StoreUnavailable if
+        Redis is needed and does not respond.
         """
         context = self.reading.get()
         found: dict[bytes, LocalCopy] = {}
@@ -315,11 +316,11 @@ class Tiers:
         only_if: str = "",
         lease: str = "",
     ) -> bool:
-        """Write a value to Redis and keep a local copy. Return False if the write's condition
-        failed.
+        """Write a value to Redis and keep a local copy. Return False if a condition was not met.
 
-        The conditions are `only_if` and `lease`; see `RedisValueStore.write`. `display_key` is the
-        key as the caller gave it, for error messages.
+        `only_if` requires the key to be `ABSENT`, `PRESENT` or at a given version number. `lease`
+        is the token of a `get_or_set` lease that must still be valid. `display_key` is the key as
+        the caller gave it, for error messages.
 
         Raises InvalidArgument, StoreUnavailable (nothing was changed) or OutcomeUnknown.
         """
@@ -380,9 +381,10 @@ class Tiers:
         return rejected
 
     def delete_many(self, keys: Sequence[bytes], **transaction: Any) -> list[bool]:
-        """Delete values. Return for each key whether it had a value.
+        """Delete cached values. Return for each key whether it had a value.
 
-        The keyword arguments in `transaction` are passed on to `RedisValueStore.delete_many`.
+        `transaction` holds the options that `delete_on_commit` passes to
+        `RedisValueStore.delete_many`, to block or unblock `get_or_set` for these keys.
         """
         existed: list[bool] = []
         for page in pages(keys):
@@ -430,7 +432,7 @@ class Tiers:
                 return total
 
     def clear(self) -> None:
-        """Delete every value."""
+        """Delete every value of this cache from Redis, and drop this process's local copies."""
         for shard, number in enumerate(self.values.clear()):
             self._advance_ticket(shard, number)
         self.near.clear()
@@ -441,7 +443,10 @@ class Tiers:
         self.values.store.close()
 
     def reset_after_fork(self) -> None:
-        """Reset the state after a fork, or after gevent has patched this process."""
+        """Reset the local copies, the running `get_or_set` computations and the listener thread.
+
+        Called after a fork, or after gevent has patched this process.
+        """
         self.near.reset_after_fork()
         self.in_flight, self.compute_durations = {}, {}
         self.listener.reset_after_fork()

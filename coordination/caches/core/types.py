@@ -27,9 +27,9 @@ class OnStale(StrEnum):
     SERVE = "serve"
     """Read from Redis, and return the stale copy if Redis does not respond."""
     RAISE = "raise"
-    """Like "bypass", but fail fast with StoreUnavailable if Redis seems to be down.
+    """Read from Redis, and raise StoreUnavailable if it does not respond or seems to be down.
 
-    Redis is not tried while a ping to it has gone unanswered for more than MAX_STALENESS.
+    To fail fast, Redis is not tried while a ping has gone unanswered for more than MAX_STALENESS.
     """
 
 
@@ -86,9 +86,11 @@ class CacheEntry:
     read_at: float
     """The time of the read on this process's monotonic clock."""
     durability: str | None = None
-    """For write-back caches: "db" once the value is flushed, and the DURABILITY setting before."""
+    """For write-back caches, how durable the value is: "db" once it is saved in the database, and
+    until then the value of the cache's DURABILITY option.
+    """
     owner: str | None = None
-    """For write-migrate caches, the node that owns the key, if any."""
+    """For write-migrate caches, in which one node at a time owns a key: the owning node, if any."""
 
 
 NEVER = float("-inf")

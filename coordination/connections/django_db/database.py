@@ -115,25 +115,25 @@ def fire_and_forget(
 
 
 def wait_for(batch: StatementBatch) -> StatementBatch:
-    """Wait until the batch is done, and return it."""
+    """Wait until the SQL statements in `batch` have finished, and return the batch."""
     wait(batch)
     return batch
 
 
 def is_done(batch: StatementBatch) -> bool:
-    """Return whether the batch is done, without waiting."""
+    """Return whether the SQL statements in `batch` have finished, without waiting."""
     if not batch.is_done and batch.pipeline is not None:
         batch.pipeline.pump()
     return batch.is_done
 
 
 def is_postgresql(using: str) -> bool:
-    """Return whether the alias is a PostgreSQL database, without connecting."""
+    """Return whether the database alias `using` is a PostgreSQL database, without connecting."""
     return connections[using].vendor == "postgresql"
 
 
 def require_postgresql(using: str) -> None:
-    """Raise NotSupportedByStore unless the alias is a PostgreSQL database."""
+    """Raise NotSupportedByStore unless the database alias `using` is a PostgreSQL database."""
     if not is_postgresql(using):
         raise _no_postgresql(connections[using])
 
@@ -148,7 +148,7 @@ def _no_postgresql(connection: BaseDatabaseWrapper) -> NotSupportedByStore:
 
 
 def _pipeline(connection: BaseDatabaseWrapper) -> Pipeline:
-    """Return the pipeline of a connection, connecting first if necessary."""
+    """Return the `Pipeline` that sends batches of SQL on this connection. Connect if necessary."""
     if connection.vendor != "postgresql":
         raise _no_postgresql(connection)
     runtime.check_fork()
@@ -190,7 +190,7 @@ def load_json(value: Any) -> Any:
 
 
 def in_transaction(using: str) -> bool:
-    """Return whether this thread has `atomic()` open, or autocommit off, on the alias."""
+    """Return whether this thread has `atomic()` open, or autocommit off, on database `using`."""
     runtime.check_fork()
     connection = connections[using]
     if connection.in_atomic_block or not connection.settings_dict["AUTOCOMMIT"]:

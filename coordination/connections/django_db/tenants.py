@@ -40,7 +40,7 @@ Tenants = Mapping[str, TenantSelection]
 
 @cache
 def aliases() -> tuple[str, ...]:
-    """Return the aliases that use the backend of django-tenants; none in most projects."""
+    """Return the database aliases that use the backend of django-tenants; none in most projects."""
     return tuple(alias for alias in connections if _has_tenants(alias))
 
 
@@ -119,7 +119,10 @@ def activated(tenants: Tenants) -> Iterator[None]:
 
 
 def schemas() -> dict[str, str]:
-    """Return each alias's current tenant schema name, to store with work for another process."""
+    """Return the current tenant's schema name for each database alias.
+
+    The result is stored with deferred work, so that another process can select the same tenants.
+    """
     return {alias: each.tenant.schema_name for alias, each in current().items()}
 
 

@@ -34,7 +34,10 @@ class _RestoringWatch:
 
 
 def namespaced(request: Request, *, root: str, name: str) -> Request:
-    """Return the request with its paths in the namespace `name`."""
+    """Return the ZooKeeper request with its paths moved from `/concord` to `/concord-<name>`.
+
+    This gives each test its own znodes. Paths under `/concord/consensus` are not moved.
+    """
     top = f"{root}/concord"
 
     def moved(path: str) -> str:

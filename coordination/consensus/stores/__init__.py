@@ -1,1 +1,4 @@
-"""The register stores and acceptors, one package per technology. `backends` selects one."""
+"""Storage for write-once registers, including Paxos acceptors, with one package per technology.
+
+The `backends` module selects the implementation for a configured store.
+"""

@@ -1,1 +1,4 @@
-"""The store protocol of fenced values, its Redis implementation, and the choice of a store."""
+"""Storage for fenced values, which reject writes that carry an outdated fencing token.
+
+This package has the store protocol, its Redis implementation and the code that selects a store.
+"""

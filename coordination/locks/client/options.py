@@ -126,14 +126,17 @@ def validate_count(number: object, *, what: str) -> int:
 
 
 def validate_note(text: object, *, what: str) -> str:
-    """Validate an operator's name or reason. Raises InvalidArgument if it is blank."""
+    """Validate the operator name or the reason that is recorded with a manual action on a lock.
+
+    Return at most its first 500 characters. Raises InvalidArgument if it is blank.
+    """
     if not isinstance(text, str) or not text.strip():
         raise InvalidArgument(f"{what} must be a non-empty string, not {short_repr(text)}.")
     return storable(text[:500])
 
 
 def validate_kind(kind: object) -> ResourceKind:
-    """Convert a `kind` argument to a Kind. Raises InvalidArgument."""
+    """Convert a `kind` argument, such as "lock", to a `ResourceKind`. Raises InvalidArgument."""
     for each in ResourceKind:
         if suggestions.fold_choice(kind) == each:
             return each

@@ -74,7 +74,9 @@ class LockResync(SnapshotResync[Resource, LockSnapshot]):
 
 
 class LockImporter(EventImporter[LockEvent]):
-    """Imports the events of `sources` into the database alias `using`."""
+    """Copies lock events from the stores' own streams (`sources`) into the event table of the
+    database `using`.
+    """
 
     object_type = OBJECT
     insert_sql = versioned_insert_sql(OBJECT, "concord_lock_record")

@@ -1,7 +1,7 @@
-"""Read models for locks: one row per resource for the pages, and one row per grant for history.
+"""The monitoring tables of locks: the current state of each lock, and one row per acquisition.
 
-The observer writes them from events, so they can be dropped and rebuilt. No locking decision is
-based on them. Semaphores, elections and barriers use the same tables.
+`concord observe` writes them from lock events, so they can be dropped and rebuilt. No locking
+decision is based on them. Semaphores, elections and barriers use the same tables.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from coordination.locks.core.types import ResourceKind
 
 
 class LockRecord(models.Model):
-    """The state of a resource according to its events.
+    """The state of one lock, semaphore, election or barrier (a resource), built from its events.
 
     Times use the store's clock. A lease ends at `until` even if no event says so.
     """
@@ -36,13 +36,13 @@ class LockRecord(models.Model):
     holding = models.IntegerField()
     waiting = models.IntegerField()
     owner = models.TextField()
-    """The owner of the first holder, or empty if the resource is free."""
+    """The `owner` label of the lock's first current holder, or empty if the lock is free."""
     token = models.BigIntegerField()
     """The most recently issued fencing token."""
     until = models.DateTimeField(null=True)
-    """When the last lease expires, or null if the resource is free."""
+    """The latest lease expiry among the lock's current holders, or null if the lock is free."""
     waiting_since = models.DateTimeField(null=True)
-    """When the first waiter joined the queue."""
+    """When the waiter at the head of the wait queue joined it, or null if there are no waiters."""
     # Distinguishes a lock that was released from one whose lease expired.
     last_end = models.TextField()
     """How the last grant ended: released, expired, forced, or unseen (the event was lost). Empty if
@@ -64,7 +64,7 @@ class LockRecord(models.Model):
     was last fully known.
     """
     era = models.IntegerField(default=0)
-    """A counter that increases each time the store loses events, as of this row's last event."""
+    """How many times the lock store had lost events, as of this row's last event."""
     # Recent hold times in milliseconds.
     held_ms = models.JSONField(default=list)
     # Recently ended grants (id, token, owner), used to identify the sender of a rejected release.
@@ -95,7 +95,7 @@ class LockRecord(models.Model):
 
 
 class LockGrant(models.Model):
-    """The history of one grant, from acquisition to its end."""
+    """One acquisition of a lock (a grant): who held the lock, from when, and how the hold ended."""
 
     key = models.TextField()
     """The key of the resource's LockRecord."""
@@ -142,10 +142,14 @@ class LockRefusal(models.Model):
     """
 
     key = models.TextField()
-    """The key of the resource, or empty if the write's token could not be matched to a lock."""
+    """The lock's `LockRecord.key`, or empty if the rejected write's fencing token could not be
+    matched to a lock.
+    """
     at = models.DateTimeField()
     what = models.TextField()
-    """``release``, or the object that rejected a write, such as ``shop.Order 88197``."""
+    """What was rejected: ``release`` for a lock release, or else the target of the write, such as
+    ``shop.Order 88197``.
+    """
     token = models.BigIntegerField()
     newer = models.BigIntegerField(null=True)
     """The newer fencing token that had superseded `token`, or null if none is known."""
@@ -189,7 +193,7 @@ class LockWatch(models.Model):
 
     key = models.TextField(primary_key=True)
     version = models.IntegerField()
-    """The version of the last checked event."""
+    """The version (per-lock sequence number) of the last event that was checked for violations."""
     state = models.JSONField()
 
     class Meta:

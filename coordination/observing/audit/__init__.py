@@ -1,1 +1,4 @@
-"""What auditors share: a base class, the verdict queries, violation rows and history replay."""
+"""Code shared by the auditors, which check recorded events for violations of a guarantee.
+
+It has their base class, saves their results (verdicts) and violations, and replays past events.
+"""

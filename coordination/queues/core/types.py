@@ -42,14 +42,14 @@ class Capability(StrEnum):
     PICK = "pick"
     """Moving or deleting a single message by id."""
     REPEATABLE_STEPS = "sweep a frozen set of"
-    """A step of a bulk move, redrive or purge can be repeated at any time without affecting
+    """Retrying one batch of a bulk move, redrive or purge is safe at any time: it never affects
     messages that were published after the operation started.
     """
     PAUSE = "pause"
     PORTABLE_RECEIPTS = "receipts in another process"
     """Any process can ack or nack with a receipt, not only the one that reserved the message."""
     REJECTS_STALE_RECEIPTS = "refusing a stale receipt"
-    """The store reports whether a receipt was still valid."""
+    """The store reports an ack or nack whose receipt (delivery handle) is no longer valid."""
     JOINS_TRANSACTION = "publishing as part of the caller's database transaction"
     """`publish` inside `atomic()` on the store's own database is undone by a rollback."""
 
@@ -59,7 +59,10 @@ ALL_CAPABILITIES = frozenset(Capability)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Declaration:
-    """The options of a queue, shared by all processes. The field names are stored."""
+    """The options of a queue, shared by all processes.
+
+    The field names are saved in the queue's store, so they must not be renamed.
+    """
 
     name: str
     visibility_ms: int
@@ -75,15 +78,16 @@ class Declaration:
 class OutgoingMessage(NamedTuple):
     """A validated message that is ready to be sent to a store. It is a tuple for speed.
 
-    The field names are stored in outbox rows, transaction arguments and digests.
+    Do not rename the fields: their names are stored in outbox rows and transaction arguments, and
+    are part of the hash that identifies a batch of messages.
     """
 
     id: str
     """The message id, which the publisher generates. It contains no space or newline."""
     body: str
-    """A single line of JSON."""
+    """The message's body, encoded as a single line of JSON."""
     headers: str
-    """A JSON object on a single line."""
+    """The message's headers, encoded as a JSON object on a single line."""
     priority: int = 0
     delay_ms: int = 0
     """How long after publication, by the store's clock, the message becomes ready."""
@@ -112,13 +116,16 @@ class ReservedMessage(NamedTuple):
 
     id: str
     receipt: str
-    """The token needed to ack or nack this delivery, in the form ``<attempts>.<store's text>``."""
+    """The token needed to ack or nack this delivery.
+
+    It consists of the attempt number, a dot, and text whose format depends on the store.
+    """
     attempts: int
     """The number of this attempt, starting at 1."""
     body: str | bytes
-    """JSON, unless another program published the message."""
+    """The message's body. It is JSON, unless a program other than Concord published the message."""
     headers: str
-    """A JSON object."""
+    """The message's headers, encoded as a JSON object."""
     published_us: int
     priority: int = 0
     group: str = ""
@@ -185,7 +192,7 @@ class MessageState(StrEnum):
 
 
 class BulkStepResult(NamedTuple):
-    """The result of one step of a move, redrive or purge."""
+    """The result of one batch of a bulk move, redrive or purge of a queue's messages."""
 
     done: int
     """The number of messages moved or deleted."""

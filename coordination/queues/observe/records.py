@@ -104,7 +104,9 @@ class QueueRecord(models.Model):
     retried = models.BigIntegerField(db_default=0)
     """Failed attempts that were scheduled for a retry, according to the observed events."""
     refused = models.BigIntegerField(db_default=0)
-    """Stale receipts that the store rejected, according to the observed events."""
+    """The number of receipts (delivery handles) that the store rejected, as in a late ack, because
+    they were no longer valid. Counted from the observed events.
+    """
 
     # Written by the auditor.
     gap_at = models.DateTimeField(null=True)
@@ -236,10 +238,10 @@ class MessageRecord(models.Model):
 
 
 class QueueWatch(models.Model):
-    """The auditor's saved state for a queue, kept apart from `QueueRecord` and `MessageRecord`.
+    """The progress and state of the auditor, which checks a queue's events for violations.
 
-    Rebuilding those tables from events leaves this one unchanged, so that no event is audited
-    twice.
+    This table is separate from `QueueRecord` and `MessageRecord`, so that rebuilding those from
+    events does not cause any event to be audited twice.
     """
 
     key = models.TextField(primary_key=True)
@@ -253,14 +255,16 @@ class QueueWatch(models.Model):
 
 
 class WatchedMessage(models.Model):
-    """The auditor's saved state for a message: its current lease, or that it was acked."""
+    """What the queue auditor remembers about a message to check its later events: its current
+    lease, or that it was acked.
+    """
 
     key = models.TextField()
     message = models.TextField()
     generation = models.IntegerField()
-    """The queue's generation (see `QueueWatch`) when this row was saved.
+    """The value of the queue's event-loss counter (in `QueueWatch`) when this row was saved.
 
-    The generation increases whenever events are lost. A row with an older one may be wrong, and is
+    That counter increases whenever events are lost. A row with an older value may be wrong, and is
     ignored.
     """
     acked = models.BooleanField()
@@ -268,7 +272,7 @@ class WatchedMessage(models.Model):
     taker = models.TextField()
     until_us = models.BigIntegerField()
     at_us = models.BigIntegerField()
-    """The time of the event that set this state."""
+    """The time of the event that last changed this row, in microseconds since 1970."""
 
     class Meta:
         db_table = "concord_queue_watched"

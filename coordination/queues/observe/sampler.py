@@ -130,7 +130,7 @@ class _SampledStore:
     alias: str
     schedule: PollSchedule = field(default_factory=PollSchedule)
     declared: dict[str, Declaration] = field(default_factory=dict)
-    """The last known declaration of each queue, which names its dead-letter queue."""
+    """The last known options of each queue, by queue name. Used to find its dead-letter queue."""
     backoff: RetryBackoff = field(default_factory=partial(RetryBackoff, RETRY_S, RETRY_S_MAX))
 
 
@@ -164,7 +164,9 @@ class QueueSampler:
             if samples:
                 sampled.backoff.reset()
             sampled.backoff.begin()
-            logger.warning("could not sample the queues of %s: %s", sampled.alias, error)
+            logger.warning(
+                "Could not read the queue statistics of store %s: %s", sampled.alias, error
+            )
         if samples:
             rows = sorted(map(as_row, samples), key=lambda row: str(row["key"]))
             database.run(self._using, Statement(SAVE, (json.dumps(rows),)))
@@ -195,7 +197,7 @@ def resample(using: str, alias: str, names: Collection[str]) -> None:
         if rows:
             database.run(using, Statement(SAVE, (json.dumps(rows),)))
     except (CoordinationError, DatabaseError, StatementError) as error:
-        logger.warning("could not sample the queues of %s: %s", alias, error)
+        logger.warning("Could not read the queue statistics of store %s: %s", alias, error)
 
 
 def aliases() -> list[str]:

@@ -32,10 +32,10 @@ class QueueStoreFactories(NamedTuple):
 
     store: Callable[[StoreSettings], QueueStore]
     holds: Callable[[Any], QueueHolds] | None
-    """Builds the object that reserves queue capacity for transactions, from the result of `store`.
+    """Builds the object that reserves queue capacity for distributed transactions.
 
-    None if the store needs no reservations, because its messages are part of a prepared
-    transaction.
+    Its argument is the `QueueStore`. None if the store needs no reservations, because it inserts
+    the messages inside a prepared database transaction.
     """
     counter: Callable[[QueueStore], MessageCounter] | None
     """Builds the `MessageCounter` that the auditor uses. None if the store cannot count a queue
@@ -135,7 +135,10 @@ def _factories(settings: StoreSettings) -> QueueStoreFactories:
 
 @conf.cached
 def queue_store(alias: str) -> QueueStore:
-    """Return the queue store of an alias, without any I/O. Raises NotSupportedByStore."""
+    """Return the `QueueStore` for the store named `alias` in the settings, without any I/O.
+
+    Raises NotSupportedByStore if that store cannot hold queues.
+    """
     settings = registry.settings_of(alias)
     return _factories(settings).store(settings)
 
@@ -173,7 +176,7 @@ def event_sources() -> list[QueueEventSource]:
 
 
 def uncounted() -> list[str]:
-    """Return the aliases of the stores whose queues cannot be counted atomically."""
+    """Return the aliases of the RabbitMQ stores, which cannot count messages atomically."""
     stores = conf.current().stores.values()
     return [store.alias for store in stores if store.backend == RABBITMQ]
 

@@ -1,4 +1,4 @@
-"""Backpressure: stop resending requests while the workers' queue is long.
+"""Backpressure: stop resending transactions' Celery messages while the workers' queue is long.
 
 While workers are down, the sweeper would resend the same requests every few seconds. That fills the
 broker's memory, and returning workers must process the whole backlog in order, so new transactions

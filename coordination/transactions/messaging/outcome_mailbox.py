@@ -73,7 +73,8 @@ class DecisionSubscription:
 
         Args:
             until: when to stop waiting, in monotonic seconds.
-            poll: reads the row. It runs in this thread, at least once before the timeout.
+            poll: reads the decision from the transaction's row. It runs in this thread, at least
+                once before the timeout.
         """
         while True:
             remaining_s = max(0.0, until - clock.monotonic())
@@ -263,7 +264,10 @@ class Mailbox:
 
     def _fall_back_to_polling(self, error: Exception) -> None:
         if not self._polling_only:
-            logger.warning("Cannot read the mailbox; waiters will poll the database: %s", error)
+            logger.warning(
+                "Cannot read transaction decisions from Redis; waiters will poll the database: %s",
+                error,
+            )
         self._polling_only = True
         time.sleep(REOPEN_PAUSE_MS / 1000)
 

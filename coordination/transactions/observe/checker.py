@@ -25,15 +25,21 @@ class AtomicityViolationKind(StrEnum):
     unknown.
     """
     MISSING_WITNESS = "missing_witness"
-    """The transaction committed, but a branch's database has no witness row proving its commit."""
+    """The transaction committed, but a branch's database lacks the row that the branch commits
+    together with its work (the witness row).
+    """
     WITNESS_ON_ABORT = "witness_on_abort"
-    """The transaction aborted, but a witness row in a branch's database shows that it committed."""
+    """The transaction aborted, but a branch committed: its database has the row that the branch
+    writes together with its work (the witness row).
+    """
     LEFT_PREPARED = "left_prepared"
     """The transaction has ended, but a branch is still prepared and holds its locks."""
     VOTE_MISSING = "vote_missing"
     """The transaction committed without a yes vote from every branch."""
     OUTCOME_MISMATCH = "outcome_mismatch"
-    """A branch's recorded result is missing or differs from the outcome."""
+    """The coordinator has not recorded how a branch finished, or that record contradicts the
+    transaction's outcome (commit or abort).
+    """
     CONFIRM_MISSING = "confirm_missing"
     """The transaction committed, but a TCC branch lacks the record of its `reserve` or `confirm`.
     """
@@ -120,7 +126,10 @@ class BranchEvidence:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AtomicityFinding:
-    """One broken rule and the rows that show it. `seq` is 0 for the transaction itself."""
+    """One atomicity violation in a transaction, and the rows that show it.
+
+    `seq` is the number of the branch concerned, or 0 for the transaction as a whole.
+    """
 
     gid: str
     seq: int
@@ -142,7 +151,10 @@ class _BranchCase:
 
     @property
     def must_have_work(self) -> bool:
-        """Return whether the branch's work must be present after a commit."""
+        """Whether the branch's database must show its changes if the transaction committed.
+
+        That holds if the branch voted yes, or is a saga step that committed after the decision.
+        """
         after_pivot = (
             self.branch.form == Form.FORWARD and self.branch.actual == ActualOutcome.COMMITTED
         )
@@ -249,7 +261,10 @@ def _check_history(transaction: CompletedTransaction) -> Iterator[AtomicityFindi
 
 
 def _check_rows(case: _BranchCase) -> Iterator[_BrokenRule]:
-    """Check the rules that the coordinator's own rows must satisfy."""
+    """Yield the atomicity violations that the coordinator's record of one branch shows.
+
+    The branch's vote, result and commit time must agree with the transaction's decision.
+    """
     branch, outcome = case.branch, case.transaction.outcome
     committed = outcome == Outcome.COMMITTED
     if branch.actual is not None and ActualOutcome(branch.actual).heuristic:
@@ -290,7 +305,10 @@ def _committed_early(case: _BranchCase) -> bool:
 
 
 def _check_evidence(case: _BranchCase) -> Iterator[_BrokenRule]:
-    """Check the rules that the branch's own database must satisfy."""
+    """Yield the atomicity violations that one branch's own database shows.
+
+    The branch must no longer be prepared, and must have done what the transaction decided.
+    """
     if case.prepared:
         yield (
             AtomicityViolationKind.LEFT_PREPARED,

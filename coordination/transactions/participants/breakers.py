@@ -122,7 +122,7 @@ class ParticipantBreakers:
                     self._failing[name] = (updated, last_error)
 
     def record_success(self, *names: str) -> None:
-        """Record that the participants responded."""
+        """Record a successful call, which closes the circuit breakers `names`."""
         if any(name in self._failing for name in names):
             with self._lock:
                 for name in names:
@@ -130,7 +130,7 @@ class ParticipantBreakers:
                     self._failed_by_store.pop(name, None)
 
     def clear(self) -> None:
-        """Close every breaker."""
+        """Close every circuit breaker, so that calls to all participants are allowed again."""
         with self._lock:
             self._failing.clear()
             self._failed_by_store.clear()
@@ -242,18 +242,25 @@ def _record_success(work: BranchWork) -> None:
 
 
 def clear() -> None:
-    """Close every breaker of this process."""
+    """Close every circuit breaker of this process, so that all participants can be called."""
     _process_breakers.clear()
 
 
 def reset_all(using: str) -> None:
-    """Close the breakers of every process. Raises the errors of `database.run`."""
+    """Close the circuit breakers of every process, so that failing participants are tried again.
+
+    The reset is saved in the database `using`, where other processes read it. Raises the errors of
+    `database.run`.
+    """
     database.run(using, Statement(RESET, (RESETS,)))
     clear()
 
 
 def breaker_names(work: BranchWork) -> tuple[str, ...]:
-    """Return the names of the breakers that guard a branch."""
+    """Return the names of the circuit breakers that can block a transaction branch.
+
+    These are its participant's breaker and, for a counter or queue, the breaker of its store.
+    """
     shared = _store_breaker_name(work)
     return (_name(work),) if shared is None else (_name(work), shared)
 

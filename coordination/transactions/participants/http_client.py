@@ -95,7 +95,10 @@ def build_request(service: HttpService, payload: Mapping[str, Any]) -> tuple[Sig
 
 
 def _require_signed(response: HttpReply, request: str, secret: str, participant: str) -> None:
-    """Raise RetryLater unless the service signed the response; a proxy must not be able to vote."""
+    """Raise RetryLater unless the participant's service signed the response.
+
+    Otherwise an error page from a proxy could be mistaken for the service's vote.
+    """
     signature = response.headers.get(SIGNATURE.lower(), "")
     if is_valid_response(
         secret, signature, request=request, status=response.status, body=response.body

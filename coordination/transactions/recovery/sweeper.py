@@ -72,7 +72,9 @@ def run(stop: threading.Event, *, orphans_every_s: float = ORPHANS_EVERY_S) -> N
 
 
 def _run_step(step: Callable[[], int]) -> int | None:
-    """Return the step's result, or None if it raised. No error may stop the sweeper."""
+    """Run one sweep function and return its result. If it raises, log the error and return None, so
+    that the sweeper keeps running.
+    """
     try:
         return step()
     except (CoordinationError, StatementError) as error:

@@ -1,1 +1,4 @@
-"""The client side of write-back caches: sources, durability and the journal flusher."""
+"""The in-process code of write-back caches, which write to Redis first and the database later.
+
+It covers the SOURCE and DURABILITY options, and the flusher that saves the pending changes.
+"""

@@ -95,7 +95,7 @@ class RetriedChange(NamedTuple):
 
 
 class RejectedChange(NamedTuple, Generic[C]):
-    """A change that the source rejected."""
+    """A cache write that could not be saved to the database (the cache's SOURCE), and the error."""
 
     change: C
     error: Exception

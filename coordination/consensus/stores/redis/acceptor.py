@@ -83,7 +83,7 @@ class RedisAcceptor:
     def request(
         self, stamp: RequestStamp, messages: Sequence[AcceptorRequest], *, deadline_ms: int
     ) -> list[AcceptorReply]:
-        """Handle all requests in one round trip and return the replies."""
+        """Send Paxos requests to this Redis acceptor in one round trip, and return its replies."""
         keys, arguments = _script_arguments(stamp, messages)
         raw, *durability = self._run(
             "acceptor", keys, arguments, DURABILITY_COMMANDS, deadline_ms=deadline_ms
@@ -97,7 +97,10 @@ class RedisAcceptor:
         *,
         notify: Callable[[], None],
     ) -> PendingAcceptorRequest | None:
-        """Send the requests without waiting, if a connection is idle."""
+        """Send Paxos requests to Redis, and return a handle for collecting the replies later.
+
+        Return None, without sending anything, if no connection is idle.
+        """
         keys, arguments = _script_arguments(stamp, messages)
         script = ("EVALSHA", _load_script("acceptor")[1], len(keys), *keys, *arguments)
         sent = self._store.begin((script, *DURABILITY_COMMANDS))
@@ -124,7 +127,11 @@ class RedisAcceptor:
         )
 
     def initialize(self, incarnation: str, view: QuorumView, *, deadline_ms: int) -> bool:
-        """Initialize an empty acceptor. Raises StoreUnavailable if the server is not durable."""
+        """Make this Redis server a Paxos acceptor with the id `incarnation`, in the quorum `view`.
+
+        The server must not be an acceptor yet. Raises StoreUnavailable if it could lose
+        acknowledged writes.
+        """
         if error := self.read_info(deadline_ms=deadline_ms).error:
             raise StoreUnavailable(
                 f"Redis store {self.alias!r} cannot be an acceptor: {error}.",
@@ -142,13 +149,14 @@ class RedisAcceptor:
         )
 
     def raise_floor(self, incarnation: str, period: int, *, deadline_ms: int) -> None:
-        """Delete the registers of retention periods below `period`, and reject requests for
-        them.
+        """Delete the write-once registers whose retention period number is below `period`.
+
+        The acceptor rejects later requests for them.
         """
         self._update_identity("floor", incarnation, period, deadline_ms=deadline_ms)
 
     def wipe(self, *, deadline_ms: int) -> None:
-        """Delete all registers and the acceptor's identity."""
+        """Erase this Paxos acceptor: delete all its write-once registers and its id from Redis."""
         self._update_identity("wipe", "", 0, deadline_ms=deadline_ms)
 
     def keys(self, *, deadline_ms: int) -> Iterator[tuple[int, str]]:
@@ -271,7 +279,7 @@ class _PendingRedisRequest:
 def _script_arguments(
     stamp: RequestStamp, messages: Sequence[AcceptorRequest]
 ) -> tuple[list[Argument], list[Argument]]:
-    """Return the script's keys and arguments."""
+    """Return KEYS and ARGV for the Lua script that handles these Paxos requests."""
     keys: list[Argument] = [IDENTITY_KEY, PERIODS_KEY]
     arguments: list[Argument] = [stamp.incarnation, stamp.version]
     for message in messages:

@@ -58,7 +58,7 @@ BASE_MS, CAP_MS = 2, 100
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CounterNode:
-    """The data in a counter's node."""
+    """The data that is stored in a counter's znode, such as its value and version."""
 
     value: int
     version: int = 0
@@ -69,7 +69,7 @@ class CounterNode:
     and the previous one. Older buckets are deleted, which expires their results.
     """
     since_ms: int = 0
-    """When the current bucket (the znode that receives new op id results) was created.
+    """When the znode that currently collects the results of calls with an op id was created.
 
     The time is by the ZooKeeper leader's clock, and may be earlier than the actual creation.
     """
@@ -166,7 +166,7 @@ class ZooKeeperCounter:
 
 
 class CounterCall:
-    """One call on a counter, which retries until its deadline."""
+    """One read or change of a ZooKeeper counter, which retries until its deadline."""
 
     def __init__(
         self,

@@ -28,7 +28,9 @@ HANDOVER_TTL_MS = 1_500
 Callers that pass a barrier get `BARRIER_PASS_TTL_MS` instead, because they block no other caller.
 """
 LOST_RESULT_TTL_MS = 20_000
-"""How long the store remembers that a lease expired, in case its holder calls again."""
+"""How long the store remembers that a holder's lease expired, so that a later call for the same
+request learns that the lock was lost.
+"""
 
 # Stored names: `answer.said` is the result of a finished request, `bell` is the name of a waiter's
 # pipe, and `place` is the index of a barrier party.
@@ -221,7 +223,7 @@ class SqliteLockState:
         self.db.execute(REMOVE, (*self._key, claim.call))
 
     def next_token(self) -> int:
-        """Return a token that is greater than all earlier ones."""
+        """Issue a fencing token that is greater than all earlier ones."""
         ((token,),) = self.db.execute(NEXT_TOKEN, (self.now_us,))
         return int(token)
 

@@ -55,7 +55,7 @@ the TTL. This avoids a write on every poll.
 
 
 class AcquireOperation:
-    """One call of `acquire()`."""
+    """One `acquire()` call on the ZooKeeper lock store: takes the lock or joins its wait queue."""
 
     def __init__(
         self,
@@ -278,7 +278,7 @@ class AcquireOperation:
         return self._confirm(claim) if position < queue.admitted else self._wait(claim, queue)
 
     def _read_own_claim(self, own_claim: OwnClaim) -> tuple[ClaimQueue | None, ClaimNode | None]:
-        """Return the current queue and this request's node in it. Either is None if it is gone."""
+        """Return the wait queue and this request's znode in it. Either is None if deleted."""
         request = self._request
         waits = own_claim.claim.record.state is ClaimState.WAITING and not own_claim.stale
         if waits and request.mode in (LockMode.EXCLUSIVE, LockMode.SHARED):
@@ -462,7 +462,7 @@ def _holder_record(record: ClaimRecord, log: LogHeader) -> ClaimRecord:
 
 
 def _event_fields(record: ClaimRecord) -> dict[str, object]:
-    """Return the event fields for a grant or a new waiter."""
+    """Return the details of a holder or waiter to include in the event that announces it."""
     return {
         "mode": record.mode,
         "limit": record.limit,

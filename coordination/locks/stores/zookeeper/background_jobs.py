@@ -21,7 +21,10 @@ Job = Callable[[], float | None]
 
 
 class BackgroundJobs:
-    """Scheduled jobs by key. Scheduling a key that is already pending does nothing."""
+    """Runs a ZooKeeper lock store's jobs in a background thread, and retries those that fail.
+
+    Each job has a key. Scheduling a key that is already pending does nothing.
+    """
 
     def __init__(self) -> None:
         self.reset()

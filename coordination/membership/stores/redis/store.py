@@ -27,7 +27,10 @@ class RedisMemberStore:
 
     lease_ms = LEASE_MS
     disconnected_at = -math.inf
-    """Always "never", because a lease in Redis stays valid even if the connection is lost."""
+    """When the connection to the store was last lost.
+
+    Always "never" for Redis, where a member's lease stays valid without a connection.
+    """
 
     def __init__(self, store: RedisStore) -> None:
         self.alias = store.alias
@@ -38,7 +41,11 @@ class RedisMemberStore:
     def heartbeat(
         self, ring: str, me: Member | None, *, known_epoch: int, deadline_ms: int
     ) -> HeartbeatReply:
-        """See `MemberStore.heartbeat`."""
+        """Add the member `me` to the hash ring or renew its lease, and check for changes.
+
+        If `me` is None, only check for changes. The reply lists the members only if the version of
+        the member list differs from `known_epoch`.
+        """
         if me is None:
             return self._run("read", ring, known_epoch, deadline_ms=deadline_ms)
         details = f"{me.weight} {json.dumps(dict(me.data), separators=(',', ':'))}"
@@ -47,11 +54,14 @@ class RedisMemberStore:
         )
 
     def leave(self, ring: str, me: Member, *, deadline_ms: int) -> None:
-        """See `MemberStore.leave`."""
+        """Remove the member `me` from the hash ring, unless another process now holds its name."""
         self._run("leave", ring, 0, me.name, me.id, deadline_ms=deadline_ms)
 
     def ring_names(self, *, within_s: float) -> tuple[list[str], bool]:
-        """See `MemberStore.ring_names`. This scans the whole Redis database."""
+        """Scan the whole Redis database for hash rings, for up to `within_s` seconds.
+
+        Return the sorted ring names, and whether the scan finished in time.
+        """
         prefix, suffix = "concord:{ring-", "}:members"
         deadline = clock.monotonic() + within_s
         names: set[str] = set()

@@ -70,8 +70,10 @@ class RedisDeliveryState:
     def first_digest(
         self, queue: str, op: str, content: str, result_ttl_ms: int, *, deadline_ms: int | None
     ) -> str:
-        """Save `content`, the digest of a published batch, unless `op` already has one. Return the
-        saved digest.
+        """Return the hash of the messages that were first published with the op id `op`.
+
+        If `op` is new, save and return `content`, the hash of the current batch. A different result
+        shows that the op id was reused for other messages.
         """
         key = self._key(queue, f"op:{op}")
         first: bytes
@@ -155,7 +157,7 @@ class RedisDeliveryState:
             self._scripts["mark_done"](self._records(queue, ids), [op, conf.current().op_id_ttl_ms])
 
     def reset_attempts(self, queue: str, ids: Sequence[str]) -> None:
-        """Delete the state of messages, which resets their attempts."""
+        """Delete the delivery state of these messages from Redis, which resets their attempts."""
         self._store.call("DEL", *self._records(queue, ids))
 
     def count_delayed(self, queue: str) -> int:

@@ -23,7 +23,7 @@ to_prepare = two_phase.to_prepare
 to_finish = two_phase.to_finish
 
 YES, READ_ONLY, NO = Vote.YES.value, Vote.READ_ONLY.value, Vote.NO.value
-"""The votes that a branch's Paxos register can hold.
+"""The votes of a transaction branch, as they are stored in the Paxos quorum.
 
 Storing a yes takes one round trip, and storing either other value takes two.
 """

@@ -64,8 +64,10 @@ def final_violation(
     """Return the first invariant that a finished transaction violates, or None.
 
     The simulated account balances must add up, and follow-up tasks must have been sent. If an
-    operator finished a branch against the outcome, that must be recorded. `started` maps each
-    follow-up task (CONTINUATION or a branch's number) to how often it was sent.
+    operator manually committed or rolled back a branch against the decision, that must be recorded.
+
+    `started` counts how often each follow-up task was sent. Its keys are branch numbers, and
+    CONTINUATION for the transaction's own `then=` task, which is expected if `continues`.
     """
     intervened = [branch for branch in branches if branch.finished_manually]
     for branch in intervened:

@@ -229,7 +229,7 @@ class ClassicWorld:
 
 
 class ClassicThreePhaseAdapter:
-    """The adapter for `3pc-classic`.
+    """Builds the simulator's scenarios for textbook three-phase commit (`3pc-classic`).
 
     Args:
         kinds: The faults to inject. The default is every kind that this protocol models.

@@ -1,1 +1,1 @@
-"""Optimistic values in PostgreSQL and SQLite."""
+"""Stores the versioned values of `optimistic()` in PostgreSQL or SQLite."""

@@ -76,7 +76,10 @@ SESSION_CHECK_S: Final = 0.5
 FOCUSED_FLUSH_S: Final = 0.05
 FLUSH_S: Final = 0.1
 PENDING_EVENTS: Final = 5_000
-"""A socket that lags this many events behind its topic is closed, and the client reconnects."""
+"""A WebSocket is closed if it falls more than this many events behind a transaction it follows.
+
+The browser then reconnects.
+"""
 
 # Polling, for pages without a socket. The limits on sockets and topics apply to it too.
 BROWSER_POLL_S: Final = 1.0
@@ -87,9 +90,13 @@ SHARED_STATS_S: Final = 0.5
 STATS_POLL_S: Final = 1.0
 HEALTH_POLL_S: Final = 1.0
 HEALTH_STALE_S: Final = 10.0
-"""Pages show a warning if the health or the coordinator's database is unreadable for this long."""
+"""Pages show a warning if the system's health status or the coordinator's database could not be
+read for this many seconds.
+"""
 SIDE_READ_S: Final = 2.0
-"""How long the overview waits for an app's panel, or for the workers' heartbeats."""
+"""The seconds that the overview page waits for the data of a panel that another app added, or for
+the workers' heartbeats.
+"""
 IDLE_STATS_POLL_S: Final = 2.0
 POLL_BACKOFF_FACTOR: Final = 10
 """The minimum interval between runs of a polled query, as a multiple of the query's duration."""
@@ -115,9 +122,10 @@ QUEUE_BUSY_MS: Final = 60_000
 CACHE_SILENT_MS: Final = 30_000
 """A cache whose Redis server was last checked longer ago than this has an unknown state."""
 UNFLUSHED_MS: Final = 30_000
-"""A write-back change that is unflushed for this long means that no flusher is running.
+"""How long a write to a write-back cache may wait to reach the database before the dashboard
+assumes that no flusher process is running.
 
-A flusher normally writes each change within about a second.
+A flusher normally writes each change to the database within about a second.
 """
 CACHE_IDLE_MS: Final = 60_000
 """A cache is displayed as idle if no process has reported reading it for this long."""

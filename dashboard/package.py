@@ -8,7 +8,10 @@ from typing import Final
 from django.urls import reverse
 
 PACKAGE: Final = __name__.partition(".")[0]
-"""`dashboard` or `concord_dashboard`. It is also the URL namespace and the templates' folder."""
+"""The name under which this package was imported: `dashboard` or `concord_dashboard`.
+
+The name is also the URL namespace and the folder of the templates.
+"""
 
 
 def route_name(page: str) -> str:

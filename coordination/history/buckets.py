@@ -87,7 +87,7 @@ def collect(parts: Iterable[tuple[BucketId, Measurements]]) -> Buckets:
 
 
 def keep_most_active(buckets: Buckets) -> Buckets:
-    """Drop the buckets of all but the `OBJECTS_MAX` most active queues and caches of each period.
+    """Keep only the statistics of the `OBJECTS_MAX` most active queues and caches in each period.
 
     Queues and caches are ranked separately. Buckets that hold totals are always kept.
     """

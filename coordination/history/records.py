@@ -46,9 +46,9 @@ class HistoryBucket(models.Model):
     published = models.BigIntegerField(null=True)
     acked = models.BigIntegerField(null=True)
     sampled_s = models.BigIntegerField(null=True)
-    """How many seconds of this row's period the queue counts `published` and `acked` cover.
+    """The number of seconds in this row's period during which the queue's traffic was measured.
 
-    The charts divide those counts by this number to get rates.
+    The charts divide `published` and `acked` by this number to get rates.
     """
     backlog = models.BigIntegerField(null=True)
     """The highest sampled number of ready messages."""

@@ -55,9 +55,9 @@ BACKFILL_EVENTS: Final = 1_000_000
 Counting more would delay the charts of the present.
 """
 RECENT_S: Final = 30
-"""The longest gap in the history that is filled with a sample of the current state.
+"""The longest gap, in seconds, in the chart history that is filled with current values.
 
-After a longer gap, the sample is stored only in the newest bucket.
+After a longer gap, the current values are stored only in the newest time bucket.
 """
 
 _POSITION: Final = """
@@ -93,10 +93,11 @@ _DELETE_OLD: Final = "DELETE FROM concord_history WHERE length_s = %s AND start 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HistoryPosition:
-    """How far the history charts have been filled, and how far they could be.
+    """The sampler's progress in filling the history charts, and the newest data available.
 
-    Events are counted up to number `counted_seq`, and the newest is `feed_seq`. Queue and cache
-    samples are copied up to the time `sampled_until_s`, and the database's time is `now_s`.
+    Events have been counted up to sequence number `counted_seq`, and the newest event has
+    `feed_seq`. Queue and cache samples have been copied up to the time `sampled_until_s`, and the
+    database's current time is `now_s`.
     """
 
     now_s: float
@@ -136,8 +137,9 @@ class HistorySampler:
         return 0
 
     def read_position(self) -> HistoryPosition:
-        """Read up to which event and time the history is filled. Create the cursor rows that record
-        this if they do not exist.
+        """Return the last event and the time up to which the history charts have been filled.
+
+        Create the database rows that track this progress if they do not exist.
         """
         statement = Statement(_POSITION, (FEED_CURSOR, EVENT_CURSOR, TIME_CURSOR))
         now_s, feed_seq, counted_seq, until_s = database.run(self._using, statement)[0].rows[0]
@@ -177,10 +179,10 @@ class HistorySampler:
         return seq == position.feed_seq and until_s >= position.settled_s
 
     def _period_end(self, position: HistoryPosition) -> int:
-        """Return the time, in epoch seconds, up to which the next batch adds samples to the
-        history.
+        """Return the end, in epoch seconds, of the next period to copy into the chart history.
 
-        A batch covers at most `PERIOD_MAX_S` seconds, not counting an initial stretch without data.
+        The period is at most `PERIOD_MAX_S` seconds long. Time at its start for which there is no
+        data does not count towards that limit.
         """
         since_s, settled_s = position.sampled_until_s, position.settled_s
         if settled_s - since_s <= PERIOD_MAX_S:

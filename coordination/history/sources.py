@@ -130,8 +130,9 @@ def first_stored(using: str, since_s: int) -> int | None:
 def read_period(using: str, since_s: int, until_s: int, recent: Sequence[int]) -> Parts:
     """Yield the chart measurements of queues, caches and writes rejected for a stale fencing token.
 
-    They cover the finished period from `since_s` to `until_s`, in epoch seconds. `recent` holds the
-    start times of the time buckets in which a queue without a sample gets its latest one.
+    The measurements cover the finished period from `since_s` to `until_s`, in epoch seconds.
+    `recent` holds the start times of the newest time buckets. If a queue was not sampled during one
+    of those buckets, its latest sample is used instead.
     """
     stale_writes, caches, queues = database.run(
         using,

@@ -129,9 +129,10 @@ def _handle_unknown_participant(call: BranchRequest) -> BranchResponse:
 
 
 def _possible_locations(work: BranchWork) -> Iterator[tuple[BranchWork, Participant]]:
-    """Yield every database and mode in which this project could have run the branch.
+    """Yield a `(work, participant)` pair for each place where the branch could have run.
 
-    Each item is a copy of `work` for that database and mode, and a participant that uses them.
+    A place is a database alias and a participant mode, such as XA, that a local participant uses.
+    Each pair has a copy of `work` with that alias and mode, and one such participant.
     """
     locations = {(one.using, one.mode): one for one in registered().values() if one.route is None}
     # XA goes first: a prepared transaction holds the branch's lock, which the other modes need.

@@ -27,7 +27,7 @@ PREFERENCE_COUNT = 3
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SlotMove:
-    """The slots that would move from one member to another."""
+    """The hash slots that would move from `source` to `target` if a ring member joined or left."""
 
     source: str
     target: str
@@ -112,7 +112,10 @@ def _preview_context(ring: Ring, params: Mapping[str, str]) -> dict[str, Any]:
 
 
 def _slot_moves(ring: Ring, after: Ring) -> list[SlotMove]:
-    """Return the slot moves between two rings, largest first."""
+    """Return how many hash slots would move between each pair of members if `ring` became `after`.
+
+    The largest moves come first.
+    """
     moves = [
         SlotMove(
             source=each.source or _("unassigned"),

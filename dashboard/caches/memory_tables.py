@@ -25,7 +25,7 @@ class MemoryTable(Generic[Row]):
     values: Mapping[str, Callable[[Row], Any]]
     """For each exported column, a function that returns a row's value. None values sort last."""
     sorts: Sequence[SortColumn]
-    """The sortable columns. Each `by` is a key of `values`."""
+    """The sortable columns. The `by` attribute of each must be a key of this table's `values`."""
 
     def arrange(self, request: HttpRequest, rows: Sequence[Row]) -> dict[str, Any]:
         """Return the template context with the sorted rows, the headers and the export links."""

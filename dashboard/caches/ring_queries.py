@@ -30,7 +30,10 @@ SEARCH_S: Final = 2.0
 """The time limit for finding the ring names in one store, and again for reading those rings."""
 REUSE_S: Final = 5.0
 REUSE_FACTOR: Final = 10
-"""The list of rings is cached for this multiple of its read time, and at least for `REUSE_S`."""
+"""The list of hash rings is cached for this many times as long as it took to read.
+
+It is always cached for at least `REUSE_S` seconds.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -60,7 +63,7 @@ class RingRow:
 
     @property
     def is_cache(self) -> bool:
-        """Whether `name` is the alias of a cache."""
+        """Whether this hash ring belongs to a cache. If so, `name` is the cache's alias."""
         return not self.store
 
     @property
@@ -92,7 +95,10 @@ class RingListingCache:
         self._expires_at = 0.0
 
     def read(self) -> RingListing:
-        """Return a recent listing. A store that does not respond becomes a warning."""
+        """Return the cached list of hash rings, reading it again if it has expired.
+
+        A store that does not respond adds a warning to the result instead of raising an error.
+        """
         with self._lock:
             started = monotonic()
             if self._listing is None or started >= self._expires_at:
@@ -102,7 +108,7 @@ class RingListingCache:
             return self._listing
 
     def clear(self) -> None:
-        """Discard the listing."""
+        """Discard the cached list of hash rings, so that the next `read()` searches again."""
         self._listing = None
 
 

@@ -25,7 +25,9 @@ class CacheState(StrEnum):
     """The staleness state that the pages display for a cache."""
 
     DISPUTED = "disputed"
-    """A read exceeded its staleness bound, and the violation has not been acknowledged."""
+    """A read returned a value that was more out of date than the cache allows, and no operator has
+    acknowledged the violation.
+    """
     UNKNOWN = "unknown"
     """The cache's Redis server or the observer has not responded recently."""
     GAP = "gap"
@@ -36,7 +38,7 @@ class CacheState(StrEnum):
     """
     WITHIN = "within"
     IDLE = "idle"
-    """No process has read a local copy recently."""
+    """No process has reported reading from this cache recently."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -102,8 +104,8 @@ class CacheRow:
     gap_ms: int | None
     disputed: str
     journal: Mapping[str, Any] | None
-    """A write-back cache's acknowledged writes, counted by where they are now (such as the journal
-    or the database). None for other caches.
+    """For a write-back cache, the number of acknowledged writes in each place, such as the journal
+    (the log of writes that wait to be flushed) or the database. None for other caches.
     """
     processes: tuple[ProcessRow, ...]
     buckets: tuple[CacheBucketRow, ...] = ()

@@ -139,7 +139,7 @@ def flush(request: HttpRequest, alias: str) -> HttpResponse:
 @require_POST
 @viewer_required
 def migrate(request: HttpRequest, alias: str) -> HttpResponse:
-    """Make another node the owner of a key."""
+    """Transfer ownership of the posted key of a write-migrate cache to the node named by `to`."""
     username, url = authorize(request, CAN_MANAGE_CACHES), cache_url(alias)
     key, to = request.POST.get("key", ""), request.POST.get("to", "")
 

@@ -21,7 +21,7 @@ from ..lists.filters import FilterGrammar, FilterTerm, TimeSource
 from ..lists.globs import matches_any_glob
 
 RATE_MS = 60_000
-"""The window over which the rate of changes is computed."""
+"""The time window, in milliseconds, over which a counter's changes per second are computed."""
 
 
 class CounterState(StrEnum):
@@ -34,7 +34,7 @@ class CounterState(StrEnum):
     snapshot.
     """
     AT_BOUND = "at_bound"
-    """The value equals the minimum or maximum that the last caller declared."""
+    """The counter is at its minimum or maximum, as declared by the last caller that used it."""
     COUNTING = "counting"
     STILL = "still"
 

@@ -15,7 +15,11 @@ from .rows import RATE_MS, CounterDisplayRow
 
 
 class _ChangesSince(Func):
-    """SQL for the number of changes in the buckets that start at or after an epoch second."""
+    """SQL for the number of changes to a counter since a time in epoch seconds.
+
+    It sums the JSON array of `[interval start, count]` pairs, from the first interval that starts
+    at or after that time.
+    """
 
     template = (
         "(SELECT coalesce(sum((b.item->>1)::bigint), 0)::bigint"

@@ -24,7 +24,7 @@ class Freshness:
     as_of_ms: int
     """The current time, or the time of the observer's last progress while the data is stale."""
     is_lagging: bool = False
-    """Whether the observer runs, but is far behind."""
+    """Whether the observer is running, but is far behind in processing events."""
 
     def to_json(self) -> dict[str, Any]:
         """Return this object as JSON-serializable data."""

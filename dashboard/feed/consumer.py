@@ -129,7 +129,7 @@ class FeedConsumer(_LayerlessConsumer):
         subscriber.start(hello | {"perms": perms})
 
     async def disconnect(self, code: int) -> None:
-        """Release the subscriber's topics."""
+        """Stop sending updates to the closed WebSocket, and drop its subscriptions."""
         subscriber, self.subscriber = self.subscriber, None
         if subscriber is not None:
             await subscriber.stop()

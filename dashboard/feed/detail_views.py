@@ -46,7 +46,9 @@ class DetailData(Protocol):
 
     @property
     def related(self) -> RelatedData:
-        """The related data."""
+        """The data that the detail page shows besides the object's record, such as
+        message rates.
+        """
 
 
 class PolledDetailView:
@@ -117,7 +119,10 @@ class EventDrivenDetailView:
         """A counter that increases whenever the page's data changes."""
         self.row: ObjectRow | None = None
         self.related: RelatedData | None = None
-        """The object's history. Every change replaces the instance, so `is` detects a change."""
+        """The lock's or counter's history, or None until it is loaded.
+
+        Every change replaces the instance, so callers can detect a change with `is`.
+        """
         self._read_record, self._read_related = read_record, read_related
         self._stale = True
         self._ticks = 0
@@ -178,7 +183,10 @@ class EventDrivenDetailView:
 
 
 class TransactionDetailView:
-    """The ordered events of one transaction, and its record after the last event."""
+    """The in-memory state behind the live detail page of one transaction.
+
+    It holds the transaction's events in order, and its record as of the last event.
+    """
 
     def __init__(self, gid: str) -> None:
         self.gid = gid
@@ -196,7 +204,9 @@ class TransactionDetailView:
 
     @property
     def version(self) -> int:
-        """The version of the last known event."""
+        """The last known event's number in the transaction's own event order, or 0
+        without events.
+        """
         return self.events[-1].version if self.events else 0
 
     async def refresh(self) -> bool:

@@ -65,7 +65,7 @@ class HubSubscriber(Protocol):
 
 
 class FeedHub:
-    """The feed state that all sockets of one event loop share."""
+    """Reads the event feed and holds the live page data for all WebSockets of one event loop."""
 
     def __init__(self) -> None:
         self.seq = 0
@@ -189,8 +189,10 @@ class FeedHub:
         self._wake()
 
     async def _resync(self, reason: str) -> None:
-        """Reload all state from the database, and send each socket a `resync` frame and new
-        snapshots.
+        """Reload the live page data from the database, and make every browser reload its data.
+
+        Each WebSocket gets a `resync` message with `reason`, then a snapshot of each subscribed
+        topic.
         """
         await self.status.refresh_freshness()
         position = await stream_reader.position()

@@ -209,7 +209,7 @@ class LiveListSet(Generic[Row]):
             del self._views[str(view.row_filter)]
 
     def apply(self, row: Row, now: int) -> None:
-        """Apply a newer version of one row to every list."""
+        """Add, update or remove a changed row in the live list of every filter."""
         if not self._changes_with_time(row):
             self._time_dependent.pop(row.id, None)
         elif row.id in self._time_dependent or len(self._time_dependent) < UNFINISHED_ROWS:
@@ -247,7 +247,10 @@ class LiveListSet(Generic[Row]):
         return reread_ms is not None and now - view.loaded_ms > reread_ms
 
     async def _try_load(self, view: LiveList[Row]) -> bool:
-        """Load the list if necessary. If the query times out, the next `tick()` tries again."""
+        """Load the list from the database unless it is already loaded. Return True if loaded now.
+
+        If the query times out, return False. The next `tick()` tries again.
+        """
         try:
             return await self._load(view)
         except QueryTimeoutError:

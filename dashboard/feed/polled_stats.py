@@ -64,7 +64,7 @@ class PolledValue:
 
 
 class PolledStats:
-    """The latest polled statistics of all topics."""
+    """The latest results of the statistics queries that are polled for live pages."""
 
     def __init__(self) -> None:
         self.overview: dict[str, Any] | None = None

@@ -25,7 +25,9 @@ class PolledStatus:
         self._health: dict[str, Any] | None = None
         self.freshness: Freshness | None = None
         self.revision = 0
-        """Increases with each change that viewers must see before the next heartbeat."""
+        """A counter that increases when the polled status changes in a way that browsers must be
+        sent immediately, without waiting for the next periodic heartbeat message.
+        """
         self._health_read_at = self._freshness_read_at = monotonic()
 
     @property
@@ -35,7 +37,9 @@ class PolledStatus:
 
     @property
     def is_overdue(self) -> bool:
-        """Whether the health or the observer's progress has not been read for `HEALTH_STALE_S`."""
+        """Whether polling the system health or the observer's progress has not succeeded for
+        `HEALTH_STALE_S` seconds.
+        """
         return monotonic() - min(self._health_read_at, self._freshness_read_at) > HEALTH_STALE_S
 
     @property
@@ -49,7 +53,7 @@ class PolledStatus:
         return freshness.as_of_ms if freshness is not None and freshness.is_stale else now_ms()
 
     async def refresh_freshness(self) -> None:
-        """Read the observer's progress."""
+        """Poll how up to date the observer's records are, and store the result in `freshness`."""
         freshness, previous = await run_query(read_freshness), self.freshness
         if freshness.age_ms is None and previous is not None and previous.age_ms is not None:
             # The database is unreachable, which `is_overdue` reports if it lasts.
@@ -58,7 +62,7 @@ class PolledStatus:
         self.freshness, self._freshness_read_at = freshness, monotonic()
 
     async def refresh_health(self) -> None:
-        """Read the health."""
+        """Poll the system's health status and problems, and increase `revision` if they changed."""
         health = health_json(await run_query(read_health))
         self.revision += health != self._health
         self._health, self._health_read_at = health, monotonic()

@@ -36,8 +36,9 @@ class AuthCloseCode(IntEnum):
 
 
 def unauthorized_sessions(keys: Iterable[str]) -> dict[str, AuthCloseCode]:
-    """Return the close code for each session key that is no longer authorized. This function
-    blocks.
+    """Return the WebSocket close code for each session key that is no longer authorized.
+
+    This function does blocking I/O, so it must not run in the event loop.
     """
     session_keys = set(keys)
     sessions = _load(session_keys)

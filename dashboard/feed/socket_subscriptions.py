@@ -57,7 +57,10 @@ class FeedSubscriber:
         self._task = asyncio.create_task(self._flush_until_closed(), name="feed-flush")
 
     async def stop(self) -> None:
-        """Stop the send loop, release all topics and leave the hub."""
+        """Stop sending updates, drop this WebSocket's subscriptions and unregister it from the hub.
+
+        The hub (`FeedHub`) is the reader of the event feed that all WebSockets share.
+        """
         if self._task is not None:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
@@ -153,10 +156,10 @@ class FeedSubscriber:
             return
 
     async def _flush(self) -> set[str]:
-        """Send the queued notices, then each topic's pending update unless the client has paused
-        updates.
+        """Send the queued messages, then the pending update of each subscribed topic.
 
-        Return the names of the topics for which an update was sent.
+        Topic updates are skipped while the client has paused them. Return the names of the topics
+        for which an update was sent.
         """
         notices, self._notices = self._notices, []
         for notice in notices:

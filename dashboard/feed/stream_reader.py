@@ -28,7 +28,7 @@ _ROW_QUERIES: Final[Mapping[str, Callable[[list[str]], Mapping[str, ObjectRow]]]
 
 
 class FeedStream:
-    """Reads this node's feed stream over a dedicated Redis connection."""
+    """Reads the events for live page updates from a Redis stream, over a dedicated connection."""
 
     def __init__(self) -> None:
         settings = conf.current()
@@ -78,7 +78,10 @@ async def items_from_event_log(seq: int, *, epoch: str) -> list[FeedItem]:
 
 
 def _rebuild_items(seq: int, epoch: str) -> list[FeedItem]:
-    """Pair each event with the current record of its object, which may be newer than the event."""
+    """Rebuild the feed messages after sequence number `seq` from the event log.
+
+    Each event is paired with the current record of its object, which may be newer than the event.
+    """
     events = event_queries.events_after(seq, limit=CATCH_UP_EVENTS)
     rows = {
         (kind, name): row

@@ -23,11 +23,11 @@ class TooFarBehindError(Exception):
 
 
 class FeedTopic(Protocol):
-    """One subscription of one socket."""
+    """One WebSocket's subscription to a source of live updates, such as the lock list."""
 
     name: str
     needs_snapshot: bool
-    """Whether the next frame must be a snapshot."""
+    """Whether the next WebSocket message must carry the topic's full data, not only changes."""
 
     def frame(self, hub: FeedHub) -> Frame | None:
         """Return the next frame for the client, or None if the client is up to date.
@@ -170,7 +170,7 @@ class DocumentTopic(BaseTopic):
         return self._delta(hub, agg=polled.value)
 
     def release(self, hub: FeedHub) -> None:
-        """Do nothing, because the polled statistics have no reference count."""
+        """Do nothing on unsubscribe, because this topic holds no reference-counted shared data."""
 
 
 class TransactionTopic(BaseTopic):
@@ -205,8 +205,10 @@ class TransactionTopic(BaseTopic):
 
 
 class OverviewTopic(BaseTopic):
-    """A subscription to the overview's statistics and latest events, with a count of skipped
-    events.
+    """A WebSocket's subscription to the overview page's statistics and latest events.
+
+    If more than `FEED_LINES` events arrive between two updates, the client gets the newest ones and
+    the number of events that were skipped.
     """
 
     def __init__(self) -> None:
@@ -244,4 +246,4 @@ class OverviewTopic(BaseTopic):
         return latest[::-1], max(0, new_count - len(latest))
 
     def release(self, hub: FeedHub) -> None:
-        """Do nothing, because the polled statistics have no reference count."""
+        """Do nothing on unsubscribe, because this topic holds no reference-counted shared data."""

@@ -27,9 +27,12 @@ class GuaranteeText:
     object: str
     """The type of object that can violate the guarantee, such as `transaction` or `lock`."""
     holds: Callable[[int], Text]
-    """Given a count, returns the sentence that the guarantee holds, with `{count}` unfilled."""
+    """Given the number of checked objects, returns a sentence saying that the guarantee holds.
+
+    The number selects the plural form. The caller fills in the `{count}` placeholder.
+    """
     checked: Callable[[int], Text]
-    """Returns a caption such as "{count} grants checked"."""
+    """Given the number of checked objects, returns a caption such as "{count} grants checked"."""
     compared: tuple[Text, ...]
     cannot_see: tuple[Text, ...]
 

@@ -1,4 +1,4 @@
-"""The health module's problems as the pages display them, each with a link to its fix."""
+"""The problems found by the health check, as the pages display them, with links to their fixes."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class ProblemLink:
 
     label: Text
     page: str
-    """The page's URL name or, if `key` is set, the type of that object, such as `queue`."""
+    """The link's target: a URL name, or an object type such as `queue` if `key` names an object."""
     suffix: str = ""
     key: str = ""
 
@@ -80,7 +80,7 @@ def with_symptoms(health: Health) -> Iterator[Problem]:
 
 
 def headline(health: Health) -> Text:
-    """Return the status, with the title of the worst problem."""
+    """Return a one-line health summary: the status, and the title of the worst problem if any."""
     if not health.problems:
         return _("OK: everything is working")
     label = HEALTH_STATES[health.status][0]
@@ -88,7 +88,7 @@ def headline(health: Health) -> Text:
 
 
 def health_json(health: Health) -> dict[str, Any]:
-    """Return the health as it is sent in the feed's heartbeat messages.
+    """Return the system's health status and problems for the WebSocket's heartbeat messages.
 
     The texts are lazy translations, so that each viewer can get them in their own language.
     """

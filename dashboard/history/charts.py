@@ -30,7 +30,10 @@ RANGES_S: Final = {"5m": 300, "1h": 3_600, "24h": 86_400, "7d": 7 * 86_400, "30d
 GROUPS: Final = ("all", "markers", *Primitive)
 REUSE_S: Final = 3.0
 LONG_RANGE_REUSE_S: Final = 30.0
-"""How long a web process caches a chart's data. Charts with ten-second points use `REUSE_S`."""
+"""The seconds for which a web process caches a chart whose points are over ten seconds apart.
+
+Charts with a point every ten seconds use `REUSE_S` instead.
+"""
 CACHED_MAX: Final = 100
 
 _KEY: Final = re.compile(
@@ -50,7 +53,11 @@ class ChartDocument:
 
     @property
     def row(self) -> ChartDocument:
-        """This object itself, which the live feed sends as the page's main record."""
+        """This object itself.
+
+        The live feed expects the data of every detail page to have a `row`, and serves charts in
+        the same way as detail pages.
+        """
         return self
 
     @property
@@ -73,7 +80,10 @@ class ChartCache:
         self._reading = threading.Lock()
 
     def read(self, key: str, now_ms: int) -> ChartDocument | None:
-        """Return the data of a topic, or None if its key is invalid.
+        """Return the cached chart data for `key`, reading it from the database if it has expired.
+
+        `key` names a time range and a group of charts, such as `1h locks`. Return None if it is
+        invalid.
 
         Raises:
             QueryTimeoutError: A query took too long.
@@ -106,7 +116,11 @@ CHARTS: Final = ChartCache()
 
 
 def read_charts(key: str, now_ms: int) -> ChartDocument | None:
-    """Read the data of a topic from the database. Return None if its key is invalid."""
+    """Read the chart data for `key` from the database.
+
+    `key` names a time range and a group of charts, such as `1h locks`. Return None if it is
+    invalid.
+    """
     match = _KEY.fullmatch(key)
     if match is None:
         return None

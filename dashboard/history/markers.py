@@ -15,7 +15,10 @@ from ..lists.conditions import time_at
 from .incidents import IncidentRow, overlapping
 
 MARKERS_MAX: Final = 50
-"""The most incidents, and the most interventions, in one chart. The newest are kept."""
+"""The maximum number of incidents, and of operator actions, to mark on one chart.
+
+If there are more, the newest are shown.
+"""
 
 
 def read_markers(using: str, from_ms: int, to_ms: int, group: str, key: str) -> dict[str, Any]:

@@ -40,7 +40,7 @@ class InterventionRow:
     action: str
     object: str
     gid: str
-    """The key of the affected object."""
+    """The object that the operator acted on: a transaction's gid, or another object's key."""
     reason: str
 
     @classmethod

@@ -69,7 +69,10 @@ def step_name(event: TraceEvent) -> str:
 
 
 def literal_arrows(events: Sequence[DisplayedEvent], scheme: LaneScheme) -> list[LabArrow]:
-    """Return an arrow for each message and statement, labelled with the simulator's name for it."""
+    """Return a timeline arrow for each message and SQL statement of a simulated run.
+
+    Each arrow is labelled with the simulator's own name for the message or statement.
+    """
     arrows: list[LabArrow] = []
     in_flight: list[TraceEvent] = []
 
@@ -142,11 +145,18 @@ class _TextbookReader:
         self.requested_us: dict[str, int] = {}
         """When each participant was last asked to prepare, until it begins."""
         self.unsent_votes: dict[str, dict[str, int]] = {}
-        """For each process, the participants that it ran and whose votes it has not recorded."""
+        """The votes that each simulated process has yet to write to the coordinator's database.
+
+        Maps a process name to {participant's lane: start time of the vote's arrow in microseconds}.
+        """
         self.is_aborted = False
         self.register_votes: dict[str, str] = {}
         self.readers: set[str] = set()
-        """The processes that are in the middle of reading the acceptors."""
+        """The simulated processes that are reading votes from the Paxos acceptors.
+
+        A process stays in this set until its next step on another server, so that the whole read
+        gets only one arrow.
+        """
 
     def read(self, event: TraceEvent) -> Iterator[LabArrow]:
         """Process the next trace event, and yield the arrows that it completes."""

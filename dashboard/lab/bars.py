@@ -1,4 +1,7 @@
-"""Turn a trace into the bars of a timeline, which show each lane's state over time."""
+"""Turn the trace of a simulated transaction into the bars of the lab page's timeline.
+
+Each lane (row) of the timeline is a process or server, and its bars show its state over time.
+"""
 
 from __future__ import annotations
 
@@ -213,7 +216,7 @@ def _outages(trace: Sequence[TraceEvent], scheme: LaneScheme) -> Iterator[LabBar
 
 
 def _outside(bar: LabBar, outage: LabBar) -> Iterator[LabBar]:
-    """Yield the parts of a bar that an outage does not cover."""
+    """Yield the parts of a timeline bar that lie outside `outage`, the bar of a crash or pause."""
     if bar.lane != outage.lane or outage.end_us is None:
         yield bar
         return

@@ -36,7 +36,11 @@ class ComparisonSide:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SimulatedSide:
-    """One protocol's simulated run, a baseline run without faults, and the injectable faults."""
+    """The simulation results for one of the two compared protocols.
+
+    `run` has the injected faults, `baseline` is the same run without faults, and `fault_space`
+    describes the faults that could be injected.
+    """
 
     run: SimulationRun
     baseline: SimulationRun
@@ -47,12 +51,12 @@ class SimulatedSide:
 class ProtocolComparison:
     """The parameters for simulating two commit protocols side by side with the same seed.
 
-    If `drawn` is set, the seed also generates the simulated scenario, as in `manage.py concord
-    simulate --seed`. Otherwise the default scenario is used. In a URL, `world=drawn` sets this
-    flag. `world=seed` and `fault=seed` set it too, and also discard manually chosen faults.
+    If `drawn` is set, the simulated scenario is generated from the seed, as in `manage.py concord
+    simulate --seed`. Otherwise the default scenario is used. The URL parameters `world=drawn`,
+    `world=seed` and `fault=seed` all set `drawn`. The last two also discard manually chosen faults.
 
-    Both protocols face `shared_fault`, which needs the default scenario. `internals` selects the
-    view with a lane for each process.
+    `shared_fault` is injected into both protocols, and works only with the default scenario.
+    `internals` gives each process its own row in the timeline.
     """
 
     sides: tuple[ComparisonSide, ComparisonSide]

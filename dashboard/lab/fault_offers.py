@@ -1,4 +1,4 @@
-"""The faults that the user can inject at an event of a run."""
+"""The faults that the lab page offers to inject at each event of a simulated transaction."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Describe faults in the viewer's language: planned ones, those that occurred, and invalid ones."""
+"""Translated descriptions of the faults that the lab page injects into a simulation.
+
+They cover planned faults, faults that occurred, and invalid faults in the URL.
+"""
 
 from __future__ import annotations
 

@@ -65,7 +65,9 @@ class LaneScheme:
         return sorted(lanes, key=lambda lane: (_ORDER.index(_role(lane)), lane))
 
     def title(self, name: str) -> str:
-        """Return the name that this view uses for a process or server."""
+        """Return the display name of a simulated process or server. A process is named after the
+        timeline row (lane) that shows it.
+        """
         is_process = _role(name) in _PROCESSES
         return title_of(self.lane(name) if is_process else name)
 
@@ -95,7 +97,10 @@ def title_of(name: str) -> str:
 
 
 def note_of(lane: str) -> str:
-    """Return the caption of a lane, which is shown while the lane has no state."""
+    """Return a short note on the role of a timeline row (lane), such as "coordinator's DB".
+
+    The note is shown while the lane has no state to display.
+    """
     notes = {
         LOG: _("coordinator's DB"),
         ACCEPTORS: _("majority of 3"),

@@ -45,7 +45,10 @@ def arrow_text(arrow: LabArrow) -> str:
 def textbook_lines(
     events: Sequence[DisplayedEvent], arrows: Sequence[LabArrow], bars: Sequence[LabBar]
 ) -> list[LabLine]:
-    """Return the event list of the textbook view: a line per fault, arrow and state change."""
+    """Return the event list for the timeline view that shows only the protocol's textbook steps.
+
+    The list has a line for each fault, message arrow and state change.
+    """
     scheme = LaneScheme(internals=False)
     # At any one time, messages arrive, then states change, and then the participants reply.
     replies = [

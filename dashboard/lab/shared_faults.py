@@ -28,7 +28,11 @@ compared protocols at the same time.
 PARTITION_US, CRASH_US, OUTAGE_US = 300_000, 200_000, 16_000_000
 
 Aim = tuple[Fault, int]
-"""A fault set to the start of the transaction stage that it targets, and that stage's end time."""
+"""A pair of a fault to inject and the time, in microseconds, at which its target stage ends.
+
+The target stage is the part of the transaction in which the fault must occur. The fault is
+scheduled for the start of that stage. The end time is 0 if a step or a message triggers the fault.
+"""
 
 
 class SharedFault(StrEnum):
@@ -87,9 +91,11 @@ def _aim_at_engine(shared: SharedFault, run: SimulationRun) -> Aim:
 
 
 def _aim_at_classic(shared: SharedFault, run: SimulationRun) -> Aim:
-    """Return the fault for textbook three-phase commit, and the end time of the targeted stage.
+    """Translate a fault that both compared protocols face into one for textbook three-phase commit.
 
-    That protocol has no separate log database, so a log outage becomes a coordinator crash.
+    Return the fault, and the end time of the transaction stage in which it must occur. `run` is a
+    run without faults. This protocol has no separate log database, so an outage of that database
+    becomes a coordinator crash.
     """
 
     def first(kind: EventKind, who: str, what: str) -> TraceEvent:

@@ -21,7 +21,10 @@ from .trace_summary import EVENTS_MAX, DisplayedEvent, RunSummary, displayed_eve
 
 
 def timeline_json(side: SimulatedSide, summary: RunSummary, *, internals: bool) -> dict[str, Any]:
-    """Return the lanes, bars, arrows, faults and event list of a run."""
+    """Return the JSON data from which the lab page draws the timeline of one simulated run.
+
+    It has the lanes (rows), state bars, message arrows, faults and the event list.
+    """
     scheme, protocol = LaneScheme(internals=internals), side.run.protocol
     events = displayed_events(side.run.trace)
     arrows = _arrows(events, scheme, protocol)

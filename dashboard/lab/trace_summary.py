@@ -72,8 +72,8 @@ class RunSummary:
 def fault_occurred(fault: Fault, trace: Sequence[TraceEvent]) -> bool:
     """Return whether the injected fault occurred in the simulation's trace.
 
-    Faults that trigger at a process's step are matched only by kind and process, so if one of two
-    such faults occurred, both count.
+    A fault that is triggered by a step of a process is matched only by its kind and process. Two
+    faults of the same kind in the same process therefore both count, even if only one occurred.
     """
     return any(event.fault is fault.kind and _is_event_of(fault, event) for event in trace)
 
@@ -87,7 +87,11 @@ def _is_event_of(fault: Fault, event: TraceEvent) -> bool:
 
 
 def displayed_events(trace: Sequence[TraceEvent]) -> list[DisplayedEvent]:
-    """Return the events to display, with repetitions collapsed and without idle sweeper polls."""
+    """Return the trace events to show on the lab page.
+
+    Repetitions of an event are merged. Polls in which the sweeper (the recovery process) found no
+    work are left out.
+    """
     displayed: list[DisplayedEvent] = []
     latest: dict[str, int] = {}
     for event in _without_empty_polls(trace):
@@ -101,9 +105,10 @@ def displayed_events(trace: Sequence[TraceEvent]) -> list[DisplayedEvent]:
 
 
 def _without_empty_polls(trace: Sequence[TraceEvent]) -> list[TraceEvent]:
-    """Return the trace without the sweeper polls that found no work.
+    """Return the trace without the polls in which the sweeper (the recovery process) found no work.
 
-    A poll found work if the next step of its process is not a poll and reached its server.
+    A poll counts as having found work if the same process's next step is not a poll and did not
+    fail to connect.
     """
     events: list[TraceEvent] = []
     next_step_did_work: dict[str, bool] = {}

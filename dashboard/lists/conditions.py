@@ -63,8 +63,8 @@ def any_member_matches(column: str, member: str, term: FilterTerm) -> Q:
 
 
 class _AnyMember(Func):
-    """SQL that tests whether a member of any element of a JSON list matches a regular
-    expression.
+    """SQL that tests whether any object in a JSON array has a value under the key `member` that
+    matches a regular expression.
     """
 
     template = "EXISTS (SELECT 1 FROM jsonb_array_elements(%(expressions)s))"

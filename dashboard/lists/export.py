@@ -22,7 +22,9 @@ EXPORT_ROWS: Final = 50_000
 """The maximum number of rows in the export of a list."""
 
 ExportValue = str | Callable[[Any, int], object]
-"""The name of a row's attribute, or a function of the row and the current time."""
+"""The source of an exported column's values: the name of a row attribute, or a function that takes
+the row and the current time.
+"""
 
 _BYTE_ORDER_MARK: Final = "\ufeff"  # without it, Excel reads the file in the system's code page
 _FORMULA_SIGNS: Final = ("=", "+", "-", "@", "\u2212")
@@ -32,7 +34,10 @@ _FILE_NAME_CHARS: Final = 80
 
 
 def time_value(attribute: str) -> ExportValue:
-    """Return the export column for an attribute in epoch milliseconds, as ISO 8601 in UTC."""
+    """Return an export column that formats a row's `attribute` as ISO 8601 in UTC.
+
+    The attribute must hold epoch milliseconds or None.
+    """
 
     def value(row: Any, _now_ms: int) -> str | None:
         ms = getattr(row, attribute)

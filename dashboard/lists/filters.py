@@ -47,9 +47,12 @@ class TimeSource:
     """Names the row timestamp that the filter terms `since:` and `until:` are compared with."""
 
     column: str
-    """The model's datetime field."""
+    """The model's datetime field that the filter terms `since:` and `until:` are compared with."""
     attribute: str = ""
-    """The row's attribute with that time in epoch milliseconds. Only a live list needs it."""
+    """The row attribute that holds the time for `since:` and `until:`, in epoch milliseconds.
+
+    Only a live list needs this attribute, because it tests rows against the filter in memory.
+    """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -80,10 +83,10 @@ class FilterTerm:
     negated: bool = False
     above: bool = True
     amount: int = 0
-    """The number to compare with: an age in milliseconds, a count or a counter's value.
+    """The number that a row's value is compared with.
 
-    In a time term it is the time in epoch milliseconds, or with `relative` the milliseconds before
-    now.
+    This is an age in milliseconds, a count or a counter's value. For `since:` and `until:` it is a
+    time in epoch milliseconds or, if `relative` is set, the milliseconds before now.
     """
     time: TimeSource | None = None
     relative: bool = False

@@ -222,6 +222,6 @@ class RankCursor:
 
     @property
     def sort_values(self) -> tuple[int, str, str]:
-        """The values of the `RANK_ORDER` columns at the cursor."""
+        """The rank (priority group), name and key of the row that the cursor points to."""
         # The key of a counter has the name in braces if it contains a space.
         return self.rank, self.key.partition(" ")[2].strip("{}"), self.key

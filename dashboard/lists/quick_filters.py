@@ -26,8 +26,8 @@ class Facet:
     icon: str
     term: FilterTerm
     overlapping: bool = False
-    """Whether this quick filter's rows are also counted by another, and so left out of the
-    total.
+    """Whether to leave this quick filter out of the "All" count, because another quick filter
+    counts the same rows.
     """
 
 

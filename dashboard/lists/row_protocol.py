@@ -16,7 +16,7 @@ class ListRow(Protocol):
 
     @property
     def version(self) -> int:
-        """The version of the row's object, which only increases."""
+        """A number that only increases, so that an outdated copy of the row can be recognized."""
 
     @property
     def fingerprint(self) -> object:

@@ -115,10 +115,10 @@ def sorted_parts(
     backwards: bool,
     now_ms: int,
 ) -> Iterator[QuerySet[Any]]:
-    """Yield the querysets that hold the rows beyond the cursor, nearest first.
+    """Yield the querysets that hold the rows after the cursor, or before it with `backwards`.
 
-    Rows with and without a value are read separately, because `NULLS LAST` would keep PostgreSQL
-    from using an index for a descending sort.
+    The rows nearest to the cursor come first. Rows whose sort value is NULL get their own queryset,
+    because `NULLS LAST` would keep PostgreSQL from using an index for a descending sort.
     """
     queryset = queryset.annotate(**{SORT_VALUE: order.column.expression(now_ms)})
     sign, beyond = ("-", "lt") if order.descending != backwards else ("", "gt")

@@ -46,7 +46,9 @@ class RecordTable(Generic[Row]):
     fields: Sequence[str] = ()
     """The fields and annotations that `to_row` needs, including the primary key. Empty for all."""
     complete: Callable[[Sequence[Row], int], Sequence[Row]] | None = None
-    """Adds data from other tables to a batch of rows, given the time."""
+    """An optional function that takes rows and the current time in epoch milliseconds, and returns
+    the rows with data from other tables added.
+    """
     sorts: Sequence[SortColumn] = ()
     exports: Mapping[str, ExportValue] = field(default_factory=dict)
     suggestions: Mapping[str, str | Callable[[Row], Iterable[str]]] = field(default_factory=dict)
@@ -77,7 +79,10 @@ class RecordTable(Generic[Row]):
             return self._complete([self.to_row(found[pk]) for pk in ids if pk in found], now_ms)
 
     def suggest(self, key: str, text: str, now_ms: int) -> list[str]:
-        """Return some values of a filter key that contain `text`, from a bounded sample."""
+        """Return autocomplete values for the filter key `key` that contain `text`.
+
+        Only a limited number of records is scanned, so some values may be missing.
+        """
         source = self.suggestions.get(key)
         if source is None:
             return []

@@ -72,7 +72,10 @@ class ListPage(Generic[Row, Cursor]):
     order: Text
     """The description of the default order."""
     fast_keys: Text
-    """The filter keys to suggest when a query times out."""
+    """The filter keys that are fast to query, as a phrase such as "state, name or store".
+
+    The page suggests them when a query times out.
+    """
     grammar: FilterGrammar
     queries: ListQueries[Row, Cursor] | None = None
     table: RecordTable[Row] | None = None
@@ -81,7 +84,10 @@ class ListPage(Generic[Row, Cursor]):
     """Builds the template data of a row, given the current time."""
     facets: Facets = _NO_FACETS
     counts: Callable[[int], dict[str, int]] | None = None
-    """Returns the count of each quick filter, for a list without `queries`."""
+    """Returns the row count of each quick filter, given the time in epoch milliseconds.
+
+    Only a list without `queries` needs this function.
+    """
     template: str = ""
     """The template's name, if it is not `<name>.html`."""
 
@@ -98,10 +104,11 @@ class ListPage(Generic[Row, Cursor]):
         return view
 
     def render(self, request: HttpRequest, **context: Any) -> HttpResponse:
-        """Render the list, or answer a request of its controls.
+        """Render the list page, or return an export or autocomplete values if the request asks.
 
-        The query parameters are `q` (the filter), `add` (an extra term), `sort`, `older` or `newer`
-        (a cursor), `format` (an export) and `suggest` (a filter key). A POST exports the selection.
+        The query parameters are `q` (the filter), `add` (an extra filter term), `sort`, `older` or
+        `newer` (a pagination cursor), `format` (the export format) and `suggest` (the filter key to
+        autocomplete). A POST exports the selected rows.
         """
         query = request.GET
         if "suggest" in query:

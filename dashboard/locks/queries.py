@@ -80,7 +80,7 @@ class LockCursor:
 
     @property
     def sort_values(self) -> tuple[int, int, str, str]:
-        """The values of the `_ORDER` columns at the cursor."""
+        """The rank (priority group), waiter count, name and key of the lock at the cursor."""
         return self.rank, self.waiting, self.key.split(" ", 2)[2], self.key
 
 

@@ -38,7 +38,9 @@ class LockState(StrEnum):
     """Held, but the lease is about to expire because the holder is not renewing it."""
     RAN_OUT = "ran_out"
     UNKNOWN = "unknown"
-    """Events were lost since the lock's last full snapshot."""
+    """The displayed holders and waiters may be wrong, because events were lost since the lock's
+    full state was last recorded.
+    """
     FREE = "free"
 
 
@@ -107,7 +109,9 @@ class LockClaimRow:
 
     @property
     def mode_label(self) -> Text:
-        """The name of the mode in the viewer's language."""
+        """The translated name of the mode in which the lock is held or requested, such as
+        "shared".
+        """
         return _MODES.get(self.mode, self.mode)
 
     @property
@@ -193,7 +197,7 @@ class LockDisplayRow:
 
     @property
     def kind_label(self) -> Text:
-        """The name of the kind in the viewer's language."""
+        """The translated name of the lock's kind: lock, semaphore, election or barrier."""
         return _KINDS.get(self.kind, self.kind)
 
     @property
@@ -223,9 +227,7 @@ class LockDisplayRow:
 
     @property
     def handed(self) -> bool:
-        """Whether the lock was granted to former waiters, none of which has confirmed its grant
-        yet.
-        """
+        """Whether the lock was just granted to waiters, and none has yet confirmed receiving it."""
         return bool(self.holders) and all(each.state == "handed" for each in self.holders)
 
     @property

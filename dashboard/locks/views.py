@@ -261,7 +261,8 @@ def _expected_state(request: HttpRequest, store: str, kind: str, name: str) -> E
 def _selected_locks(request: HttpRequest) -> list[ExpectedLockState]:
     """Return the selected locks, with the holders' fencing tokens that the operator saw.
 
-    The field `holders` is a JSON object with the comma-separated tokens of each lock's key.
+    The POST field `holders` is a JSON object that maps each lock's key to its holders' tokens,
+    separated by commas.
 
     Raises:
         SelectionError: The selection is empty, too large or malformed.

@@ -39,17 +39,19 @@ SOURCES_MAX: Final = 20
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeadLetterSummary:
-    """The dead-letter queue that a queue's page refers to, and the number of dead letters."""
+    """The dead-letter information on a queue's page: which queue holds the dead letters, and how
+    many there are.
+    """
 
     holder: str = ""
     """The dead-letter queue's name, which may be the page's own queue. Empty if there is none."""
     sources: tuple[str, ...] = ()
-    """The queues that dead-letter into `holder`."""
+    """The names of the queues whose failed messages go to the dead-letter queue `holder`."""
     count: int | None = 0
     """The number of dead letters, or None if it is unknown.
 
-    It is unknown if `holder` also has other messages that the observer's records cannot tell apart
-    from these dead letters.
+    It is unknown if the dead-letter queue (`holder`) also contains other messages, and the
+    observer's records do not show which of them failed in this page's queue.
     """
 
     def to_json(self) -> dict[str, Any]:
@@ -68,7 +70,10 @@ class QueueActivity:
     flight: tuple[MessageRow, ...]
     """The messages in flight, ordered by lease expiry."""
     letters: tuple[MessageRow, ...]
-    """The queue's dead letters, newest first, each with its attempt count from before it failed."""
+    """The queue's dead letters, newest first.
+
+    Each has the attempt count from the queue in which it failed, not from the dead-letter queue.
+    """
     dead_letters: DeadLetterSummary
     latest: tuple[MessageRow, ...]
     sweeps: tuple[BulkOperationRow, ...]

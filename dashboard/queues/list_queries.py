@@ -1,6 +1,6 @@
 """Queries for the queue list: queues that need attention first, dead-letter queues last.
 
-Rates are stored in separate buckets, which are read only for the listed rows.
+Message rates are stored in a separate table, and are read only for the listed queues.
 """
 
 from __future__ import annotations

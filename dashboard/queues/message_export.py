@@ -22,8 +22,8 @@ EXPORT_MIB_MAX: Final = 64
 def export_response(selection: Selection) -> HttpResponse:
     """Return the selected messages as a download, in order of arrival.
 
-    The file is built before it is sent, so that a failure cannot leave an incomplete export.
-    Raises the errors of `export`, and InvalidArgument if the file would be too large.
+    The file is built before it is sent, so that a failure cannot leave an incomplete export. Raises
+    InvalidArgument if the file would be too large. Errors from reading the queue propagate.
     """
     waiting: dict[int, bytes] = {}
     in_flight: dict[int, bytes] = {}

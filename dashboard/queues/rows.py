@@ -115,7 +115,7 @@ class QueueDisplayRow:
     gap_ms: int | None
     disputed: str
     incoming: tuple[int | None, ...] = ()
-    """The number of messages that arrived in each recent bucket. None means unknown."""
+    """The number of messages that arrived in each recent ten-second interval. None if unknown."""
     acked: tuple[int | None, ...] = ()
 
     @classmethod

@@ -133,8 +133,9 @@ def apply_view(request: HttpRequest, store: str, name: str = "") -> HttpResponse
 def pop_outcomes(request: HttpRequest, url: str) -> tuple[list[dict[str, Any]], dict[str, Any]]:
     """Remove from the session, and return, the results of the user's last action on page `url`.
 
-    The first value has a table row for each message. The second says which messages the action
-    removed, and from which queue.
+    Return `(rows, removed)`. `rows` has a table row with the result for each message. `removed` has
+    the `ids` of the messages that the action removed, their queue's `key`, and the action's start
+    time `before_ms`.
     """
     if request.session.get(_OUTCOMES_KEY, {}).get("url") != url:
         return [], {"ids": []}

@@ -66,7 +66,11 @@ def find_objects(text: str, limit: int) -> tuple[list[SearchResult], bool]:
 def _by_name(
     records: QuerySet[Any], text: str, limit: int, *others: str, column: str = "name"
 ) -> Iterable[Any]:
-    """Return the name and other columns of the matching records, shortest name first."""
+    """Return up to `limit` tuples `(column, *others)` of the records whose `column` contains
+    `text`.
+
+    Case is ignored, and the shortest values come first.
+    """
     matching = records.using(records_alias()).filter(**{f"{column}__icontains": text})
     return matching.order_by(Length(column), "pk").values_list(column, *others)[:limit]
 
@@ -185,7 +189,9 @@ def _workers(text: str, limit: int) -> Iterator[SearchResult]:
     if (store := get_heartbeat_store()) is None:
         return
     if _HEARTBEAT_OUTAGE.is_active:
-        raise CoordinationError("The heartbeats could not be read a moment ago.")
+        raise CoordinationError(
+            "Workers were not searched, because a recent read of their heartbeats failed."
+        )
     try:
         names = sorted(heartbeat.name for heartbeat in store.read())
     except CoordinationError:

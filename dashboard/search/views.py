@@ -67,7 +67,7 @@ def search(request: HttpRequest) -> HttpResponse:
 @require_safe
 @viewer_required
 def palette(request: HttpRequest) -> HttpResponse:
-    """Return the best matches as JSON."""
+    """Return the best search results as JSON, for the command palette."""
     results, is_complete = _find(_query(request), _PALETTE_RESULTS)
     return JsonResponse({"results": [each.to_json() for each in results], "complete": is_complete})
 

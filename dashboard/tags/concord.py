@@ -155,7 +155,7 @@ def queue_url(row: QueueDisplayRow) -> str:
 
 @register.simple_tag
 def grant_state(how: str) -> SafeString:
-    """Render the badge of a grant's status."""
+    """Render the badge that says whether a lock grant is still held, or how it ended."""
     return badge(*labels.GRANT_STATES.get(how, labels.GRANT_STATES["released"]))
 
 
@@ -207,7 +207,7 @@ def owners(row: LockDisplayRow) -> str:
 
 @register.simple_tag
 def verdict_state(name: str, extra: str = "") -> SafeString:
-    """Render the badge of a verdict's state."""
+    """Render the badge of a verdict, which says whether a checked guarantee holds."""
     icon_name, hue = labels.VERDICTS[name]
     return format_html(
         '<span class="st caps {}" data-s="{}">{}{}</span>',

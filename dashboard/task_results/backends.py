@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskBackends:
-    """The `QueueBackend` entries of `TASKS`."""
+    """The backends in Django's `TASKS` setting that use Concord's `QueueBackend`."""
 
     has_framework: bool = True
     """Whether Django's tasks framework or its backport is installed."""
@@ -34,7 +34,7 @@ class TaskBackends:
 
 
 def task_backends() -> TaskBackends:
-    """Read the backends from the settings, without any I/O."""
+    """Return Concord's task backends from Django's `TASKS` setting, without any I/O."""
     try:
         from coordination.django_tasks import backend, framework
     except ImportError:

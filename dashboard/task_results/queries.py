@@ -36,7 +36,10 @@ FIELDS: Final = (
     *("id", "state", "task", "queue_name", "attempts"),
     *("enqueued_at", "started_at", "ended_at", "duration"),
 )
-"""The fields and annotations of a row. Arguments and tracebacks can be large, and are not read."""
+"""The fields and annotations that are read for each row of the task result list.
+
+Arguments and tracebacks are left out, because they can be large.
+"""
 
 
 class _JsonLength(Func):
@@ -101,7 +104,7 @@ def count_by_status(using: str) -> dict[str, int]:
 
 
 def to_row(record: Mapping[str, Any]) -> TaskResultRow:
-    """Build a row from the values of `FIELDS`."""
+    """Build a row of the task result list from a database record with the keys in `FIELDS`."""
     return TaskResultRow(
         id=record["id"],
         status=record["state"],

@@ -106,7 +106,9 @@ class TransactionBranchRow:
 
     @property
     def state_label(self) -> Text:
-        """The branch's result, or that it is prepared or pending."""
+        """The label of the branch's state: its final result, or "Skipped", "Prepared" or
+        "Pending".
+        """
         if self.skipped:
             return gettext("Skipped")
         if self.actual is not None:
@@ -115,7 +117,11 @@ class TransactionBranchRow:
 
     @property
     def vote_mark(self) -> str:
-        """The vote as a letter: `y` yes, `n` no, `r` read-only, `b` busy, `-` not requested."""
+        """The branch's vote as one letter, for the transaction's progress icon.
+
+        The letters are `y` yes, `n` no, `r` read-only, `b` still preparing and `-` not asked to
+        vote.
+        """
         if self.skipped:
             return "-"
         if self.vote is not None:
@@ -124,10 +130,11 @@ class TransactionBranchRow:
 
     @property
     def result_mark(self) -> str:
-        """The result as a letter.
+        """How the branch ended, as one letter for the transaction's progress icon.
 
-        The letters are `c` committed, `n` rolled back, `r` read-only, `x` heuristic, `u` failing
-        and `-` pending.
+        The letters are `c` committed, `n` rolled back, `r` read-only, `x` heuristic (contradicts
+        the transaction's decision), `u` the last attempt to commit or roll back failed, and `-`
+        pending.
         """
         if self.actual is None:
             return "u" if self.phase == "finish" and self.error else "-"

@@ -149,8 +149,9 @@ def matching_records(using: str, row_filter: RowFilter, now_ms: int) -> QuerySet
 def state_expression(now_ms: int) -> Case:
     """Return the SQL expression for a transaction's displayed state.
 
-    An undecided transaction with a prepared branch counts as in doubt `IN_DOUBT_AFTER_MS` after the
-    transaction began. `TransactionDisplayRow.state_at()` counts from the first prepare instead.
+    An undecided transaction with a prepared branch counts as in doubt once it is older than
+    `IN_DOUBT_AFTER_MS`. This differs slightly from `TransactionDisplayRow.state_at()`, which
+    measures that time from the first prepare, not from the start of the transaction.
     """
     since = time_at(ms=now_ms - IN_DOUBT_AFTER_MS)
     in_doubt = PREPARED & Q(outcome__isnull=True, begun_at__lt=since)

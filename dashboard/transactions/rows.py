@@ -128,8 +128,10 @@ class TransactionDisplayRow:
 
     @property
     def marks(self) -> str:
-        """The progress as `votes|decision|results`, with one letter per branch, such as
-        `yy|c|cc`.
+        """The transaction's progress as a string `votes|decision|results`, for the progress icon.
+
+        Votes and results have one letter per branch. For example, `yy|c|cc` means two yes votes, a
+        decision to commit, and two committed branches.
         """
         votes = "".join(branch.vote_mark for branch in self.branches)
         results = "".join(branch.result_mark for branch in self.branches)
@@ -138,7 +140,7 @@ class TransactionDisplayRow:
 
     @property
     def summary(self) -> Text:
-        """The pending step or the result, as whole sentences that are translated when shown."""
+        """Lazily translated sentences that say what the transaction waits for, or how it ended."""
         return _summarize_lazily(self)
 
     @property

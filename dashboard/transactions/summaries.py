@@ -17,9 +17,10 @@ from .branch_rows import TransactionBranchRow
 
 _NAMED_MAX: Final = 2
 _ACKNOWLEDGEMENT: Final = "; acknowledged by "
-"""In a record's `waits_for` text, this precedes the acknowledging operator and their reason.
+"""The separator in a transaction record's `waits_for` text that precedes the name of the operator
+who acknowledged the outcome, and their reason.
 
-Both are parsed from that text, because no other column holds them.
+The name and the reason are parsed from that text, because no other column holds them.
 """
 
 
@@ -58,7 +59,10 @@ def summarize(row: SummarizedTransaction) -> str:
 
 
 def no_voter(branches: Sequence[TransactionBranchRow]) -> TransactionBranchRow | None:
-    """Return the first branch that voted no, preferring one that ran to one that was skipped."""
+    """Return the first branch that voted no, or None if there is none.
+
+    A skipped branch, which never ran, is returned only if no other branch voted no.
+    """
     voters = [branch for branch in branches if branch.vote == "no"]
     return min(voters, key=lambda branch: branch.skipped, default=None)
 

@@ -200,7 +200,9 @@ def retry_all(request: HttpRequest, gid: str) -> HttpResponse:
 @require_POST
 @viewer_required
 def acknowledge(request: HttpRequest, gid: str) -> HttpResponse:
-    """Record that the operator has dealt with a heuristic outcome."""
+    """Record that the operator has dealt with a heuristic outcome, in which a branch's result
+    contradicts the transaction's commit or abort decision.
+    """
     username = authorize(request, CAN_RESOLVE)
 
     def run() -> str:

@@ -1,4 +1,4 @@
-"""The labels of the values that the auditors store as a verdict's evidence."""
+"""Display labels for the evidence that auditors store with the result of checking a guarantee."""
 
 from __future__ import annotations
 

@@ -51,8 +51,9 @@ class VerdictRow:
 
     @property
     def also(self) -> str:
-        """An optional extra line of text that the check stored in the verdict's evidence, or an
-        empty string.
+        """An extra line of text that the auditor stored with its result, or an empty string.
+
+        The cache auditor uses it to account for the writes of write-back caches.
         """
         return str(self.evidence.get("also", ""))
 
@@ -78,7 +79,7 @@ class VerdictRow:
 
     @property
     def facts(self) -> list[dict[str, Any]]:
-        """The labelled values of the evidence."""
+        """The values that the auditor stored as evidence for this result, with display labels."""
         return evidence_facts(self.evidence)
 
     def is_outdated_at(self, now_ms: int) -> bool:
@@ -89,7 +90,7 @@ class VerdictRow:
         return self.checked_ms is not None and now_ms - self.checked_ms > 2 * self.period_ms
 
     def state_at(self, now_ms: int, *, is_data_stale: bool = False) -> VerdictState:
-        """Return the state to display at `now_ms`, taking the verdict's age into account."""
+        """Return the check result to display at `now_ms`. An outdated result becomes UNPROVEN."""
         age_ms = None if self.checked_ms is None or is_data_stale else now_ms - self.checked_ms
         return self.stored.after(age_ms, period=self.period_ms)
 
@@ -148,7 +149,10 @@ class ViolationDisplayRow:
 
 
 def get_verdict(name: str) -> VerdictRow:
-    """Return one verdict. It is UNPROVEN if no auditor has written it yet."""
+    """Return the latest result of checking the guarantee `name`.
+
+    Its state is UNPROVEN if no auditor has checked that guarantee yet.
+    """
     row = Verdict.objects.using(records_alias()).filter(name=name).first()
     if row is None:
         return VerdictRow(
@@ -195,7 +199,10 @@ def _with_acknowledgements(verdict: VerdictRow) -> VerdictRow:
 
 
 def all_verdicts() -> tuple[VerdictRow, ...]:
-    """Return the atomicity verdict, and every other verdict that an auditor has written."""
+    """Return the latest check result of each guarantee that an auditor has checked.
+
+    Atomicity is always included, even before its first check.
+    """
     written = set(Verdict.objects.using(records_alias()).values_list("name", flat=True))
     return tuple(get_verdict(name) for name in GUARANTEES if name == ATOMICITY or name in written)
 

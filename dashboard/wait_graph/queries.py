@@ -33,7 +33,7 @@ class DeadlockRow:
 
     @property
     def victim_owner(self) -> str:
-        """The owner whose wait was aborted."""
+        """The name of the lock owner whose wait was aborted to break the deadlock."""
         return dict(zip(self.contexts, self.owners, strict=True)).get(self.victim, self.victim)
 
     @property

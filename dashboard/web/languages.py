@@ -40,7 +40,8 @@ on its last two digits.
 def script_translations(language: str) -> dict[str, Any]:
     """Return the `djangojs` catalog for `i18n.js`, with the project's `LOCALE_PATHS` applied.
 
-    The plural rule is sent as a table, because the Content Security Policy forbids evaluating it.
+    The plural rule is sent as a lookup table and not as an expression, because the Content Security
+    Policy forbids `eval()`.
     """
     view: Any = JavaScriptCatalog()
     view.translation = DjangoTranslation(language, "djangojs", localedirs=[str(LOCALE_FOLDER)])

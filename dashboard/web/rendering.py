@@ -1,8 +1,9 @@
 """Render the dashboard's templates.
 
-The app `dashboard` registers its templates and tag libraries with the project's engine. The app
-`concord_dashboard` registers nothing there, because the project may use the same names. It renders
-with a copy of that engine, which also finds the shipped templates under `concord_dashboard/`.
+The dashboard can be installed under two app names. As `dashboard`, it registers its templates and
+tag libraries with the project's template engine. As `concord_dashboard`, it registers nothing, to
+avoid clashes with the project's own names. It then renders with a copy of the project's engine,
+which also finds the shipped templates under `concord_dashboard/`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Queries for verdicts and violations. An outdated verdict is displayed as UNPROVEN."""
+"""Queries for verdicts (the results of checking each guarantee) and for violations.
+
+An outdated verdict is displayed as UNPROVEN, unless it is VIOLATED.
+"""
 
 from __future__ import annotations
 
@@ -90,7 +93,10 @@ class VerdictRow:
         return self.checked_ms is not None and now_ms - self.checked_ms > 2 * self.period_ms
 
     def state_at(self, now_ms: int, *, is_data_stale: bool = False) -> VerdictState:
-        """Return the check result to display at `now_ms`. An outdated result becomes UNPROVEN."""
+        """Return the check result to display at `now_ms`.
+
+        An outdated result becomes UNPROVEN, unless it is VIOLATED.
+        """
         age_ms = None if self.checked_ms is None or is_data_stale else now_ms - self.checked_ms
         return self.stored.after(age_ms, period=self.period_ms)
 

@@ -36,6 +36,7 @@ during an outage.
 
 _AGE = "extract(epoch FROM clock_timestamp() - {})::float8"
 # Only unfinished transactions have a `next_at`. One in the past shows how late the sweeper is.
+# A saga's step commits at once and holds no locks, so it is never in doubt.
 UNFINISHED: Final = f"""
 SELECT count(*), max({_AGE.format("created_at")}),
     count(*) FILTER (WHERE prepared_at IS NOT NULL), max({_AGE.format("prepared_at")}),
@@ -44,7 +45,8 @@ SELECT count(*), max({_AGE.format("created_at")}),
 FROM (
     SELECT t.*, CASE WHEN outcome IS NULL THEN (
         SELECT min(voted_at) FROM concord_branch b
-        WHERE b.transaction_id = t.gid AND vote = 'yes' AND actual IS NULL) END AS prepared_at
+        WHERE b.transaction_id = t.gid AND vote = 'yes' AND actual IS NULL AND mode <> 'saga'
+    ) END AS prepared_at
     FROM concord_transaction t WHERE next_at IS NOT NULL LIMIT %s
 ) AS unfinished
 """  # noqa: S608

@@ -93,6 +93,21 @@ def test_in_doubt_transactions_are_reported_without_an_observer() -> None:
     assert ("concord_observer_silent_seconds",) not in samples
 
 
+def test_a_saga_between_its_steps_is_not_in_doubt() -> None:
+    tx = distributed_transaction("order", deadline=600, wait=False)
+    tx.enlist("bank.a.deposit", account=2, cents=1)
+    tx.enlist("bank.b.deposit", account=1, cents=1)
+    tx.submit()
+    steps = Branch.objects.filter(transaction=tx.gid)
+    steps.update(mode="saga")
+    steps.filter(seq=1).update(vote="yes", voted_at=Now() - timedelta(seconds=90))
+    samples = scrape()
+
+    assert samples["concord_transactions_unfinished",] == 1
+    assert samples["concord_transactions_in_doubt",] == 0
+    assert samples["concord_transactions_in_doubt_oldest_seconds",] == 0
+
+
 def test_health_is_exported_by_cause() -> None:
     with all_processes_running():
         tell("prepare", "bank.prepare", ago_s=60)

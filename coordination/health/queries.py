@@ -137,15 +137,28 @@ _OUTCOMES: Final = f"""json_build_object(
         WHERE bucket BETWEEN statement_timestamp() - interval '3 hours'
             AND statement_timestamp() - interval '10 minutes') END)"""
 
+_OPEN_VIOLATIONS: Final = (
+    "concord_violation v WHERE acknowledged_at IS NULL AND verdict = g.verdict"
+)
+# Each guarantee has its own limit, so that the violations of one cannot hide those of another. The
+# recursion finds the guarantees with one index lookup each. The planner expects 10 rows from
+# unnest() but 100 from a recursion, a cost at which it would spend seconds on JIT compilation.
 _VIOLATIONS: Final = f"""
-SELECT verdict, count(*) AS count, {_ms("min(found_at)")} AS since_ms,
-    (array_agg(json_build_array(gid, name) ORDER BY found_at DESC))[:{thresholds.AFFECTED_MAX}]
-        AS objects
-FROM (
-    SELECT verdict, gid, found_at, CASE WHEN verdict = 'atomicity'
-        THEN (SELECT name FROM concord_transaction t WHERE t.gid = v.gid) END AS name
-    FROM concord_violation v WHERE acknowledged_at IS NULL LIMIT {ROWS_MAX}
-) AS v GROUP BY verdict ORDER BY verdict"""
+WITH RECURSIVE violated(verdict) AS (
+    SELECT min(verdict) FROM concord_violation WHERE acknowledged_at IS NULL
+    UNION ALL SELECT (SELECT min(verdict) FROM concord_violation
+        WHERE acknowledged_at IS NULL AND verdict > g.verdict)
+    FROM violated g WHERE g.verdict IS NOT NULL
+)
+SELECT g.verdict,
+    (SELECT count(*) FROM (SELECT FROM {_OPEN_VIOLATIONS} ORDER BY found_at DESC LIMIT {ROWS_MAX})
+        AS counted) AS count,
+    (SELECT {_ms("min(found_at)")} FROM {_OPEN_VIOLATIONS}) AS since_ms,
+    ARRAY(SELECT json_build_array(gid, CASE WHEN verdict = 'atomicity'
+            THEN (SELECT name FROM concord_transaction t WHERE t.gid = v.gid) END)
+        FROM {_OPEN_VIOLATIONS} ORDER BY found_at DESC LIMIT {thresholds.AFFECTED_MAX}) AS objects
+FROM unnest(ARRAY(SELECT verdict FROM violated WHERE verdict IS NOT NULL)) AS g(verdict)
+ORDER BY g.verdict"""
 
 # A dead-letter queue has no consumer, and its source queue reports its messages. A store that keeps
 # no totals shows new dead letters only by the depth of that queue.

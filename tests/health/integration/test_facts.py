@@ -12,6 +12,7 @@ from coordination import distributed_transaction
 from coordination.caches.observe.records import CacheRecord
 from coordination.health import server_checks
 from coordination.health.api import read_health, read_observer_progress, reset_health
+from coordination.health.queries import ROWS_MAX
 from coordination.health.types import AffectedObject, Cause, HealthStatus
 from coordination.observing.event_log import BATCH_EVENTS_MAX
 from coordination.observing.records import Violation
@@ -274,3 +275,14 @@ def test_rabbitmq_and_zookeeper_respond_to_the_pings(settings, rabbitmq_url, zoo
     checks = {check.server.alias: check for check in server_checks.configured_checks()}
 
     assert checks["rabbit"].run() is checks[zookeeper_store].run() is None
+
+
+def test_many_violations_of_one_guarantee_do_not_hide_another():
+    Violation.objects.bulk_create(
+        Violation(verdict="atomicity", gid=f"g{each}", kind="mixed") for each in range(ROWS_MAX + 1)
+    )
+    Violation.objects.create(verdict="mutual_exclusion", gid="redis lock a", kind="overlap")
+
+    counts = {each.subject: each.params["count"] for each in read_health(fresh=True).problems}
+
+    assert counts == {"atomicity": ROWS_MAX, "mutual_exclusion": 1}

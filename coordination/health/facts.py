@@ -70,7 +70,7 @@ class RecentOutcomes:
     timed_out: int = 0
     """The number of aborted transactions that had reached their deadline."""
     streak: ObjectSample = ObjectSample()
-    """The aborts since the last commit."""
+    """The recent aborts since the last commit, and the run of timeouts that they continue."""
     streak_timed_out: int = 0
     last_commit_ms: int | None = None
     usual_abort_share: float = 0.0

@@ -74,6 +74,7 @@ SELECT json_build_object('now_ms', {_ms("statement_timestamp()")},
 """
 
 # Only unfinished transactions have a `next_at`. A saga's steps hold no locks while they wait.
+# `decided_at` has no index, so `latest` takes the decided transactions that began last.
 _TRANSACTIONS: Final = f"""
 unfinished AS MATERIALIZED (
     SELECT gid, name, outcome, created_at, deadline_at, decided_at, next_at,
@@ -94,19 +95,24 @@ unfinished AS MATERIALIZED (
         AND NOT coalesce((SELECT bool_and(acknowledged_at IS NOT NULL) FROM concord_violation v
             WHERE v.gid = r.gid AND v.verdict = 'atomicity'), false)
     ORDER BY begun_at DESC LIMIT {ROWS_MAX}
-), decided AS MATERIALIZED (
+), latest AS MATERIALIZED (
     SELECT gid, name, outcome, created_at, decided_at,
         outcome = 'aborted' AND decided_at >= deadline_at AS timed_out
-    FROM concord_transaction
-    WHERE created_at > statement_timestamp() - interval '3 minutes'
-        AND decided_at > {sql_ago(thresholds.OUTCOME_WINDOW_MS)}
-    ORDER BY created_at DESC LIMIT {ROWS_MAX}
+    FROM (
+        SELECT * FROM concord_transaction WHERE decided_at IS NOT NULL
+        ORDER BY created_at DESC LIMIT {ROWS_MAX}) AS t
+    WHERE decided_at > {sql_ago(thresholds.TIMEOUT_STREAK_MS)} AND (outcome = 'committed'
+        OR decided_at < deadline_at + {thresholds.LATE_ABORT_MS} * interval '1 millisecond')
+), decided AS MATERIALIZED (
+    SELECT * FROM latest WHERE decided_at > {sql_ago(thresholds.OUTCOME_WINDOW_MS)}
 ), aborted AS (
     SELECT * FROM decided WHERE outcome = 'aborted'
 ), commits AS (
     SELECT count(*) AS total, max(decided_at) AS last_at FROM decided WHERE outcome = 'committed'
 ), streak AS (
     SELECT * FROM aborted WHERE decided_at > coalesce((SELECT last_at FROM commits), '-infinity')
+    UNION SELECT * FROM latest WHERE EXISTS (SELECT FROM aborted WHERE timed_out) AND decided_at
+        > coalesce((SELECT max(decided_at) FROM latest WHERE NOT timed_out), '-infinity')
 ), branches AS MATERIALIZED (
     SELECT t.*, b.* FROM (
         (SELECT gid, name, created_at, true AS waited FROM unfinished WHERE outcome IS NULL

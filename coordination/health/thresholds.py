@@ -32,6 +32,10 @@ SAMPLE_STALE_MS: Final = 30_000
 """A queue or cache whose last sample is older than this is not assessed."""
 
 OUTCOME_WINDOW_MS: Final = 60_000
+TIMEOUT_STREAK_MS: Final = 3_600_000
+"""How far back consecutive timeouts count, if the last of them is within `OUTCOME_WINDOW_MS`."""
+LATE_ABORT_MS: Final = 180_000
+"""An abort this long after the deadline cleans up after an earlier outage, and is not counted."""
 NO_COMMIT_MS: Final = 10_000
 STOPPED_TIMEOUTS: Final = 3
 STOPPED_ABORTS: Final = 20

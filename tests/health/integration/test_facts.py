@@ -286,3 +286,47 @@ def test_many_violations_of_one_guarantee_do_not_hide_another():
     counts = {each.subject: each.params["count"] for each in read_health(fresh=True).problems}
 
     assert counts == {"atomicity": ROWS_MAX, "mutual_exclusion": 1}
+
+
+def decided(ago_s, *, deadline_s=10, took_s=None, outcome="aborted"):
+    """Store a finished transaction. By default it timed out."""
+    began_s = ago_s + (deadline_s + 1 if took_s is None else took_s)
+    Transaction.objects.create(
+        gid=f"bank-{ago_s}",
+        name="transfer",
+        outcome=outcome,
+        pending=0,
+        unfinished=0,
+        created_at=ago(began_s),
+        deadline_at=ago(began_s - deadline_s),
+        decided_at=ago(ago_s),
+    )
+
+
+@pytest.mark.parametrize(
+    ("ages_s", "deadline_s"),
+    [pytest.param((2, 1, 0), 600, id="long deadline"), pytest.param((600, 300, 0), 10, id="rare")],
+)
+def test_consecutive_timeouts_mean_that_commits_have_stopped(ages_s, deadline_s):
+    for ago_s in ages_s:
+        decided(ago_s, deadline_s=deadline_s)
+
+    assert problems()[Cause.COMMITS_STOPPED].params["count"] == 3
+
+
+@pytest.mark.parametrize(
+    "later",
+    [
+        pytest.param({}, id="nothing"),
+        pytest.param({0: {"took_s": 1}}, id="a no vote"),
+        pytest.param({99: {"took_s": 1, "outcome": "committed"}, 0: {}}, id="commit and timeout"),
+        pytest.param({each: {"took_s": 900} for each in range(3)}, id="a late sweep"),
+    ],
+)
+def test_the_timeouts_of_a_past_outage_raise_nothing(later):
+    for ago_s in (302, 301, 300):
+        decided(ago_s)
+    for ago_s, fields in later.items():
+        decided(ago_s, **fields)
+
+    assert problems() == {}

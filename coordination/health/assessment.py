@@ -32,7 +32,7 @@ def assess(facts: HealthFacts, recent: Sightings) -> Health:
     ongoing = {key for key, seen in recent.items() if facts.now_ms - seen.at_ms < _ONGOING_MS}
     found = [*_server_problems(facts), *process_problems.find(facts)]
     if facts.coordinator is not None:
-        found += work_problems.find(facts.coordinator, ongoing)
+        found += work_problems.find(facts.coordinator, ongoing | facts.coordinator.open_incidents)
     active = [each for each in found if each.status is not HealthStatus.OK]
     recovering = _recovering(active, recent, facts.now_ms)
     problems = root_causes.group([each for each in active if each not in recovering])

@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from coordination.health.types import AffectedObject, Cause, ObserverProgress
+from coordination.health.types import AffectedObject, Cause, ObserverProgress, ProblemKey
 from coordination.supervisor.roles import Role
 from coordination.workers.types import LastHeartbeat
 
@@ -105,7 +105,7 @@ class QueueFacts:
 class CoordinatorFacts:
     """The health data that is read from the transaction coordinator's database.
 
-    The last four fields come from records that the observer process writes.
+    The fields from `queues` on come from records that the observer process writes.
     """
 
     now_ms: int
@@ -120,6 +120,8 @@ class CoordinatorFacts:
     """For each node, the transactions whose requests no worker of that node has received."""
     violations: Mapping[str, ObjectSample] = field(default_factory=dict)
     """For each guarantee, such as `atomicity`, the violations that are not acknowledged."""
+    open_incidents: frozenset[ProblemKey] = frozenset()
+    """The open backlog and dead-letter incidents. Read only if a queue may still have one."""
     queues: Sequence[QueueFacts] = ()
     unflushed: Mapping[str, ObjectSample] = field(default_factory=dict)
     """The changes that each write-back cache has not yet written to the database.

@@ -1,4 +1,4 @@
-"""Reads the health data from the coordinator's database, with one statement that returns JSON.
+"""Reads the health data from the coordinator's database, mostly with one JSON statement.
 
 Every subquery reads a bounded number of rows through an index. Transactions come from the
 coordinator's own tables, so their data is current even while no observer process runs.
@@ -17,7 +17,7 @@ from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.counters.core.events import parse_counter_key
 from coordination.health import thresholds
 from coordination.health.facts import CoordinatorFacts, ObjectSample, QueueFacts, RecentOutcomes
-from coordination.health.types import AffectedObject, ObserverProgress
+from coordination.health.types import AffectedObject, Cause, ObserverProgress, ProblemKey
 from coordination.kernel.settings.values import Settings
 from coordination.locks.core import wait_graph
 from coordination.locks.core.types import LockMode
@@ -207,6 +207,10 @@ WHERE waiting > 0 AND holding > 0 AND waiting_since < {sql_ago(thresholds.DEADLO
     AND coalesce(until > statement_timestamp(), true)
 ORDER BY waiting DESC, key LIMIT 100"""
 
+# Not part of `FACTS`, which must also work before the incidents' table has been created.
+_OPEN_INCIDENTS: Final = f"""{MARKER} SELECT cause, subject FROM concord_incident
+WHERE ended_at IS NULL AND cause IN ('{Cause.BACKLOG}', '{Cause.DEAD_LETTERS}') LIMIT {ROWS_MAX}"""
+
 PING: Final = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_current_xact_id()::text END"
 """A query that fails on a PostgreSQL standby, so that the pool tries the other servers in HOST."""
 
@@ -238,6 +242,8 @@ def read_coordinator(
     row = json.loads(text or "")
     now_ms, outcomes = row["observer"]["now_ms"], row["outcomes"]
     caches = row["caches"] or ()
+    queues = [QueueFacts(**each) for each in row["queues"] or ()]
+    needs_incidents = row["has_incident_table"] and any(q.ready or q.new_dead for q in queues)
     return CoordinatorFacts(
         now_ms=now_ms,
         observer=parse_observer(row["observer"]),
@@ -260,7 +266,8 @@ def read_coordinator(
             each["verdict"]: _parse_sample(each, _OBJECT_KINDS.get(each["verdict"]))
             for each in row["violations"] or ()
         },
-        queues=[QueueFacts(**each) for each in row["queues"] or ()],
+        open_incidents=_read_open_incidents(pool, deadline_ms) if needs_incidents else frozenset(),
+        queues=queues,
         unflushed={
             each["key"]: _parse_sample(each | {"objects": [(each["key"], None)]}, "cache")
             for each in caches
@@ -271,6 +278,12 @@ def read_coordinator(
         ),
         deadlocked=_find_deadlocks(row["locks"] or (), now_ms),
     )
+
+
+def _read_open_incidents(pool: PostgreSQLPool, deadline_ms: int) -> frozenset[ProblemKey]:
+    """Return the ongoing queue problems, including those that began before this process did."""
+    rows = pool.run(_OPEN_INCIDENTS, (), deadline_ms=deadline_ms)
+    return frozenset((Cause(cause or ""), subject or "") for cause, subject in rows)
 
 
 def parse_observer(row: Mapping[str, Any]) -> ObserverProgress:

@@ -27,6 +27,8 @@ PAST_DEADLINE_MS: Final = 10_000
 """A transaction counts as stuck if it is still undecided this long after its deadline."""
 DEADLOCK_MS: Final = 10_000
 BACKLOG_MS: Final = 30_000
+BACKLOG_SHARE_TO_CLEAR: Final = 0.5
+"""Without message ages, a backlog ends when it is down to this share of the last minute's peak."""
 UNFLUSHED_MS: Final = 30_000
 SAMPLE_STALE_MS: Final = 30_000
 """A queue or cache whose last sample is older than this is not assessed."""

@@ -77,7 +77,8 @@ def _outcomes(
 
 
 def _backlog(queue: QueueFacts, now_ms: int, ongoing: Collection[ProblemKey]) -> Iterator[Problem]:
-    if not _is_backed_up(queue):
+    is_ongoing = (Cause.BACKLOG, queue_key(queue.store, queue.name)) in ongoing
+    if not _is_backed_up(queue, is_ongoing=is_ongoing):
         return
     since_ms = None if queue.oldest_ms is None else now_ms - queue.oldest_ms
     key, sample = _queue_sample(queue, queue.ready, since_ms)
@@ -90,18 +91,21 @@ def _backlog(queue: QueueFacts, now_ms: int, ongoing: Collection[ProblemKey]) ->
         yield from _if_any(Cause.CONSUMER_MISSING, sample, subject=key, status=status)
     else:
         shrinks = bool(queue.depths) and queue.depths[-1] < queue.depths[0]
-        is_notice = shrinks and (Cause.BACKLOG, key) not in ongoing
+        is_notice = shrinks and not is_ongoing
         status = HealthStatus.OK if is_notice else HealthStatus.DEGRADED
         yield from _if_any(Cause.BACKLOG, sample, subject=key, status=status)
 
 
-def _is_backed_up(queue: QueueFacts) -> bool:
+def _is_backed_up(queue: QueueFacts, *, is_ongoing: bool) -> bool:
     depths = queue.depths
     # A delayed or redriven message is old as soon as it is ready, so its age alone proves nothing.
     if not queue.ready or not all(depths[-4:]):
         return False
     if queue.oldest_ms is not None:
         return queue.oldest_ms > thresholds.BACKLOG_MS
+    if is_ongoing:
+        # Not until it is empty, because a busy queue that works well may never be sampled empty.
+        return queue.ready > max(depths, default=0) * thresholds.BACKLOG_SHARE_TO_CLEAR
     never_fell = all(before <= after for before, after in pairwise(depths))
     return len(depths) >= _DEPTHS_MIN and never_fell and depths[-1] - depths[0] >= len(depths)
 

@@ -13,6 +13,7 @@ from coordination.caches.observe.records import CacheRecord
 from coordination.health import server_checks
 from coordination.health.api import read_health, read_observer_progress, reset_health
 from coordination.health.queries import ROWS_MAX
+from coordination.health.records import Incident
 from coordination.health.types import AffectedObject, Cause, HealthStatus
 from coordination.observing.event_log import BATCH_EVENTS_MAX
 from coordination.observing.records import Violation
@@ -330,3 +331,15 @@ def test_the_timeouts_of_a_past_outage_raise_nothing(later):
         decided(ago_s, **fields)
 
     assert problems() == {}
+
+
+def test_a_new_process_reports_the_level_backlog_of_an_open_incident():
+    for name, ended_at in (("open", None), ("closed", Now())):
+        queues.record(name, store="rabbit", ready=500, counts=False, seen_at=ago(-600))
+        Incident.objects.create(
+            cause="backlog", subject=f"rabbit {name}", started_at=ago(600), ended_at=ended_at
+        )
+
+    found = read_health(fresh=True).problems
+
+    assert [each.key for each in found] == [(Cause.BACKLOG, "rabbit open")]

@@ -354,3 +354,20 @@ def test_a_server_is_down_only_after_a_confirmed_failure(succeeded_at, attempts,
 
     assert history.is_down is is_down
     assert not history.after_success("facts", 110).is_down
+
+
+@pytest.mark.parametrize(
+    ("depths", "lasts"),
+    [
+        pytest.param([50, 50, 50, 50, 50], True, id="level"),
+        pytest.param([50, 49, 48, 47, 46], True, id="draining slowly"),
+        pytest.param([50], True, id="after a break in sampling"),
+        pytest.param([50, 40, 9, 2, 3], False, id="drained"),
+    ],
+)
+def test_a_backlog_without_ages_lasts_until_it_drains(depths, lasts):
+    growing, backlog = CASES["growth without ages"]
+    later = facts(queues=queue(ready=depths[-1], depths=depths))
+
+    assert after(growing, later, ms=1_000) == (backlog if lasts else [])
+    assert summary(assess(later, {})) == []

@@ -122,7 +122,9 @@ def _aftermath_ms(cause: Cause) -> int:
 
 
 def _interrupts_sampling(problem: Problem) -> bool:
-    """Return whether the problem is an outage of a server that may hold queues."""
+    """Return whether the problem is an outage of the sampler or of a server with queues."""
+    if problem.cause is Cause.OBSERVER_MISSING:
+        return True
     is_store = problem.cause in (Cause.STORE_UNREACHABLE, Cause.DATABASE_UNREACHABLE)
     return is_store and bool(problem.params["stops_work"] or problem.params["holds_heartbeats"])
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from coordination.health.api import read_health
-from coordination.health.causes import PROCESS_CAUSES, SERVER_CAUSES
+from coordination.health.causes import PROCESS_CAUSES, QUEUE_CAUSES, SERVER_CAUSES
 from coordination.health.queries import sql_ago
 from coordination.health.server_checks import DEADLINE_MS, database_pool
 from coordination.health.types import Cause, Health, Problem, ProblemKey
@@ -29,6 +29,12 @@ This replaces `OPEN_AFTER_MS` if the process went missing before this tracker st
 unknown time (a clean shutdown removes its heartbeat).
 """
 CLOSE_AFTER_MS: Final = 15_000
+RESAMPLE_MS: Final = 72_000
+"""How long a new tracker leaves the incidents of queues open.
+
+Its own process may be the observer that was missing, and some queue problems show only in a minute
+of samples.
+"""
 RETENTION_DAYS: Final = 35
 PRUNE_EVERY_MS: Final = 3_600_000
 
@@ -115,7 +121,9 @@ class IncidentTracker:
             return
         # A tracker that has just started or reconnected has not seen enough to close anything.
         may_close = now_ms - saving_since_ms >= CLOSE_AFTER_MS
-        self._save([each for each in Cause if may_close and each not in health.unknown], now_ms)
+        is_new = now_ms - self._started_ms < RESAMPLE_MS
+        unknown = health.unknown | QUEUE_CAUSES if is_new else health.unknown
+        self._save([each for each in Cause if may_close and each not in unknown], now_ms)
         self._saving_since_ms = saving_since_ms
         if now_ms >= self._prune_at_ms:
             self._prune_at_ms = now_ms + PRUNE_EVERY_MS

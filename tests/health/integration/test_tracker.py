@@ -151,3 +151,20 @@ def test_the_sweeper_records_incidents_without_an_observer(servers, process_envi
     finally:
         stack.stop()
         forget_workers()
+
+
+def open_incident(cause, subject=""):
+    long_ago = Now() - timedelta(minutes=10)
+    Incident.objects.create(
+        cause=cause, subject=subject, started_at=long_ago, last_seen_at=long_ago
+    )
+
+
+def test_a_restarted_observer_waits_for_samples_before_it_closes_a_queues_incident():
+    open_incident("dead_letters", "redis emails"), open_incident("stuck")
+
+    tracker = see(OK, 0, CLOSE_AFTER_MS, 60_000)
+    assert open_causes() == ["dead_letters"]
+
+    see(OK, 80_000, tracker=tracker)
+    assert open_causes() == []

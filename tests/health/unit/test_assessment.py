@@ -371,3 +371,10 @@ def test_a_backlog_without_ages_lasts_until_it_drains(depths, lasts):
 
     assert after(growing, later, ms=1_000) == (backlog if lasts else [])
     assert summary(assess(later, {})) == []
+
+
+def test_queues_are_unknown_until_a_restarted_observer_has_sampled_them():
+    during = assess(facts(observer=observer(40_000)), {})
+
+    assert Cause.BACKLOG in assess(facts(), remember({}, during, NOW - 20_000)).unknown
+    assert not assess(facts(), remember({}, during, NOW - 80_000)).unknown

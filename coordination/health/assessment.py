@@ -51,6 +51,7 @@ def assess(facts: HealthFacts, recent: Sightings) -> Health:
         notices=tuple(each for each in found if each.status is HealthStatus.OK),
         observer_age_ms=None if facts.coordinator is None else facts.coordinator.observer.age_ms,
         unknown=frozenset(unknown | {each.cause for each in recovering}),
+        unsampled_queues=facts.coordinator.unsampled_queues if facts.coordinator else frozenset(),
     )
 
 

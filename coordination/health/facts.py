@@ -123,6 +123,8 @@ class CoordinatorFacts:
     open_incidents: frozenset[ProblemKey] = frozenset()
     """The open backlog and dead-letter incidents. Read only if a queue may still have one."""
     queues: Sequence[QueueFacts] = ()
+    unsampled_queues: frozenset[str] = frozenset()
+    """The keys of the queues that may have had a problem in a sample that is now too old."""
     unflushed: Mapping[str, ObjectSample] = field(default_factory=dict)
     """The changes that each write-back cache has not yet written to the database.
 

@@ -166,6 +166,9 @@ SELECT g.verdict,
 FROM unnest(ARRAY(SELECT verdict FROM violated WHERE verdict IS NOT NULL)) AS g(verdict)
 ORDER BY g.verdict"""
 
+_MAY_HAVE_PROBLEM: Final = f"""(dead > 0 OR ready > grouped AND coalesce(
+    oldest_at < sampled_at - {thresholds.BACKLOG_MS} * interval '1 millisecond', true))"""
+
 # A dead-letter queue has no consumer, and its source queue reports its messages. A store that keeps
 # no totals shows new dead letters only by the depth of that queue.
 _QUEUES: Final = f"""
@@ -181,8 +184,7 @@ SELECT q.store, q.name, q.ready - q.grouped AS ready, q.in_flight, q.dead,
 FROM (
     SELECT * FROM concord_queue_record q
     WHERE seen_at > {sql_ago(thresholds.SAMPLE_STALE_MS)} AND name NOT LIKE '%{DEAD_LETTER_SUFFIX}'
-        AND (dead > 0 OR ready > grouped AND coalesce(
-            oldest_at < sampled_at - {thresholds.BACKLOG_MS} * interval '1 millisecond', true))
+        AND {_MAY_HAVE_PROBLEM}
         AND (store, name) NOT IN (SELECT store, dead_letter FROM concord_queue_record)
     ORDER BY ready > grouped DESC, event_at DESC NULLS LAST, key LIMIT {QUEUES_MAX}
 ) AS q, LATERAL (
@@ -193,6 +195,12 @@ FROM (
     FROM concord_queue_bucket
     WHERE key = q.key AND start > statement_timestamp() - interval '5 minutes'
 ) AS b ORDER BY q.key"""
+
+_UNSAMPLED_QUEUES: Final = f"""
+SELECT key FROM concord_queue_record
+WHERE seen_at <= {sql_ago(thresholds.SAMPLE_STALE_MS)}
+    AND seen_at > {sql_ago(thresholds.QUEUE_GONE_MS)} AND {_MAY_HAVE_PROBLEM}
+ORDER BY key LIMIT {ROWS_MAX}"""
 
 _CACHES: Final = f"""
 SELECT key, (journal->>'journal')::bigint AS count,
@@ -227,6 +235,7 @@ SELECT json_build_object(
     'unclaimed', (SELECT json_agg(x ORDER BY since_ms) FROM unclaimed AS x),
     'violations', (SELECT json_agg(x) FROM ({_VIOLATIONS}) AS x),
     'queues', (SELECT json_agg(x) FROM ({_QUEUES}) AS x),
+    'unsampled_queues', ARRAY({_UNSAMPLED_QUEUES}),
     'caches', (SELECT json_agg(x) FROM ({_CACHES}) AS x),
     'locks', (SELECT json_agg(x) FROM ({_CONTENDED_LOCKS}) AS x)
 ), ({PING})"""
@@ -268,6 +277,7 @@ def read_coordinator(
         },
         open_incidents=_read_open_incidents(pool, deadline_ms) if needs_incidents else frozenset(),
         queues=queues,
+        unsampled_queues=frozenset(row["unsampled_queues"]),
         unflushed={
             each["key"]: _parse_sample(each | {"objects": [(each["key"], None)]}, "cache")
             for each in caches

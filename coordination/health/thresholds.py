@@ -32,6 +32,8 @@ BACKLOG_SHARE_TO_CLEAR: Final = 0.5
 UNFLUSHED_MS: Final = 30_000
 SAMPLE_STALE_MS: Final = 30_000
 """A queue or cache whose last sample is older than this is not assessed."""
+QUEUE_GONE_MS: Final = 3_600_000
+"""A queue that has not been sampled for this long counts as removed, so its incidents can close."""
 
 OUTCOME_WINDOW_MS: Final = 60_000
 TIMEOUT_STREAK_MS: Final = 3_600_000

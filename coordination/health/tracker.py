@@ -70,6 +70,7 @@ WITH turn AS MATERIALIZED (
 ), closed AS (
     UPDATE concord_incident i SET ended_at = last_seen_at
     WHERE (SELECT is_mine FROM turn) AND ended_at IS NULL AND $2::jsonb ? cause
+        AND NOT $3::jsonb ? subject
         AND last_seen_at < {sql_ago(CLOSE_AFTER_MS)}
         AND NOT EXISTS (SELECT FROM seen s WHERE s.cause = i.cause AND s.subject = i.subject)
     RETURNING 'closed' AS change, cause, subject
@@ -123,7 +124,8 @@ class IncidentTracker:
         may_close = now_ms - saving_since_ms >= CLOSE_AFTER_MS
         is_new = now_ms - self._started_ms < RESAMPLE_MS
         unknown = health.unknown | QUEUE_CAUSES if is_new else health.unknown
-        self._save([each for each in Cause if may_close and each not in unknown], now_ms)
+        closable = [each for each in Cause if may_close and each not in unknown]
+        self._save(closable, sorted(health.unsampled_queues), now_ms)
         self._saving_since_ms = saving_since_ms
         if now_ms >= self._prune_at_ms:
             self._prune_at_ms = now_ms + PRUNE_EVERY_MS
@@ -139,12 +141,12 @@ class IncidentTracker:
         lasted_ms = tracked.last_ms - tracked.root_since_ms
         return lasted_ms >= (RESTART_MS if may_be_starting else OPEN_AFTER_MS)
 
-    def _save(self, closable: list[Cause], now_ms: int) -> None:
+    def _save(self, closable: list[Cause], unsampled_queues: list[str], now_ms: int) -> None:
         rows = [
             _to_row(each, now_ms) | {"is_due": key in self._unsaved}
             for key, each in (self._tracked | self._unsaved).items()
         ]
-        values = (json.dumps(rows), json.dumps(closable))
+        values = (json.dumps(rows), json.dumps(closable), json.dumps(unsampled_queues))
         changes = database_pool(self._using).run(_SAVE, values, deadline_ms=DEADLINE_MS)
         if [change for change, _, _ in changes] == ["skipped"]:
             return

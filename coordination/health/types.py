@@ -109,6 +109,8 @@ class Health:
     """The age of the observer's records, or None if it is unknown."""
     unknown: frozenset[Cause] = frozenset()
     """The causes that cannot be ruled out at the moment, because their evidence is missing."""
+    unsampled_queues: frozenset[str] = frozenset()
+    """The keys of single queues whose problems cannot be ruled out, for lack of a recent sample."""
 
     @property
     def problems_and_symptoms(self) -> tuple[Problem, ...]:

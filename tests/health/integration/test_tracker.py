@@ -7,13 +7,16 @@ import pytest
 from django.db.models import F
 from django.db.models.functions import Now
 
+from coordination.health.api import read_health
 from coordination.health.records import Incident
 from coordination.health.server_checks import database_pool
 from coordination.health.tracker import CLOSE_AFTER_MS, OPEN_AFTER_MS, RESTART_MS, IncidentTracker
 from coordination.health.types import Cause, Health, HealthStatus, Problem
 from coordination.observing.records import Violation
+from tests.support.dashboard import queues
 from tests.support.dashboard.workers import forget_workers
 from tests.support.databases import ALIASES
+from tests.support.health import all_processes_running
 from tests.support.stack import Stack, wait_until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
@@ -168,3 +171,18 @@ def test_a_restarted_observer_waits_for_samples_before_it_closes_a_queues_incide
 
     see(OK, 80_000, tracker=tracker)
     assert open_causes() == []
+
+
+def test_only_the_incident_of_a_queue_that_cannot_be_sampled_stays_open():
+    queues.record("unsampled", ready=5, oldest_s=600, seen_at=queues.ago(60))
+    queues.record("removed", ready=5, oldest_s=600, seen_at=queues.ago(7_200))
+    queues.record("drained", seen_at=queues.ago(-600))
+    for name in ("unsampled", "removed", "drained"):
+        open_incident("consumer_missing", f"redis {name}")
+    with all_processes_running():
+        health = read_health(fresh=True)
+
+    see(health, 0, 80_000)
+
+    assert health.status is HealthStatus.OK
+    assert [each.subject for each in Incident.objects.filter(ended_at=None)] == ["redis unsampled"]

@@ -1,6 +1,7 @@
 """Finds the background processes that are missing or lagging. Does no I/O."""
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from typing import Any
 
 from coordination.health import thresholds
@@ -58,13 +59,15 @@ def _check_observer(facts: HealthFacts) -> Problem | None:
     progress = facts.coordinator.observer
     if not progress.is_stale:
         return None
+    node = facts.needs.node
+    own = [each for each in facts.heartbeats or () if has_role(each.report, Role.OBSERVE, node)]
     # Half the limit, because a stopped process's last heartbeat may be newer than its last batch.
-    is_alive = any(
-        has_role(each.report, Role.OBSERVE, facts.needs.node) and each.ago_ms < SILENT_MS // 2
-        for each in facts.heartbeats or ()
-    )
+    is_alive = any(each.ago_ms < SILENT_MS // 2 for each in own)
     if progress.is_stopped and not is_alive:
-        return _missing(Role.OBSERVE, facts, since_ms=progress.as_of_ms, age_ms=progress.age_ms)
+        # A crash leaves a heartbeat from the time of the last report. A clean shutdown removes it.
+        has_crashed = any(each.ago_ms < (progress.age_ms or 0) + SILENT_MS for each in own)
+        missing = _missing(Role.OBSERVE, facts, since_ms=progress.as_of_ms, age_ms=progress.age_ms)
+        return replace(missing, was_shut_down=facts.heartbeats is not None and not has_crashed)
     is_far_behind = (progress.age_ms or 0) > thresholds.OBSERVER_LAG_MS
     return Problem(
         cause=Cause.OBSERVER_LAGGING,

@@ -18,6 +18,7 @@ from coordination.health.server_checks import DEADLINE_MS, database_pool
 from coordination.health.types import Cause, Health, Problem, ProblemKey
 from coordination.observing.pipeline import LoopRole, ObserverLoop
 from coordination.runtime import clock
+from coordination.workers.types import SILENT_MS
 
 logger = logging.getLogger(__name__)
 
@@ -25,8 +26,8 @@ OPEN_AFTER_MS: Final = 4_000
 RESTART_MS: Final = 30_000
 """How long a background process that may still be starting can be missing without an incident.
 
-This replaces `OPEN_AFTER_MS` if the process went missing before this tracker started, or at an
-unknown time (a clean shutdown removes its heartbeat).
+This replaces `OPEN_AFTER_MS` if the process was shut down cleanly, or went missing before this
+tracker started or at an unknown time (a clean shutdown removes its heartbeat).
 """
 CLOSE_AFTER_MS: Final = 15_000
 RESAMPLE_MS: Final = 72_000
@@ -103,6 +104,8 @@ class IncidentTracker:
         self._tracked: dict[ProblemKey, TrackedProblem] = {}
         self._unsaved: dict[ProblemKey, TrackedProblem] = {}
         """The lasting problems that are not saved yet, such as an outage of this database."""
+        self._running_ms: dict[Cause, int] = {}
+        """For each cause of a missing process, when this tracker last saw the process running."""
         self._started_ms: int | None = None
         self._saving_since_ms: int | None = None
         self._prune_at_ms = 0
@@ -115,6 +118,9 @@ class IncidentTracker:
     def record(self, health: Health, now_ms: int) -> None:
         """Record one assessment. Raises the errors of `PostgreSQLPool.run`."""
         self._started_ms = self._started_ms or now_ms
+        health = replace(health, problems=tuple(map(self._without_stale_start, health.problems)))
+        missing = {problem.cause for problem in health.problems_and_symptoms}
+        self._running_ms |= dict.fromkeys(PROCESS_CAUSES - missing - health.unknown, now_ms)
         self._tracked = _track(self._tracked, health, now_ms)
         self._unsaved |= {key: each for key, each in self._tracked.items() if self._is_due(each)}
         saving_since_ms, self._saving_since_ms = self._saving_since_ms or now_ms, None
@@ -131,13 +137,22 @@ class IncidentTracker:
             self._prune_at_ms = now_ms + PRUNE_EVERY_MS
             database_pool(self._using).run(_PRUNE, (), deadline_ms=DEADLINE_MS)
 
+    def _without_stale_start(self, problem: Problem) -> Problem:
+        """Drop a missing process's start time if this tracker saw its role running well after it.
+
+        After a clean shutdown, the role's last heartbeat may be that of an earlier process, which
+        crashed up to an hour ago.
+        """
+        # Twice the limit, because a process that has crashed counts as running for `SILENT_MS`.
+        earliest_ms = self._running_ms.get(problem.cause, 0) - 2 * SILENT_MS
+        return replace(problem, since_ms=None) if (problem.since_ms or 0) < earliest_ms else problem
+
     def _is_due(self, tracked: TrackedProblem) -> bool:
         if tracked.root_since_ms is None:
             return False
         problem = tracked.problem
-        may_be_starting = problem.cause in PROCESS_CAUSES and (problem.since_ms or 0) < (
-            self._started_ms or 0
-        )
+        is_unseen = (problem.since_ms or 0) < (self._started_ms or 0)
+        may_be_starting = problem.cause in PROCESS_CAUSES and (problem.was_shut_down or is_unseen)
         lasted_ms = tracked.last_ms - tracked.root_since_ms
         return lasted_ms >= (RESTART_MS if may_be_starting else OPEN_AFTER_MS)
 

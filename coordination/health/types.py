@@ -42,6 +42,8 @@ class Problem:
     """The JSON values from which the texts, `affected` and `symptoms` are built."""
     since_ms: int | None = None
     """When the problem began, in milliseconds since the epoch, if that is known."""
+    was_shut_down: bool = False
+    """Whether the missing process is known to have exited cleanly. Not stored with an incident."""
 
     @property
     def key(self) -> ProblemKey:

@@ -13,10 +13,11 @@ from coordination.health.server_checks import database_pool
 from coordination.health.tracker import CLOSE_AFTER_MS, OPEN_AFTER_MS, RESTART_MS, IncidentTracker
 from coordination.health.types import Cause, Health, HealthStatus, Problem
 from coordination.observing.records import Violation
+from coordination.runtime import clock
 from tests.support.dashboard import queues
-from tests.support.dashboard.workers import forget_workers
+from tests.support.dashboard.workers import forget_workers, known, tell
 from tests.support.databases import ALIASES
-from tests.support.health import all_processes_running
+from tests.support.health import all_processes_running, observer_reported
 from tests.support.stack import Stack, wait_until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
@@ -186,3 +187,34 @@ def test_only_the_incident_of_a_queue_that_cannot_be_sampled_stays_open():
 
     assert health.status is HealthStatus.OK
     assert [each.subject for each in Incident.objects.filter(ended_at=None)] == ["redis unsampled"]
+
+
+@pytest.mark.parametrize("role", ["observe", "sweep"])
+@pytest.mark.parametrize(
+    ("heartbeat_ago_s", "opens_after_ms"),
+    [
+        pytest.param(None, RESTART_MS, id="shut down"),
+        pytest.param(600, RESTART_MS, id="shut down after an earlier crash"),
+        pytest.param(11, OPEN_AFTER_MS, id="crashed"),
+    ],
+)
+def test_only_a_clean_shutdown_gets_time_to_restart(role, heartbeat_ago_s, opens_after_ms):
+    tracker = IncidentTracker("default")
+    with all_processes_running():
+        running_ms = clock.time_ms()
+        if role == "observe":
+            observer_reported(ago_s=11)
+        known().remove(role)
+        if heartbeat_ago_s:
+            tell(role, kind=role, ago_s=heartbeat_ago_s)
+        health = read_health(fresh=True)
+    missing_ms = clock.time_ms()
+    tracker.record(OK, running_ms - 3_600_000)
+    tracker.record(OK, running_ms - 2_000)
+
+    tracker.record(health, missing_ms)
+    tracker.record(health, missing_ms + opens_after_ms - 1)
+    assert open_causes() == []
+
+    tracker.record(health, missing_ms + opens_after_ms)
+    assert len(open_causes()) == 1

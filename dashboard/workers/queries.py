@@ -12,7 +12,10 @@ from coordination import conf
 from coordination.celery_support.backlog import backlog
 from coordination.celery_support.routing import can_reach_workers
 from coordination.exceptions import CoordinationError
+from coordination.health.api import read_health
+from coordination.health.causes import ROLE_CAUSES, Cause
 from coordination.runtime.retry import RetryBackoff
+from coordination.supervisor.roles import QUEUE_SUFFIXES, queues_of
 from coordination.translatable import Text
 from coordination.workers.heartbeat_store import get_heartbeat_store
 from coordination.workers.types import ProcessStatus
@@ -64,7 +67,9 @@ def read_workers(now_ms: int) -> WorkersData:
         names += [f"{node}.{phase}" for phase in _PHASES]
         names.append(str(current_app.conf.task_default_queue))
     names += [name for row in rows for name in row.report.queues]
-    queues = celery_queue_rows(rows, names, backlog(dict.fromkeys(names)))
+    missing_workers = _queues_with_missing_worker(node)
+    names += missing_workers
+    queues = celery_queue_rows(rows, names, backlog(dict.fromkeys(names)), missing_workers)
     missing = {
         name for row in queues if row.state is CeleryQueueState.DESERTED for name in row.silent
     }
@@ -77,6 +82,16 @@ def read_workers(now_ms: int) -> WorkersData:
         rows=tuple(ordered[:WORKER_ROWS]),
         left=max(0, len(ordered) - WORKER_ROWS),
     )
+
+
+def _queues_with_missing_worker(node: str) -> list[str]:
+    """Return the Celery queues whose worker the Overview reports as missing."""
+    role_queues = {ROLE_CAUSES[role]: queues_of(role, node) for role in QUEUE_SUFFIXES}
+    names: list[str] = []
+    for problem in read_health().problems_and_symptoms:
+        is_participant = problem.cause is Cause.PARTICIPANT_WORKER_MISSING
+        names += [problem.subject] if is_participant else role_queues.get(problem.cause, [])
+    return names
 
 
 def live_reports() -> list[ProcessStatus] | None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import asdict, dataclass
 from enum import StrEnum
 from typing import Any, Final
@@ -101,18 +101,20 @@ class CeleryQueueRow:
     """The workers of this queue that have stopped sending heartbeats."""
     left_ms: int | None = None
     """The time of the last heartbeat from any of the silent workers."""
+    is_worker_missing: bool = False
+    """Whether the health assessment reports this queue's worker as missing."""
 
     @property
     def state(self) -> CeleryQueueState:
         """The state of the Celery queue, based on whether a live worker consumes it.
 
-        Without a live worker, the queue is DESERTED if it has waiting messages or workers that
-        stopped sending heartbeats. Otherwise it is UNUSED, or UNKNOWN if the broker did not report
-        its length.
+        Without a live worker, the queue is DESERTED if it needs one, or has waiting messages or
+        workers that stopped sending heartbeats. Otherwise it is UNUSED, or UNKNOWN if the broker
+        did not report its length.
         """
         if self.takers:
             return CeleryQueueState.TAKEN
-        if self.waiting or self.silent:
+        if self.waiting or self.silent or self.is_worker_missing:
             return CeleryQueueState.DESERTED
         return CeleryQueueState.UNKNOWN if self.waiting is None else CeleryQueueState.UNUSED
 
@@ -132,10 +134,13 @@ class WorkersSummary:
 
 
 def celery_queue_rows(
-    workers: Iterable[WorkerRow], names: Iterable[str], waiting: Mapping[str, int] | None
+    workers: Iterable[WorkerRow],
+    names: Iterable[str],
+    waiting: Mapping[str, int] | None,
+    missing_workers: Collection[str] = (),
 ) -> tuple[CeleryQueueRow, ...]:
     """Return a row for each Celery queue in `names` or in a heartbeat, those with no worker
-    first.
+    first. `missing_workers` names the queues whose worker is reported as missing.
     """
     workers = tuple(workers)
     queue_names = dict.fromkeys(
@@ -151,6 +156,7 @@ def celery_queue_rows(
             takers=tuple(each.name for each in consumers if each.alive),
             silent=tuple(each.name for each in silent),
             left_ms=max((each.heard_ms for each in silent), default=None),
+            is_worker_missing=name in missing_workers,
         )
         rows.append(row)
     return tuple(sorted(rows, key=lambda row: row.state is not CeleryQueueState.DESERTED))

@@ -13,6 +13,7 @@ from django.utils.translation import ngettext_lazy
 
 from coordination.health.causes import ROLE_CAUSES, Cause
 from coordination.health.login_failures import is_login_failure
+from coordination.health.write_rejections import is_write_rejection
 from coordination.translatable import Text
 
 Params = Mapping[str, Any]
@@ -83,10 +84,14 @@ def _server(
     error = params.get("error", "")
     if not params.get("stops_work", True):
         effect = _("Work goes on without this server.")
-    if params.get("holds_heartbeats"):
+    rejects_writes = is_write_rejection(error)
+    if params.get("holds_heartbeats") and not rejects_writes:
         effect = _sentences(effect, _("The heartbeats of the processes cannot be read."))
     if is_login_failure(error):
         title, advice = titles[1], _("Correct the user and the password in {setting}.")
+    elif rejects_writes:
+        title = _("The store {name} rejects writes") if alias else _("The broker rejects writes")
+        advice = _("Free memory or disk space on the server, or point {setting} at the primary.")
     else:
         title, advice = titles[0], _("Start the server, or correct its address in {setting}.")
     fix: Text = format_lazy(advice, setting=setting)

@@ -1,7 +1,7 @@
 """One cheap check, with a deadline and a reused connection, for each server that Concord uses."""
 
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -19,6 +19,7 @@ from coordination.exceptions import StoreUnavailable
 from coordination.health import queries
 from coordination.health.causes import Cause
 from coordination.health.facts import CoordinatorFacts, ServerUse
+from coordination.health.write_rejections import is_write_rejection
 from coordination.kernel.settings.values import (
     DATABASE,
     RABBITMQ,
@@ -34,6 +35,11 @@ if TYPE_CHECKING:
     from coordination.connections.rabbitmq.store import RabbitMQConnection, Steps
 
 DEADLINE_MS: Final = 4_000
+_WRITE_DEADLINE_MS: Final = 1_000
+_PROBE_KEY: Final = "concord:health"
+"""The key, or key prefix, of the write probes. It never exists, so `SET … XX` changes nothing."""
+_PROBES_PER_PRIMARY: Final = 16
+"""In a Redis Cluster, this many keys for each primary make it very likely that each holds one."""
 _MISSING_SCHEMA: Final = ("42P01", "42703")
 _IS_STILL_RUNNING: Final = f"""
 SELECT FROM pg_stat_activity WHERE datname = current_database() AND state = 'active'
@@ -154,7 +160,7 @@ def _store_checks(settings: Settings) -> Iterator[ServerCheck]:
                 is_acceptor=store.alias in settings.consensus.acceptors,
                 holds_heartbeats=holds_heartbeats,
             )
-            run = _read_heartbeats if holds_heartbeats else partial(ping, store.alias)
+            run = partial(_read_heartbeats if holds_heartbeats else ping, store.alias)
             yield ServerCheck(server, run)
 
 
@@ -165,13 +171,32 @@ def _address(location: str) -> str:
     return hosts.strip("…")
 
 
-def _read_heartbeats() -> object:
+def _read_heartbeats(alias: str) -> object:
+    _ping_redis(alias)
     store = get_heartbeat_store()
     return None if store is None else store.read(deadline_ms=DEADLINE_MS)
 
 
 def _ping_redis(alias: str) -> None:
-    registry.redis_store(alias).call_all("PING", deadline_ms=DEADLINE_MS)
+    store = registry.redis_store(alias)
+    primaries = len(store.call_all("PING", deadline_ms=DEADLINE_MS))
+    count = 1 if primaries == 1 else primaries * _PROBES_PER_PRIMARY
+    writes = [("SET", f"{_PROBE_KEY}:{index}", "", "XX") for index in range(count)]
+    with _only_write_rejections():
+        store.pipeline(writes, deadline_ms=_WRITE_DEADLINE_MS)
+
+
+@contextmanager
+def _only_write_rejections() -> Iterator[None]:
+    """Suppress a write probe's errors, unless they show that the server rejects all writes.
+
+    Other errors may concern only the probe's key: an ACL may deny it, or its slot may be migrating.
+    """
+    try:
+        yield
+    except Exception as error:  # the stores and the broker have different clients
+        if is_write_rejection(str(error)):
+            raise
 
 
 def _ping_zookeeper(alias: str) -> None:
@@ -212,7 +237,10 @@ class BrokerConnection:
                 self._connect()
             kind = self._connection.transport.driver_type
             if kind == "redis":
-                self._connection.default_channel.client.ping()
+                client = self._connection.default_channel.client
+                client.ping()
+                with _only_write_rejections():
+                    client.set(_PROBE_KEY, "", xx=True)
             elif kind == "amqp":
                 self._connection.channel().close()
         except Exception:

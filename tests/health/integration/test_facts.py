@@ -1,15 +1,18 @@
 """`read_health()` on real servers."""
 
 import threading
+from contextlib import closing
 from datetime import timedelta
 
 import pytest
 from celery import Celery
 from django.db import connections
 from django.db.models.functions import Now
+from redis import ResponseError
 
 from coordination import distributed_transaction
 from coordination.caches.observe.records import CacheRecord
+from coordination.exceptions import StoreUnavailable
 from coordination.health import server_checks
 from coordination.health.api import read_health, read_observer_progress, reset_health
 from coordination.health.queries import ROWS_MAX
@@ -343,3 +346,69 @@ def test_a_new_process_reports_the_level_backlog_of_an_open_incident():
     found = read_health(fresh=True).problems
 
     assert [each.key for each in found] == [(Cause.BACKLOG, "rabbit open")]
+
+
+def fill(server):
+    with server.client() as client:
+        client.config_set("maxmemory", 1)
+
+
+def demote(server):
+    with server.client() as client:
+        client.replicaof("127.0.0.1", server.port)
+
+
+def break_disk(server):
+    (server.folder / "dump.rdb").mkdir()
+    with server.client() as client:
+        client.config_set("save", "3600 1")
+        client.bgsave()
+        wait_until("a failed save", lambda: client.info()["rdb_last_bgsave_status"] == "err")
+
+
+@pytest.mark.parametrize("mailbox", ["redis", "other"])
+@pytest.mark.parametrize("fault", [fill, demote, break_disk])
+def test_a_redis_store_that_rejects_writes_is_reported(settings, own_redis, fault, mailbox):
+    store = {"BACKEND": "redis", "LOCATION": own_redis.url}
+    configure(
+        settings,
+        STORES=settings.COORDINATION["STORES"] | {"other": store},
+        TRANSACTIONS=settings.COORDINATION["TRANSACTIONS"] | {"MAILBOX": mailbox},
+    )
+    assert Cause.STORE_UNREACHABLE not in problems()
+    with own_redis.client() as client:
+        assert client.dbsize() == 0
+    fault(own_redis)
+
+    (problem,) = problems().values()
+
+    assert problem.key == (Cause.STORE_UNREACHABLE, "other")
+    assert str(problem.title) == "The store other rejects writes"
+
+
+@pytest.mark.parametrize("fault", [fill, demote])
+def test_a_redis_broker_fails_its_ping_only_if_it_rejects_all_writes(own_redis, fault):
+    broker = server_checks.BrokerConnection(Celery(broker=own_redis.url, set_as_current=False))
+    with closing(broker), own_redis.client() as client:
+        client.execute_command("ACL", "SETUSER", "default", "resetkeys", "~celery*")
+        broker.ping()
+        client.execute_command("ACL", "SETUSER", "default", "allkeys")
+        fault(own_redis)
+
+        with pytest.raises(ResponseError):
+            broker.ping()
+
+
+def test_every_primary_of_a_redis_cluster_is_probed_for_writes(redis_cluster, clustered):
+    (check,) = (
+        each for each in server_checks.configured_checks() if each.server.alias == clustered
+    )
+    check.run()
+
+    for server in redis_cluster.servers:
+        fill(server)
+        try:
+            with pytest.raises(StoreUnavailable):
+                check.run()
+        finally:
+            redis_cluster.client(server).config_set("maxmemory", 0)

@@ -32,7 +32,7 @@ def assess(facts: HealthFacts, recent: Sightings) -> Health:
     ongoing = {key for key, seen in recent.items() if facts.now_ms - seen.at_ms < _ONGOING_MS}
     found = [*_server_problems(facts), *process_problems.find(facts)]
     if facts.coordinator is not None:
-        found += work_problems.find(facts.coordinator, ongoing)
+        found += work_problems.find(facts.coordinator, ongoing | facts.coordinator.open_incidents)
     active = [each for each in found if each.status is not HealthStatus.OK]
     recovering = _recovering(active, recent, facts.now_ms)
     problems = root_causes.group([each for each in active if each not in recovering])
@@ -51,6 +51,7 @@ def assess(facts: HealthFacts, recent: Sightings) -> Health:
         notices=tuple(each for each in found if each.status is HealthStatus.OK),
         observer_age_ms=None if facts.coordinator is None else facts.coordinator.observer.age_ms,
         unknown=frozenset(unknown | {each.cause for each in recovering}),
+        unsampled_queues=facts.coordinator.unsampled_queues if facts.coordinator else frozenset(),
     )
 
 
@@ -122,7 +123,9 @@ def _aftermath_ms(cause: Cause) -> int:
 
 
 def _interrupts_sampling(problem: Problem) -> bool:
-    """Return whether the problem is an outage of a server that may hold queues."""
+    """Return whether the problem is an outage of the sampler or of a server with queues."""
+    if problem.cause is Cause.OBSERVER_MISSING:
+        return True
     is_store = problem.cause in (Cause.STORE_UNREACHABLE, Cause.DATABASE_UNREACHABLE)
     return is_store and bool(problem.params["stops_work"] or problem.params["holds_heartbeats"])
 

@@ -1,4 +1,4 @@
-"""Reads the health data from the coordinator's database, with one statement that returns JSON.
+"""Reads the health data from the coordinator's database, mostly with one JSON statement.
 
 Every subquery reads a bounded number of rows through an index. Transactions come from the
 coordinator's own tables, so their data is current even while no observer process runs.
@@ -17,7 +17,7 @@ from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.counters.core.events import parse_counter_key
 from coordination.health import thresholds
 from coordination.health.facts import CoordinatorFacts, ObjectSample, QueueFacts, RecentOutcomes
-from coordination.health.types import AffectedObject, ObserverProgress
+from coordination.health.types import AffectedObject, Cause, ObserverProgress, ProblemKey
 from coordination.kernel.settings.values import Settings
 from coordination.locks.core import wait_graph
 from coordination.locks.core.types import LockMode
@@ -74,6 +74,7 @@ SELECT json_build_object('now_ms', {_ms("statement_timestamp()")},
 """
 
 # Only unfinished transactions have a `next_at`. A saga's steps hold no locks while they wait.
+# `decided_at` has no index, so `latest` takes the decided transactions that began last.
 _TRANSACTIONS: Final = f"""
 unfinished AS MATERIALIZED (
     SELECT gid, name, outcome, created_at, deadline_at, decided_at, next_at,
@@ -94,19 +95,24 @@ unfinished AS MATERIALIZED (
         AND NOT coalesce((SELECT bool_and(acknowledged_at IS NOT NULL) FROM concord_violation v
             WHERE v.gid = r.gid AND v.verdict = 'atomicity'), false)
     ORDER BY begun_at DESC LIMIT {ROWS_MAX}
-), decided AS MATERIALIZED (
+), latest AS MATERIALIZED (
     SELECT gid, name, outcome, created_at, decided_at,
         outcome = 'aborted' AND decided_at >= deadline_at AS timed_out
-    FROM concord_transaction
-    WHERE created_at > statement_timestamp() - interval '3 minutes'
-        AND decided_at > {sql_ago(thresholds.OUTCOME_WINDOW_MS)}
-    ORDER BY created_at DESC LIMIT {ROWS_MAX}
+    FROM (
+        SELECT * FROM concord_transaction WHERE decided_at IS NOT NULL
+        ORDER BY created_at DESC LIMIT {ROWS_MAX}) AS t
+    WHERE decided_at > {sql_ago(thresholds.TIMEOUT_STREAK_MS)} AND (outcome = 'committed'
+        OR decided_at < deadline_at + {thresholds.LATE_ABORT_MS} * interval '1 millisecond')
+), decided AS MATERIALIZED (
+    SELECT * FROM latest WHERE decided_at > {sql_ago(thresholds.OUTCOME_WINDOW_MS)}
 ), aborted AS (
     SELECT * FROM decided WHERE outcome = 'aborted'
 ), commits AS (
     SELECT count(*) AS total, max(decided_at) AS last_at FROM decided WHERE outcome = 'committed'
 ), streak AS (
     SELECT * FROM aborted WHERE decided_at > coalesce((SELECT last_at FROM commits), '-infinity')
+    UNION SELECT * FROM latest WHERE EXISTS (SELECT FROM aborted WHERE timed_out) AND decided_at
+        > coalesce((SELECT max(decided_at) FROM latest WHERE NOT timed_out), '-infinity')
 ), branches AS MATERIALIZED (
     SELECT t.*, b.* FROM (
         (SELECT gid, name, created_at, true AS waited FROM unfinished WHERE outcome IS NULL
@@ -137,15 +143,31 @@ _OUTCOMES: Final = f"""json_build_object(
         WHERE bucket BETWEEN statement_timestamp() - interval '3 hours'
             AND statement_timestamp() - interval '10 minutes') END)"""
 
+_OPEN_VIOLATIONS: Final = (
+    "concord_violation v WHERE acknowledged_at IS NULL AND verdict = g.verdict"
+)
+# Each guarantee has its own limit, so that the violations of one cannot hide those of another. The
+# recursion finds the guarantees with one index lookup each. The planner expects 10 rows from
+# unnest() but 100 from a recursion, a cost at which it would spend seconds on JIT compilation.
 _VIOLATIONS: Final = f"""
-SELECT verdict, count(*) AS count, {_ms("min(found_at)")} AS since_ms,
-    (array_agg(json_build_array(gid, name) ORDER BY found_at DESC))[:{thresholds.AFFECTED_MAX}]
-        AS objects
-FROM (
-    SELECT verdict, gid, found_at, CASE WHEN verdict = 'atomicity'
-        THEN (SELECT name FROM concord_transaction t WHERE t.gid = v.gid) END AS name
-    FROM concord_violation v WHERE acknowledged_at IS NULL LIMIT {ROWS_MAX}
-) AS v GROUP BY verdict ORDER BY verdict"""
+WITH RECURSIVE violated(verdict) AS (
+    SELECT min(verdict) FROM concord_violation WHERE acknowledged_at IS NULL
+    UNION ALL SELECT (SELECT min(verdict) FROM concord_violation
+        WHERE acknowledged_at IS NULL AND verdict > g.verdict)
+    FROM violated g WHERE g.verdict IS NOT NULL
+)
+SELECT g.verdict,
+    (SELECT count(*) FROM (SELECT FROM {_OPEN_VIOLATIONS} ORDER BY found_at DESC LIMIT {ROWS_MAX})
+        AS counted) AS count,
+    (SELECT {_ms("min(found_at)")} FROM {_OPEN_VIOLATIONS}) AS since_ms,
+    ARRAY(SELECT json_build_array(gid, CASE WHEN verdict = 'atomicity'
+            THEN (SELECT name FROM concord_transaction t WHERE t.gid = v.gid) END)
+        FROM {_OPEN_VIOLATIONS} ORDER BY found_at DESC LIMIT {thresholds.AFFECTED_MAX}) AS objects
+FROM unnest(ARRAY(SELECT verdict FROM violated WHERE verdict IS NOT NULL)) AS g(verdict)
+ORDER BY g.verdict"""
+
+_MAY_HAVE_PROBLEM: Final = f"""(dead > 0 OR ready > grouped AND coalesce(
+    oldest_at < sampled_at - {thresholds.BACKLOG_MS} * interval '1 millisecond', true))"""
 
 # A dead-letter queue has no consumer, and its source queue reports its messages. A store that keeps
 # no totals shows new dead letters only by the depth of that queue.
@@ -162,8 +184,7 @@ SELECT q.store, q.name, q.ready - q.grouped AS ready, q.in_flight, q.dead,
 FROM (
     SELECT * FROM concord_queue_record q
     WHERE seen_at > {sql_ago(thresholds.SAMPLE_STALE_MS)} AND name NOT LIKE '%{DEAD_LETTER_SUFFIX}'
-        AND (dead > 0 OR ready > grouped AND coalesce(
-            oldest_at < sampled_at - {thresholds.BACKLOG_MS} * interval '1 millisecond', true))
+        AND {_MAY_HAVE_PROBLEM}
         AND (store, name) NOT IN (SELECT store, dead_letter FROM concord_queue_record)
     ORDER BY ready > grouped DESC, event_at DESC NULLS LAST, key LIMIT {QUEUES_MAX}
 ) AS q, LATERAL (
@@ -174,6 +195,12 @@ FROM (
     FROM concord_queue_bucket
     WHERE key = q.key AND start > statement_timestamp() - interval '5 minutes'
 ) AS b ORDER BY q.key"""
+
+_UNSAMPLED_QUEUES: Final = f"""
+SELECT key FROM concord_queue_record
+WHERE seen_at <= {sql_ago(thresholds.SAMPLE_STALE_MS)}
+    AND seen_at > {sql_ago(thresholds.QUEUE_GONE_MS)} AND {_MAY_HAVE_PROBLEM}
+ORDER BY key LIMIT {ROWS_MAX}"""
 
 _CACHES: Final = f"""
 SELECT key, (journal->>'journal')::bigint AS count,
@@ -187,6 +214,10 @@ SELECT key, name, holders, waiters FROM concord_lock_record
 WHERE waiting > 0 AND holding > 0 AND waiting_since < {sql_ago(thresholds.DEADLOCK_MS)}
     AND coalesce(until > statement_timestamp(), true)
 ORDER BY waiting DESC, key LIMIT 100"""
+
+# Not part of `FACTS`, which must also work before the incidents' table has been created.
+_OPEN_INCIDENTS: Final = f"""{MARKER} SELECT cause, subject FROM concord_incident
+WHERE ended_at IS NULL AND cause IN ('{Cause.BACKLOG}', '{Cause.DEAD_LETTERS}') LIMIT {ROWS_MAX}"""
 
 PING: Final = "SELECT CASE WHEN pg_is_in_recovery() THEN pg_current_xact_id()::text END"
 """A query that fails on a PostgreSQL standby, so that the pool tries the other servers in HOST."""
@@ -204,6 +235,7 @@ SELECT json_build_object(
     'unclaimed', (SELECT json_agg(x ORDER BY since_ms) FROM unclaimed AS x),
     'violations', (SELECT json_agg(x) FROM ({_VIOLATIONS}) AS x),
     'queues', (SELECT json_agg(x) FROM ({_QUEUES}) AS x),
+    'unsampled_queues', ARRAY({_UNSAMPLED_QUEUES}),
     'caches', (SELECT json_agg(x) FROM ({_CACHES}) AS x),
     'locks', (SELECT json_agg(x) FROM ({_CONTENDED_LOCKS}) AS x)
 ), ({PING})"""
@@ -219,6 +251,8 @@ def read_coordinator(
     row = json.loads(text or "")
     now_ms, outcomes = row["observer"]["now_ms"], row["outcomes"]
     caches = row["caches"] or ()
+    queues = [QueueFacts(**each) for each in row["queues"] or ()]
+    needs_incidents = row["has_incident_table"] and any(q.ready or q.new_dead for q in queues)
     return CoordinatorFacts(
         now_ms=now_ms,
         observer=parse_observer(row["observer"]),
@@ -241,7 +275,9 @@ def read_coordinator(
             each["verdict"]: _parse_sample(each, _OBJECT_KINDS.get(each["verdict"]))
             for each in row["violations"] or ()
         },
-        queues=[QueueFacts(**each) for each in row["queues"] or ()],
+        open_incidents=_read_open_incidents(pool, deadline_ms) if needs_incidents else frozenset(),
+        queues=queues,
+        unsampled_queues=frozenset(row["unsampled_queues"]),
         unflushed={
             each["key"]: _parse_sample(each | {"objects": [(each["key"], None)]}, "cache")
             for each in caches
@@ -252,6 +288,12 @@ def read_coordinator(
         ),
         deadlocked=_find_deadlocks(row["locks"] or (), now_ms),
     )
+
+
+def _read_open_incidents(pool: PostgreSQLPool, deadline_ms: int) -> frozenset[ProblemKey]:
+    """Return the ongoing queue problems, including those that began before this process did."""
+    rows = pool.run(_OPEN_INCIDENTS, (), deadline_ms=deadline_ms)
+    return frozenset((Cause(cause or ""), subject or "") for cause, subject in rows)
 
 
 def parse_observer(row: Mapping[str, Any]) -> ObserverProgress:

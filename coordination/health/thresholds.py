@@ -27,11 +27,19 @@ PAST_DEADLINE_MS: Final = 10_000
 """A transaction counts as stuck if it is still undecided this long after its deadline."""
 DEADLOCK_MS: Final = 10_000
 BACKLOG_MS: Final = 30_000
+BACKLOG_SHARE_TO_CLEAR: Final = 0.5
+"""Without message ages, a backlog ends when it is down to this share of the last minute's peak."""
 UNFLUSHED_MS: Final = 30_000
 SAMPLE_STALE_MS: Final = 30_000
 """A queue or cache whose last sample is older than this is not assessed."""
+QUEUE_GONE_MS: Final = 3_600_000
+"""A queue that has not been sampled for this long counts as removed, so its incidents can close."""
 
 OUTCOME_WINDOW_MS: Final = 60_000
+TIMEOUT_STREAK_MS: Final = 3_600_000
+"""How far back consecutive timeouts count, if the last of them is within `OUTCOME_WINDOW_MS`."""
+LATE_ABORT_MS: Final = 180_000
+"""An abort this long after the deadline cleans up after an earlier outage, and is not counted."""
 NO_COMMIT_MS: Final = 10_000
 STOPPED_TIMEOUTS: Final = 3
 STOPPED_ABORTS: Final = 20

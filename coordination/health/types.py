@@ -42,6 +42,8 @@ class Problem:
     """The JSON values from which the texts, `affected` and `symptoms` are built."""
     since_ms: int | None = None
     """When the problem began, in milliseconds since the epoch, if that is known."""
+    was_shut_down: bool = False
+    """Whether the missing process is known to have exited cleanly. Not stored with an incident."""
 
     @property
     def key(self) -> ProblemKey:
@@ -109,6 +111,8 @@ class Health:
     """The age of the observer's records, or None if it is unknown."""
     unknown: frozenset[Cause] = frozenset()
     """The causes that cannot be ruled out at the moment, because their evidence is missing."""
+    unsampled_queues: frozenset[str] = frozenset()
+    """The keys of single queues whose problems cannot be ruled out, for lack of a recent sample."""
 
     @property
     def problems_and_symptoms(self) -> tuple[Problem, ...]:

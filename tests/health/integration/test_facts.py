@@ -1,17 +1,22 @@
 """`read_health()` on real servers."""
 
 import threading
+from contextlib import closing
 from datetime import timedelta
 
 import pytest
 from celery import Celery
 from django.db import connections
 from django.db.models.functions import Now
+from redis import ResponseError
 
 from coordination import distributed_transaction
 from coordination.caches.observe.records import CacheRecord
+from coordination.exceptions import StoreUnavailable
 from coordination.health import server_checks
 from coordination.health.api import read_health, read_observer_progress, reset_health
+from coordination.health.queries import ROWS_MAX
+from coordination.health.records import Incident
 from coordination.health.types import AffectedObject, Cause, HealthStatus
 from coordination.observing.event_log import BATCH_EVENTS_MAX
 from coordination.observing.records import Violation
@@ -274,3 +279,136 @@ def test_rabbitmq_and_zookeeper_respond_to_the_pings(settings, rabbitmq_url, zoo
     checks = {check.server.alias: check for check in server_checks.configured_checks()}
 
     assert checks["rabbit"].run() is checks[zookeeper_store].run() is None
+
+
+def test_many_violations_of_one_guarantee_do_not_hide_another():
+    Violation.objects.bulk_create(
+        Violation(verdict="atomicity", gid=f"g{each}", kind="mixed") for each in range(ROWS_MAX + 1)
+    )
+    Violation.objects.create(verdict="mutual_exclusion", gid="redis lock a", kind="overlap")
+
+    counts = {each.subject: each.params["count"] for each in read_health(fresh=True).problems}
+
+    assert counts == {"atomicity": ROWS_MAX, "mutual_exclusion": 1}
+
+
+def decided(ago_s, *, deadline_s=10, took_s=None, outcome="aborted"):
+    """Store a finished transaction. By default it timed out."""
+    began_s = ago_s + (deadline_s + 1 if took_s is None else took_s)
+    Transaction.objects.create(
+        gid=f"bank-{ago_s}",
+        name="transfer",
+        outcome=outcome,
+        pending=0,
+        unfinished=0,
+        created_at=ago(began_s),
+        deadline_at=ago(began_s - deadline_s),
+        decided_at=ago(ago_s),
+    )
+
+
+@pytest.mark.parametrize(
+    ("ages_s", "deadline_s"),
+    [pytest.param((2, 1, 0), 600, id="long deadline"), pytest.param((600, 300, 0), 10, id="rare")],
+)
+def test_consecutive_timeouts_mean_that_commits_have_stopped(ages_s, deadline_s):
+    for ago_s in ages_s:
+        decided(ago_s, deadline_s=deadline_s)
+
+    assert problems()[Cause.COMMITS_STOPPED].params["count"] == 3
+
+
+@pytest.mark.parametrize(
+    "later",
+    [
+        pytest.param({}, id="nothing"),
+        pytest.param({0: {"took_s": 1}}, id="a no vote"),
+        pytest.param({99: {"took_s": 1, "outcome": "committed"}, 0: {}}, id="commit and timeout"),
+        pytest.param({each: {"took_s": 900} for each in range(3)}, id="a late sweep"),
+    ],
+)
+def test_the_timeouts_of_a_past_outage_raise_nothing(later):
+    for ago_s in (302, 301, 300):
+        decided(ago_s)
+    for ago_s, fields in later.items():
+        decided(ago_s, **fields)
+
+    assert problems() == {}
+
+
+def test_a_new_process_reports_the_level_backlog_of_an_open_incident():
+    for name, ended_at in (("open", None), ("closed", Now())):
+        queues.record(name, store="rabbit", ready=500, counts=False, seen_at=ago(-600))
+        Incident.objects.create(
+            cause="backlog", subject=f"rabbit {name}", started_at=ago(600), ended_at=ended_at
+        )
+
+    found = read_health(fresh=True).problems
+
+    assert [each.key for each in found] == [(Cause.BACKLOG, "rabbit open")]
+
+
+def fill(server):
+    with server.client() as client:
+        client.config_set("maxmemory", 1)
+
+
+def demote(server):
+    with server.client() as client:
+        client.replicaof("127.0.0.1", server.port)
+
+
+def break_disk(server):
+    (server.folder / "dump.rdb").mkdir()
+    with server.client() as client:
+        client.config_set("save", "3600 1")
+        client.bgsave()
+        wait_until("a failed save", lambda: client.info()["rdb_last_bgsave_status"] == "err")
+
+
+@pytest.mark.parametrize("mailbox", ["redis", "other"])
+@pytest.mark.parametrize("fault", [fill, demote, break_disk])
+def test_a_redis_store_that_rejects_writes_is_reported(settings, own_redis, fault, mailbox):
+    store = {"BACKEND": "redis", "LOCATION": own_redis.url}
+    configure(
+        settings,
+        STORES=settings.COORDINATION["STORES"] | {"other": store},
+        TRANSACTIONS=settings.COORDINATION["TRANSACTIONS"] | {"MAILBOX": mailbox},
+    )
+    assert Cause.STORE_UNREACHABLE not in problems()
+    with own_redis.client() as client:
+        assert client.dbsize() == 0
+    fault(own_redis)
+
+    (problem,) = problems().values()
+
+    assert problem.key == (Cause.STORE_UNREACHABLE, "other")
+    assert str(problem.title) == "The store other rejects writes"
+
+
+@pytest.mark.parametrize("fault", [fill, demote])
+def test_a_redis_broker_fails_its_ping_only_if_it_rejects_all_writes(own_redis, fault):
+    broker = server_checks.BrokerConnection(Celery(broker=own_redis.url, set_as_current=False))
+    with closing(broker), own_redis.client() as client:
+        client.execute_command("ACL", "SETUSER", "default", "resetkeys", "~celery*")
+        broker.ping()
+        client.execute_command("ACL", "SETUSER", "default", "allkeys")
+        fault(own_redis)
+
+        with pytest.raises(ResponseError):
+            broker.ping()
+
+
+def test_every_primary_of_a_redis_cluster_is_probed_for_writes(redis_cluster, clustered):
+    (check,) = (
+        each for each in server_checks.configured_checks() if each.server.alias == clustered
+    )
+    check.run()
+
+    for server in redis_cluster.servers:
+        fill(server)
+        try:
+            with pytest.raises(StoreUnavailable):
+                check.run()
+        finally:
+            redis_cluster.client(server).config_set("maxmemory", 0)

@@ -117,13 +117,19 @@ def _installed_view(infos: dict[str, AcceptorInfo]) -> QuorumView | None:
 
 
 def _check_members(view: QuorumView, infos: dict[str, AcceptorInfo]) -> None:
-    lost = [alias for alias, info in infos.items() if info.incarnation != view.incarnation(alias)]
-    if lost or set(infos) != {member.alias for member in view.members}:
-        names = ", ".join(lost) or "the configured acceptors"
+    recorded = sorted(member.alias for member in view.members)
+    if sorted(infos) != recorded:
         raise ConflictError(
-            "The Paxos quorum is already bootstrapped, and its recorded list of acceptors does "
-            f"not match {names}. Run `manage.py concord acceptors --admit STORE` to safely "
-            "reinitialize an acceptor."
+            f"The Paxos quorum is already bootstrapped with the acceptors {', '.join(recorded)}, "
+            f"but the settings list {', '.join(sorted(infos))}. List the quorum's acceptors in "
+            "the settings."
+        )
+    lost = [alias for alias, info in infos.items() if info.incarnation != view.incarnation(alias)]
+    if lost:
+        raise ConflictError(
+            "The Paxos quorum is already bootstrapped, but these acceptors have lost their data "
+            f"or were retired: {', '.join(lost)}. Run `manage.py concord acceptors --admit STORE` "
+            "for each, which reinitializes it safely."
         )
 
 

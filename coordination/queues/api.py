@@ -11,7 +11,7 @@ from typing import Any, Final, Never
 
 from coordination import conf, registry
 from coordination.connections.thread_pools import require_no_event_loop
-from coordination.exceptions import InvalidArgument, NotSupportedByStore
+from coordination.exceptions import InvalidArgument
 from coordination.kernel import typed_values
 from coordination.kernel.json_values import list_of
 from coordination.kernel.names import Name
@@ -33,6 +33,7 @@ from coordination.queues.client.message import (
 from coordination.queues.client.options import OMITTED, Omitted, Seconds
 from coordination.queues.client.publisher import publish
 from coordination.queues.client.reservation import ReservedBatch, reserve
+from coordination.queues.core.capability_errors import unsupported
 from coordination.queues.core.op_id_digests import digest_of
 from coordination.queues.core.types import (
     BATCH_MAX,
@@ -559,12 +560,7 @@ class Queue:
     def require(self, capability: Capability) -> None:
         """Raise NotSupportedByStore unless the queue's store has `capability`."""
         if capability not in self.store.capabilities:
-            raise NotSupportedByStore(
-                f"Store {self.store.alias!r} cannot {capability} messages of a queue. Use a "
-                "store that supports this operation.",
-                name=self.name,
-                store=self.store.alias,
-            )
+            raise unsupported(capability, queue=self.name, store=self.store.alias)
 
     def __repr__(self) -> str:
         return f"<Queue {self.name} on {self.store.alias}>"

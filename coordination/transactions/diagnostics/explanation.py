@@ -49,12 +49,14 @@ class BlockingBranch:
     def sentence(self) -> str:
         """Return one line that describes the prepared branch and what it blocks."""
         tables = f" on {', '.join(self.tables)}" if self.tables else ""
-        waiting = f"{len(self.sessions)} sessions wait for it"
+        locks = "1 lock" if self.locks == 1 else f"{self.locks} locks"
+        count = len(self.sessions)
+        waiting = "1 session waits for it" if count == 1 else f"{count} sessions wait for it"
         if self.sessions:
             waiting += f", the longest for {self.sessions[0].waited_s:.0f} s"
         return (
             f"{self.branch_gid} has been prepared on {self.using} for {self.prepared_s:.0f} s "
-            f"and holds {self.locks} locks{tables}; {waiting}; its age is {self.transactions} "
+            f"and holds {locks}{tables}; {waiting}; its age is {self.transactions} "
             "database transactions"
         )
 

@@ -281,6 +281,16 @@ def test_concurrent_bootstraps_create_one_quorum(
     assert bootstrap(quorum, deadline_ms=BOOTSTRAP_MS) == views[0]
 
 
+def test_bootstrap_with_other_acceptors_points_to_the_settings(
+    servers_of_quorum: RedisQuorumServers, elect: Elect
+) -> None:
+    stores = servers_of_quorum.stores()
+    elect(stores)
+
+    with pytest.raises(ConflictError, match="but the settings list one, renamed, two"):
+        elect({"renamed": stores["three"]}, ("one", "two", "renamed"))
+
+
 def test_interrupted_bootstrap_can_be_repeated(
     servers_of_quorum: RedisQuorumServers, elect: Elect
 ) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from coordination.exceptions import NotSupportedByStore
+from coordination.queues.core.capability_errors import unsupported
 from coordination.queues.core.types import (
     Capability,
     Declaration,
@@ -21,17 +22,17 @@ class UnsupportedOperations:
 
     def peek(self, queue: Declaration, *, state: MessageState, limit: int) -> list[PeekedMessage]:
         """Raise NotSupportedByStore: RabbitMQ cannot show messages without delivering them."""
-        raise self._unsupported(Capability.PEEK, queue)
+        raise unsupported(Capability.PEEK, queue=queue.name, store=self.alias)
 
     def last_seq(self, queue: Declaration) -> int:
         """Raise NotSupportedByStore: RabbitMQ gives messages no sequence numbers."""
-        raise self._unsupported(Capability.PEEK, queue)
+        raise unsupported(Capability.PEEK, queue=queue.name, store=self.alias)
 
     def scan(
         self, queue: Declaration, *, last_seq: int, cursor: str | None, bodies: bool
     ) -> ScanPage:
         """Raise NotSupportedByStore: RabbitMQ cannot list messages without delivering them."""
-        raise self._unsupported(Capability.PEEK, queue)
+        raise unsupported(Capability.PEEK, queue=queue.name, store=self.alias)
 
     def first_cursor(self, last_seq: int) -> str:
         """Raise NotSupportedByStore: RabbitMQ has no sequence numbers to limit a move or purge."""
@@ -51,18 +52,10 @@ class UnsupportedOperations:
         deadline_ms: int | None = None,
     ) -> bool:
         """Raise NotSupportedByStore: RabbitMQ cannot move or delete a single message by its id."""
-        raise self._unsupported(Capability.PICK, queue)
+        raise unsupported(Capability.PICK, queue=queue.name, store=self.alias)
 
     def pause(
         self, queue: Declaration, *, publishing: bool, consuming: bool, metadata: Mapping[str, str]
     ) -> None:
         """Raise NotSupportedByStore: a RabbitMQ queue cannot be paused."""
-        raise self._unsupported(Capability.PAUSE, queue)
-
-    def _unsupported(self, capability: Capability, queue: Declaration) -> NotSupportedByStore:
-        return NotSupportedByStore(
-            f"Store {self.alias!r} cannot {capability} messages of a queue. Use a store that "
-            "supports this operation.",
-            name=queue.name,
-            store=self.alias,
-        )
+        raise unsupported(Capability.PAUSE, queue=queue.name, store=self.alias)

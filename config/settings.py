@@ -194,7 +194,7 @@ if DEMO_SCENES:
         **CACHES["default"],
         "BACKEND": "coordination.caches.WriteBackCache",
         "KEY_PREFIX": "visits",
-        "OPTIONS": {"SOURCE": "examples.bank.tellers.VisitCounts"},
+        "OPTIONS": {"SOURCE": "examples.bank.demo.tellers.VisitCounts"},
     }
 
 # --- Concord ---

@@ -16,7 +16,7 @@ from django.utils.translation import ngettext_lazy
 
 from coordination.exceptions import CoordinationError
 from examples.bank.databases import ALIASES
-from examples.bank.exchange_rates import rate
+from examples.bank.demo.exchange_rates import rate
 from examples.bank.money import in_units
 from examples.bank.totals import BankTotal, count_prepared, total
 

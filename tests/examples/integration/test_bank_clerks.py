@@ -5,8 +5,8 @@ from typing import Any
 from coordination import counter
 from coordination.locks.core.types import ResourceKind
 from coordination.locks.stores.backends import lock_store
-from examples.bank.clerks import Clerks
-from examples.bank.counters import MAX_CUSTOMERS
+from examples.bank.demo.clerks import Clerks
+from examples.bank.demo.counters import MAX_CUSTOMERS
 from tests.support.connections.own_redis import OwnRedis, own, own_redis
 from tests.support.locks.store_requests import until
 

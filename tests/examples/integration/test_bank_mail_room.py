@@ -3,8 +3,8 @@
 import pytest
 
 from coordination import queue
-from examples.bank import mail_room
-from examples.bank.mail_room import MailRoom, statements
+from examples.bank.demo import mail_room
+from examples.bank.demo.mail_room import MailRoom, statements
 from tests.support.connections.own_redis import OwnRedis, own, own_redis
 from tests.support.locks.store_requests import until
 from tests.support.queues.consumption import balanced

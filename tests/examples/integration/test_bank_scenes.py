@@ -3,8 +3,8 @@
 import pytest
 
 from coordination.locks.observe.records import LockRefusal
-from examples.bank import scenes
 from examples.bank.databases import ALIASES
+from examples.bank.demo import scenes
 from examples.bank.models import InterestRate
 from tests.support.connections.own_redis import OwnRedis, own, own_redis
 

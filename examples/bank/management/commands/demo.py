@@ -13,11 +13,11 @@ from django.conf import settings
 from django.core.management.base import BaseCommand, CommandError
 from django.db import InterfaceError, OperationalError, ProgrammingError, connections
 
-from examples.bank.clerks import Clerks
+from examples.bank.demo.clerks import Clerks
+from examples.bank.demo.mail_room import MailRoom
+from examples.bank.demo.scenes import Scenes
 from examples.bank.load import Load
-from examples.bank.mail_room import MailRoom
 from examples.bank.money import in_units
-from examples.bank.scenes import Scenes
 from examples.bank.seed_data import seed
 from examples.bank.totals import total
 

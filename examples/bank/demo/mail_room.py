@@ -12,7 +12,7 @@ from functools import partial
 from coordination import Delivery, Message, queue
 from coordination.exceptions import CoordinationError
 from coordination.queues.api import Queue
-from examples.bank.actors import Actor
+from examples.bank.demo.actors import Actor
 
 logger = logging.getLogger(__name__)
 

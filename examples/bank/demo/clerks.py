@@ -10,14 +10,14 @@ from functools import partial
 
 from coordination import Grant, election, lock, multilock, semaphore
 from coordination.exceptions import CoordinationError
-from examples.bank.actors import Actor
-from examples.bank.counters import (
+from examples.bank.demo.actors import Actor
+from examples.bank.demo.counters import (
     claim_statement_number,
     count_customers,
     count_file_view,
     count_letters,
 )
-from examples.bank.exchange_rates import quote, update_rate
+from examples.bank.demo.exchange_rates import quote, update_rate
 
 logger = logging.getLogger(__name__)
 

@@ -15,10 +15,10 @@ from django.db import DatabaseError, connections
 from coordination import distributed_transaction, lock
 from coordination.exceptions import CoordinationError, Deadlock, StaleToken, TransactionAborted
 from coordination.fencing import UNFENCED
-from examples.bank.actors import Actor
 from examples.bank.applications import SCORE_MIN
+from examples.bank.demo.actors import Actor
+from examples.bank.demo.tellers import Tellers
 from examples.bank.models import Application, InterestRate
-from examples.bank.tellers import Tellers
 
 logger = logging.getLogger(__name__)
 

@@ -1,0 +1,1 @@
+"""The background activities of `manage.py demo`, which give the dashboard something to show."""

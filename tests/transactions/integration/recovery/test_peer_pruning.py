@@ -1,11 +1,13 @@
 """Duplicate messages for a peer's branch, after either project has pruned it."""
 
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from django.conf import settings as django_settings
 from django.test import override_settings
 
+from coordination.runtime import clock
 from coordination.transactions import tasks
 from coordination.transactions.messaging import peer_signatures
 from coordination.transactions.recovery import retention_loop
@@ -67,8 +69,8 @@ def test_peer_prunes_by_its_own_clock_and_rejects_old_copies(
             retention_loop.run_once()
         assert left("bank_b") == 0
 
-    now_ms = peer_signatures._now_ms
-    monkeypatch.setattr(peer_signatures, "_now_ms", lambda: now_ms() + 7 * 86_400_000)
+    a_week_later = SimpleNamespace(time_ms=lambda: clock.time_ms() + 7 * 86_400_000)
+    monkeypatch.setattr(peer_signatures, "clock", a_week_later)
     with their_project():
         assert tasks.prepare_branches(**prepare) == "refused"
         assert tasks.finish_branches(**finish) == "refused"

@@ -187,6 +187,7 @@ def test_tutorial_needs_at_most_15_lines_of_wiring():
     assert 0 < len([line for line in lines if line and not line.startswith("#")]) <= 15
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("broker", [False, True], ids=["no broker", "broker"])
 def test_concord_run_heals_a_caller_that_was_killed_after_prepare(reader, broker):
     reader.follow(*blocks_of(2), *blocks_of(3))

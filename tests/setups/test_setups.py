@@ -38,6 +38,7 @@ def test_read_replica_router(project):
     project.passes("lagging_replica")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("level", [r"repeatable\ read", "serializable"])
 def test_default_isolation_level(project, level):
     project.database["OPTIONS"] = {"options": f"-c default_transaction_isolation={level}"}
@@ -65,6 +66,7 @@ def test_schema_per_tenant(project):
     project.passes("tenants")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     "command",
     [
@@ -115,6 +117,7 @@ def test_users_own_tests(project, tmp_path, engine):
     assert "Ran 2 tests" in done.stderr
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("scenario", ["frozen", "moved_to_the_future"])
 @pytest.mark.usefixtures("all_stores")
 def test_clock_that_a_test_controls(project, scenario):

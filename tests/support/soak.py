@@ -1,39 +1,38 @@
-"""Pytest plugin: tests marked `soak` take too long for `make test` and run only with `--soak`."""
+"""Pytest plugin: leaves out the tests that take too long for `make test`, unless `--soak` is given.
+
+A test marked `soak` is left out. Of a parametrized test marked `sample(n)`, only n cases run. They
+are the same in every run, and are drawn from the selected cases, so a case named by its id runs.
+"""
 
 import random
-from collections.abc import Iterable
+from collections import defaultdict
 
 import pytest
 
 
 def pytest_addoption(parser):
-    parser.addoption("--soak", action="store_true", help="also run the tests marked `soak`")
+    parser.addoption(
+        "--soak", action="store_true", help="also run tests marked `soak`, and every sampled case"
+    )
 
 
+@pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config, items):
     if config.getoption("soak"):
         return
-    config.hook.pytest_deselected(items=[item for item in items if _is_soak(item)])
-    items[:] = [item for item in items if not _is_soak(item)]
+    quick = [item for item in items if not item.get_closest_marker("soak")]
+    selected = set(quick) - set(_outside_the_samples(quick))
+    config.hook.pytest_deselected(items=[item for item in items if item not in selected])
+    items[:] = [item for item in items if item in selected]
 
 
-def _is_soak(item):
-    return item.get_closest_marker("soak") is not None
-
-
-def sample(cases: Iterable, size: int, *, seed: int = 0) -> list:
-    """Return all cases for `parametrize`, marked `soak` except for a seeded sample of `size`."""
-    params = [_as_param(case) for case in cases]
-    chosen = set(random.Random(seed).sample(range(len(params)), size))
-    return [
-        param
-        if index in chosen
-        else pytest.param(*param.values, id=param.id, marks=[*param.marks, pytest.mark.soak])
-        for index, param in enumerate(params)
-    ]
-
-
-def _as_param(case):
-    if isinstance(case, type(pytest.param())):
-        return case
-    return pytest.param(*case) if type(case) is tuple else pytest.param(case)
+def _outside_the_samples(items):
+    cases_by_test = defaultdict(list)
+    for item in items:
+        if marker := item.get_closest_marker("sample"):
+            cases_by_test[item.nodeid.partition("[")[0], marker.args[0]].append(item)
+    for (test, size), cases in cases_by_test.items():
+        # The order of `items` changes from run to run.
+        cases.sort(key=lambda item: item.nodeid)
+        random.Random(test).shuffle(cases)
+        yield from cases[size:]

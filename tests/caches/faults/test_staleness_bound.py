@@ -36,6 +36,7 @@ def place() -> SharedCacheSettings:
     )
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("protocol", [2, 3])
 @pytest.mark.parametrize("message_loss", [0.0, 0.02, 0.2])
 def test_copies_converge_after_writes_stop(

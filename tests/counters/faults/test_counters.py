@@ -90,6 +90,7 @@ def disturbed(begin: Callable[[float], Agent]) -> list[Agent]:
     return agents
 
 
+@pytest.mark.sample(1)
 def test_sum_equals_distinct_op_ids_despite_kills(
     using: str, name: str, start: Callable[[Callable[[AgentLog], None]], Agent]
 ) -> None:
@@ -116,6 +117,7 @@ def test_processes_that_compare_and_set_in_loops_lose_no_change(
     assert counter(name, using=using).read() == (25 * AGENTS, 25 * AGENTS)
 
 
+@pytest.mark.sample(1)
 def test_a_history_with_stops_and_kills_is_linearizable(
     using: str, name: str, start: Callable[[Callable[[AgentLog], None]], Agent]
 ) -> None:

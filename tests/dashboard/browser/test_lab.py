@@ -82,6 +82,7 @@ def with_wide_labels(route: Route) -> None:
     route.fulfill(response=response, body=start + json.dumps(parsed) + end)
 
 
+@pytest.mark.soak
 @pytest.mark.timeout(300)
 def test_no_label_collides_or_leaves_the_drawing(web: Web, open_tab: OpenTab) -> None:
     queries = [each.comparison.query for each in SCENARIOS]

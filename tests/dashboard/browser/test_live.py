@@ -52,6 +52,7 @@ def test_a_person_signs_in_and_sees_rows_change_without_reload(web: Web, open_ta
         assert page.evaluate("window.notReloaded")
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("address", ["/", "/verdicts/atomicity/"])
 def test_a_disconnected_page_does_not_report_the_auditor_as_late(
     web: Web, open_tab: OpenTab, address: str

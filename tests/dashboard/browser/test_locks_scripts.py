@@ -123,6 +123,7 @@ def graph_of(waits: list[tuple[str, str]], cycles: list[list[int]]) -> dict[str,
     return {"edges": edges, "cycles": cycles, "behind": []}
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     ("waits", "cycles"),
     [

@@ -135,6 +135,7 @@ def test_force_releasing_a_semaphore_needs_all_displayed_tokens(name: str) -> No
     assert semaphore(name, permits=2, using="redis").info().holders == ()
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("route", ["lock-ask", "lock-force"])
 def test_an_unresponsive_store_shows_an_error_and_no_success(
     name: str, route: str, freeze_redis: Callable[[], None]

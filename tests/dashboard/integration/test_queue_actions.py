@@ -211,6 +211,7 @@ def test_a_message_action_needs_its_permission_and_the_displayed_queue(q: Queue)
     assert q.stats().ready == 1
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("action", ["pause", "redrive", "purge"])
 def test_an_unresponsive_store_shows_an_error_and_no_success(
     q: Queue, action: str, freeze_redis: Callable[[], None]

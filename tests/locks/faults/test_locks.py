@@ -144,6 +144,7 @@ def test_killed_waiter_does_not_block_the_queue(
     assert lines(holder, "release") == ["ok"]
 
 
+@pytest.mark.sample(1)
 def test_history_with_paused_and_killed_processes_is_linearizable(
     using: str, name: str, resource: FencedRow, start: Callable[[Callable[[AgentLog], None]], Agent]
 ) -> None:

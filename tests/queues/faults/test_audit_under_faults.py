@@ -71,6 +71,7 @@ def _restart(request: pytest.FixtureRequest, servers: Servers, using: str) -> No
         connections.close_all()
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     ("store", "fault"),
     [

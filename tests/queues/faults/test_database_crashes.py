@@ -78,6 +78,7 @@ def disturbed(servers: Servers, fault: str, victim: Agent) -> None:
                 pass_time(0.5)
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize(
     ("technology", "fault"),
     [

@@ -71,6 +71,7 @@ def check(own: OwnRedis, q: Queue, agents: list[Agent]) -> None:
     assert stats.totals.published == stats.totals.acked == published
 
 
+@pytest.mark.sample(1)
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["kill", "stop", "restart", "freeze"])
 def test_no_message_is_lost_or_acked_twice(own: OwnRedis, tmp_path: Path, fault: str) -> None:

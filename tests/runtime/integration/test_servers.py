@@ -59,6 +59,7 @@ def uwsgi_response(project, monkeypatch, mode, *options):
             connection.close()
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("database", "patched"),
     [("postgresql", "early"), ("postgresql", "late"), ("sqlite", "late")],
@@ -103,6 +104,7 @@ def test_lock_is_refused_in_a_greenlet_when_threading_is_not_patched(project):
     assert "without thread=False" in output
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("database", "hooks"),
     [("postgresql", "hooks"), ("postgresql", "no-hooks"), ("sqlite", "no-hooks")],
@@ -112,6 +114,7 @@ def test_child_and_parent_share_nothing(project, database, hooks):
     passes(project, "forked", hooks)
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("database", ["postgresql", "sqlite"], indirect=True)
 def test_no_thread_runs_while_uwsgi_forks(project, database, monkeypatch):
     assert_no_failures(uwsgi_response(project, monkeypatch, "used"))

@@ -191,6 +191,7 @@ def batches(plan: Plan, victim: str) -> Iterator[list[Death]]:
         yield some
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("victim", grid.SERVERS)
 def test_server_crash_at_any_step_only_delays_the_transaction(
     victim: str,

@@ -76,6 +76,7 @@ def test_killing_any_process_at_any_step_keeps_accounts_balanced(run: CrashRun) 
     assert run.never_hit() == set()
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("run", ["redis", "rabbitmq"], indirect=True)
-def test_sampled_kills_on_the_other_broker_keep_accounts_balanced(run: CrashRun) -> None:
+def test_sampled_kills_keep_accounts_balanced(run: CrashRun) -> None:
     check(run, sample(SEED, 10))

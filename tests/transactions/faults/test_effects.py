@@ -24,7 +24,6 @@ from tests.support.queues.stores import (
     sqlite_queues,
 )
 from tests.support.runtime.forked_child import fork, succeeded
-from tests.support.soak import sample
 from tests.support.transactions import broker
 from tests.support.transactions.effects import (
     COUNTERS_HELD,
@@ -109,7 +108,8 @@ def sweep_until_it_ended(gid: str) -> str:
     raise AssertionError(list(Branch.objects.filter(transaction=gid).values()))
 
 
-@pytest.mark.parametrize(("effect", "step"), sample(product(HELD, COMMIT), 14), indirect=["effect"])
+@pytest.mark.sample(14)
+@pytest.mark.parametrize(("effect", "step"), list(product(HELD, COMMIT)), indirect=["effect"])
 def test_crash_at_any_step_of_a_commit_loses_and_duplicates_nothing(
     effect: Effect, step: str, tmp_path: Path
 ) -> None:
@@ -122,9 +122,8 @@ def test_crash_at_any_step_of_a_commit_loses_and_duplicates_nothing(
     assert (effect.seen(), other.seen()) == (1, 1)
 
 
-@pytest.mark.parametrize(
-    ("effect", "step"), sample(product(PREPARED, LAST), 5), indirect=["effect"]
-)
+@pytest.mark.sample(5)
+@pytest.mark.parametrize(("effect", "step"), list(product(PREPARED, LAST)), indirect=["effect"])
 def test_crash_of_a_postgresql_effect_loses_and_duplicates_nothing(
     effect: Effect, step: str, tmp_path: Path
 ) -> None:
@@ -138,7 +137,8 @@ def test_crash_of_a_postgresql_effect_loses_and_duplicates_nothing(
     assert (effect.seen(), other.seen()) == (seen, seen)
 
 
-@pytest.mark.parametrize(("effect", "step"), sample(product(HELD, ABORT), 8), indirect=["effect"])
+@pytest.mark.sample(8)
+@pytest.mark.parametrize(("effect", "step"), list(product(HELD, ABORT)), indirect=["effect"])
 def test_crash_at_any_step_of_an_abort_leaves_nothing(
     effect: Effect, step: str, tmp_path: Path
 ) -> None:
@@ -157,6 +157,7 @@ def test_crash_at_any_step_of_an_abort_leaves_nothing(
     effect.do()  # its capacity is available again
 
 
+@pytest.mark.sample(2)
 @pytest.mark.parametrize("effect", HELD, indirect=True)
 def test_process_paused_past_the_deadline_takes_no_hold(effect: Effect, tmp_path: Path) -> None:
     effect.room = None if effect.using == "rabbitmq" else 1

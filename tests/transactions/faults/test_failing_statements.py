@@ -14,7 +14,6 @@ from tests.support.consensus.fixtures import (
     servers_of_quorum,
 )
 from tests.support.databases import ALIASES
-from tests.support.soak import sample
 from tests.support.transactions import broker, ledger
 from tests.support.transactions.crashes.statement_proxy import ERROR, ERROR_TEXT, KINDS, OUTAGE
 from tests.support.transactions.crashes.transaction_forms import FORMS
@@ -95,17 +94,9 @@ def possible_causes(report):
         yield "cancelled by the test"
 
 
-@pytest.mark.parametrize(
-    ("form", "flags"),
-    sample(
-        [
-            pytest.param(form, flags, id=f"{form}-{mode}")
-            for form in FORMS
-            for mode, flags in (("asserts", []), ("optimized", ["-O"]))
-        ],
-        4,
-    ),
-)
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("flags", [[], ["-O"]], ids=["asserts", "optimized"])
+@pytest.mark.parametrize("form", FORMS)
 @pytest.mark.usefixtures("effect_tables", "redis_quorum")
 def test_callers_result_matches_the_databases_whichever_statement_fails(
     form, flags, process_environment

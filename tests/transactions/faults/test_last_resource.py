@@ -59,6 +59,7 @@ def assert_whole(row: Transaction) -> None:
     assert (row.heuristic, prepared("bank_a"), prepared("bank_b")) == ("", [], [])
 
 
+@pytest.mark.sample(5)
 @pytest.mark.parametrize("point", ["at once", *AFTER])
 @pytest.mark.parametrize("late", [False, True])
 def test_caller_killed_around_the_last_commit_follows_that_commit(

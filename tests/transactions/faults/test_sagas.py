@@ -14,7 +14,6 @@ from coordination.transactions.api import DistributedTransaction
 from coordination.transactions.branches import idempotency_barrier
 from coordination.transactions.recovery import sweeper
 from tests.support.databases import ALIASES
-from tests.support.soak import sample
 from tests.support.transactions import broker, saga_steps
 from tests.support.transactions.crashes.step_faults import Restart, behind_a_proxy, killed
 from tests.support.transactions.ledger import execute
@@ -75,7 +74,8 @@ def saga(enlist: Enlist) -> DistributedTransaction:
     return tx
 
 
-@pytest.mark.parametrize(("enlist", "at", "point"), sample(COMMITS, 6), ids=case)
+@pytest.mark.sample(6)
+@pytest.mark.parametrize(("enlist", "at", "point"), COMMITS, ids=case)
 def test_caller_killed_at_any_step_of_a_commit_only_delays_it(
     enlist: Enlist, at: str, point: str, tmp_path: Path
 ) -> None:
@@ -88,7 +88,8 @@ def test_caller_killed_at_any_step_of_a_commit_only_delays_it(
     assert_all_or_nothing(row)
 
 
-@pytest.mark.parametrize(("enlist", "at", "point"), sample(ABORTS, 5), ids=case)
+@pytest.mark.sample(5)
+@pytest.mark.parametrize(("enlist", "at", "point"), ABORTS, ids=case)
 def test_a_caller_killed_at_any_step_of_an_abort_leaves_nothing_done(
     enlist: Enlist, at: str, point: str, tmp_path: Path
 ) -> None:
@@ -102,7 +103,8 @@ def test_a_caller_killed_at_any_step_of_an_abort_leaves_nothing_done(
     assert_all_or_nothing(row)
 
 
-@pytest.mark.parametrize(("enlist", "at", "point"), sample(COMMITS, 6, seed=1), ids=case)
+@pytest.mark.sample(6)
+@pytest.mark.parametrize(("enlist", "at", "point"), COMMITS, ids=case)
 def test_killed_saga_is_compensated_after_the_deadline_unless_decided(
     enlist: Enlist, at: str, point: str, tmp_path: Path
 ) -> None:
@@ -145,6 +147,7 @@ def test_compensation_killed_halfway_has_no_effect(at: str, tmp_path: Path) -> N
 PUBLISH = ("tx.publish.before", "tx.publish.after")
 
 
+@pytest.mark.sample(5)
 @pytest.mark.parametrize(
     ("enlist", "at", "point"),
     [
@@ -188,7 +191,8 @@ def test_worker_killed_while_requesting_the_next_step_loses_nothing(
     assert journal() == ["action 1", "action 2", "action 2"]
 
 
-@pytest.mark.parametrize("seed", sample(range(12), 3))
+@pytest.mark.sample(4)
+@pytest.mark.parametrize("seed", range(12))
 @pytest.mark.parametrize("enlist", [enlist_three, enlist_pivot, refused], ids=case)
 def test_messages_that_are_lost_late_and_repeated_in_any_order_change_nothing(
     enlist: Enlist, seed: int

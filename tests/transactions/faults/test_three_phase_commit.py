@@ -49,6 +49,7 @@ def balanced() -> bool:
     return amounts() == ((90, 110) if only().outcome == "committed" else (100, 100))
 
 
+@pytest.mark.sample(6)
 @pytest.mark.parametrize("expired", [False, True], ids=["in time", "late"])
 @pytest.mark.parametrize("step", STEPS)
 def test_new_leader_agrees_with_the_killed_one(

@@ -36,6 +36,7 @@ CALLS: dict[str, Callable[[Grant], object]] = {
 }
 
 
+@pytest.mark.sample(16)
 @pytest.mark.parametrize("verb", CALLS)
 def test_frozen_store_raises_within_the_deadline(freeze: Freeze, verb: str) -> None:
     grant = held(lock("held", renew=False).acquire())

@@ -104,6 +104,7 @@ def test_concurrent_stats_does_not_steal_deliveries(q: Queue) -> None:
     message.ack()
 
 
+@pytest.mark.sample(1)
 @pytest.mark.parametrize("trouble", ["connections closed", "restart"])
 def test_confirmed_messages_survive_connection_loss(q: Queue, node: Node, trouble: str) -> None:
     done: Counter[int] = Counter()

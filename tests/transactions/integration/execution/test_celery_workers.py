@@ -34,6 +34,7 @@ def stack(
         running.stop()
 
 
+@pytest.mark.sample(1)
 def test_workers_vote_commit_abort_and_finish(stack: Stack) -> None:
     command = ["manage.py", "demo", "--rate", "20", "--seconds", "4", "--json", "--accounts", "20"]
     done = subprocess.run(

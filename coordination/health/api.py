@@ -13,7 +13,7 @@ from coordination.health.types import Health, ObserverProgress
 
 
 class _SharedMonitor:
-    """This process's monitor, which is created on first use."""
+    """Holds this process's single `HealthMonitor`, and creates it on first use."""
 
     def __init__(self) -> None:
         self._forget()

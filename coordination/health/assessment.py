@@ -123,7 +123,10 @@ def _aftermath_ms(cause: Cause) -> int:
 
 
 def _interrupts_sampling(problem: Problem) -> bool:
-    """Return whether the problem is an outage of the sampler or of a server with queues."""
+    """Return whether the problem can keep the observer process from reading queue statistics.
+
+    That is so if the observer is missing, or if a server that may hold queues is unreachable.
+    """
     if problem.cause is Cause.OBSERVER_MISSING:
         return True
     is_store = problem.cause in (Cause.STORE_UNREACHABLE, Cause.DATABASE_UNREACHABLE)

@@ -40,14 +40,17 @@ class Cause(StrEnum):
     FINISH_WORKER_MISSING = "finish_worker_missing"
     CALL_WORKER_MISSING = "call_worker_missing"
     PARTICIPANT_WORKER_MISSING = "participant_worker_missing"
-    """The problem's subject is the Celery queue that has no worker."""
+    """Another service has no Celery worker to run its part of transactions.
+
+    The problem's subject is the Celery queue that has no worker.
+    """
     SWEEPER_MISSING = "sweeper_missing"
     OBSERVER_MISSING = "observer_missing"
     OBSERVER_LAGGING = "observer_lagging"
     FLUSHER_MISSING = "flusher_missing"
     TASK_WORKER_MISSING = "task_worker_missing"
     CONSUMER_MISSING = "consumer_missing"
-    """The problem's subject is the queue's key, `<store> <name>`."""
+    """Messages wait in a queue that has no consumer. The subject is `<store> <queue name>`."""
     VERDICT_VIOLATED = "verdict_violated"
     """The problem's subject is the name of the violated guarantee, such as `atomicity`."""
     COMMITS_STOPPED = "commits_stopped"
@@ -57,11 +60,17 @@ class Cause(StrEnum):
     HEURISTIC = "heuristic"
     DEADLOCK = "deadlock"
     CACHE_UNFLUSHED = "cache_unflushed"
-    """The problem's subject is the cache's alias in `CACHES`."""
+    """A write-back cache is late in writing its changes to the database.
+
+    The problem's subject is the cache's alias in `CACHES`.
+    """
     BACKLOG = "backlog"
-    """The problem's subject is the queue's key, `<store> <name>`."""
+    """Messages wait too long or pile up in a queue. The subject is `<store> <queue name>`."""
     DEAD_LETTERS = "dead_letters"
-    """The problem's subject is the key of the queue in which the messages failed."""
+    """A queue has dead letters.
+
+    The problem's subject is the queue in which the messages failed, as `<store> <queue name>`.
+    """
 
 
 ROLE_CAUSES: Final = {

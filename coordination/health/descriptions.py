@@ -23,7 +23,7 @@ _TASK_QUEUE_PREFIX: Final = "tasks."
 
 
 class ProblemDescription(NamedTuple):
-    """The texts of a problem."""
+    """The texts that explain a health problem to an operator, and a shell command that may help."""
 
     title: Text
     effect: Text
@@ -32,7 +32,7 @@ class ProblemDescription(NamedTuple):
 
 
 def describe(cause: Cause, subject: str, params: Params) -> ProblemDescription:
-    """Return the texts of a problem."""
+    """Return the title, effect, fix and shell command to show for a health problem."""
     return _DESCRIBERS[cause](subject, params) if cause in _DESCRIBERS else _missing_role(cause)
 
 

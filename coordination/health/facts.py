@@ -16,7 +16,7 @@ class ServerUse:
     """The `Cause` to report when this server is down."""
     alias: str = ""
     address: str = ""
-    """The host and port. Several aliases may share one server."""
+    """The server's host and port. Several configured databases or stores may share one address."""
     is_essential: bool = True
     """Whether work stops when this server alone is down.
 
@@ -46,7 +46,10 @@ class ProjectNeeds:
     """The alias of the coordinator's database."""
     roles: frozenset[Role] = frozenset()
     participant_nodes: frozenset[str] = frozenset()
-    """The nodes whose workers run participants. Other projects (peers) are left out."""
+    """The names of the nodes (services) whose Celery workers run transaction participants.
+
+    Nodes that the settings list as peers are left out, because they belong to other projects.
+    """
     acceptors: int = 0
     sends_heartbeats: bool = True
 
@@ -57,7 +60,7 @@ class ObjectSample:
 
     count: int = 0
     since_ms: int | None = None
-    """The earliest time at which one of the counted objects entered the state."""
+    """When the longest-affected of the counted objects became affected, for example got stuck."""
     objects: tuple[AffectedObject, ...] = ()
 
 
@@ -70,7 +73,11 @@ class RecentOutcomes:
     timed_out: int = 0
     """The number of aborted transactions that had reached their deadline."""
     streak: ObjectSample = ObjectSample()
-    """The recent aborts since the last commit, and the run of timeouts that they continue."""
+    """The current run of aborted transactions, which shows whether commits have stopped.
+
+    It holds the aborts within `OUTCOME_WINDOW_MS` that followed the last commit. If the latest
+    transactions all timed out, it holds those timeouts as far back as `TIMEOUT_STREAK_MS`.
+    """
     streak_timed_out: int = 0
     last_commit_ms: int | None = None
     usual_abort_share: float = 0.0
@@ -117,21 +124,27 @@ class CoordinatorFacts:
     heuristic: ObjectSample = ObjectSample()
     outcomes: RecentOutcomes = RecentOutcomes()
     unclaimed: Mapping[str, ObjectSample] = field(default_factory=dict)
-    """For each node, the transactions whose requests no worker of that node has received."""
+    """For each node (service), the transactions that wait for one of its Celery workers.
+
+    No worker has received their prepare request within `thresholds.UNCLAIMED_MS`.
+    """
     violations: Mapping[str, ObjectSample] = field(default_factory=dict)
     """For each guarantee, such as `atomicity`, the violations that are not acknowledged."""
     open_incidents: frozenset[ProblemKey] = frozenset()
-    """The open backlog and dead-letter incidents. Read only if a queue may still have one."""
+    """The cause and subject of each open incident about a queue's backlog or dead letters.
+
+    Left empty, to save a query, unless some queue has ready messages or new dead letters.
+    """
     queues: Sequence[QueueFacts] = ()
     unsampled_queues: frozenset[str] = frozenset()
-    """The keys of the queues that may have had a problem in a sample that is now too old."""
+    """The keys of the queues whose last statistics suggest a problem, but are too old to trust."""
     unflushed: Mapping[str, ObjectSample] = field(default_factory=dict)
     """The changes that each write-back cache has not yet written to the database.
 
     A cache is listed only if its oldest change has waited longer than `thresholds.UNFLUSHED_MS`.
     """
     has_unsampled_changes: bool = False
-    """Whether a cache had overdue unflushed changes in a sample that is now too old to trust."""
+    """Whether a write-back cache's last statistics show late writes, but are too old to trust."""
     deadlocked: ObjectSample = ObjectSample()
     """The locks in deadlocks that have lasted longer than `thresholds.DEADLOCK_MS`."""
 
@@ -144,7 +157,7 @@ class HealthFacts:
     needs: ProjectNeeds
     outages: Sequence[ServerOutage] = ()
     unanswered: frozenset[Cause] = frozenset()
-    """The outage causes of the servers that are not yet known to be either up or down."""
+    """For each server not yet known to be up or down, the `Cause` to report if it is down."""
     heartbeats: Sequence[LastHeartbeat] | None = None
     """Each process's last heartbeat. None if heartbeats are not configured or cannot be read."""
     coordinator: CoordinatorFacts | None = None

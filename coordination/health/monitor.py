@@ -17,9 +17,9 @@ from coordination.supervisor.roles import CHECK_IDS, needed_roles
 
 CACHE_S: Final = 1.0
 WARM_S: Final = 8.0
-"""A read within this time of the previous one waits only `WARM_WAIT_S` for the server checks.
+"""If health was last assessed within this time, a new read waits only briefly for server checks.
 
-If a check takes longer, the read uses that server's previous result.
+It waits `WARM_WAIT_S`, and uses the previous result of any server whose check takes longer.
 """
 WARM_WAIT_S: Final = 0.1
 COLD_WAIT_S: Final = DEADLINE_MS / 1000 + 1
@@ -40,7 +40,10 @@ class HealthMonitor:
         self._assessed_at = float("-inf")
 
     def read(self, *, fresh: bool) -> Health:
-        """Return the current health. See `api.read_health`."""
+        """Return the system's health status and problems, cached for `CACHE_S`.
+
+        With `fresh`, skip the cache and wait until every server check has a result.
+        """
         with self._mutex:
             age_s = clock.monotonic() - self._assessed_at
             if fresh or self._health is None or age_s >= CACHE_S:

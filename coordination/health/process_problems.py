@@ -78,11 +78,12 @@ def _check_observer(facts: HealthFacts) -> Problem | None:
 
 
 def _participant_workers(facts: HealthFacts) -> Iterator[Problem]:
-    """Yield a problem for each other node whose participants have no live Celery worker.
+    """Yield a problem for each other node (service) whose `<node>.prepare` queue has no worker.
 
-    Such a worker usually sends its heartbeats under its own node's name, so this node may never see
-    them. A worker therefore counts as missing only if its heartbeats were seen and have stopped, or
-    if it has none and requests to its node are not being received.
+    That Celery worker runs the node's transaction participants. It usually sends its heartbeats
+    under its own node's name, so this node may never see them, and their absence proves nothing.
+    The worker counts as missing in two cases: its heartbeats were seen and have stopped, or none
+    were seen and the requests in its queue are not being received.
     """
     unclaimed = {} if facts.coordinator is None else facts.coordinator.unclaimed
     for node in sorted(facts.needs.participant_nodes - {facts.needs.node}):

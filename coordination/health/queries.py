@@ -50,7 +50,11 @@ def sql_ago(ms: int | str) -> str:
 
 
 def _sample(rows: str, since: str, order: str = "") -> str:
-    """Return SQL for an `ObjectSample` of `rows`, which have the columns `gid` and `name`."""
+    """Return an SQL subquery that summarizes the transactions in the table or CTE named `rows`.
+
+    It yields the JSON for an `ObjectSample`: the row count, the earliest value of the column
+    `since`, and the `gid` and `name` of the first few rows, sorted by `since` in direction `order`.
+    """
     return f"""(SELECT json_build_object('count', count(*), 'since_ms', {_ms(f"min({since})")},
         'objects', (SELECT json_agg(json_build_array(gid, name)) FROM (
             SELECT gid, name FROM {rows} ORDER BY {since} {order} LIMIT {thresholds.AFFECTED_MAX}
@@ -244,7 +248,10 @@ SELECT json_build_object(
 def read_coordinator(
     pool: PostgreSQLPool, settings: Settings, *, deadline_ms: int
 ) -> CoordinatorFacts:
-    """Read the facts. Raises the errors of `PostgreSQLPool.run`."""
+    """Query the coordinator's database for the health of transactions, locks, queues and caches.
+
+    Raises StoreUnavailable if a query fails, or OutcomeUnknown if no reply arrives in time.
+    """
     limits = settings.transactions
     values = (limits.stuck_ms, max(limits.resend_after_ms, thresholds.PAST_DEADLINE_MS))
     ((text, _),) = pool.run(FACTS, values, deadline_ms=deadline_ms)

@@ -37,9 +37,15 @@ if TYPE_CHECKING:
 DEADLINE_MS: Final = 4_000
 _WRITE_DEADLINE_MS: Final = 1_000
 _PROBE_KEY: Final = "concord:health"
-"""The key, or key prefix, of the write probes. It never exists, so `SET … XX` changes nothing."""
+"""The Redis key, or key prefix, with which health checks test that a server accepts writes.
+
+The key never exists, so the checks' `SET … XX` changes nothing.
+"""
 _PROBES_PER_PRIMARY: Final = 16
-"""In a Redis Cluster, this many keys for each primary make it very likely that each holds one."""
+"""How many test writes a health check sends to a Redis Cluster for each of its primaries.
+
+The keys hash to arbitrary primaries, so it takes this many to very likely reach every primary.
+"""
 _MISSING_SCHEMA: Final = ("42P01", "42703")
 _IS_STILL_RUNNING: Final = f"""
 SELECT FROM pg_stat_activity WHERE datname = current_database() AND state = 'active'
@@ -131,7 +137,7 @@ class _CoordinatorReader:
         self._has_failed = False
 
     def read(self) -> CoordinatorFacts | None:
-        """Return the facts, or None if the database lacks Concord's tables."""
+        """Query the health data, or return None if the database lacks Concord's tables."""
         # A statement that waits for a locked table keeps its connection after the client has left.
         if self._has_failed and self._pool.run(_IS_STILL_RUNNING, (), deadline_ms=DEADLINE_MS):
             raise StoreUnavailable("Queries on Concord's tables do not finish.")
@@ -188,9 +194,10 @@ def _ping_redis(alias: str) -> None:
 
 @contextmanager
 def _only_write_rejections() -> Iterator[None]:
-    """Suppress a write probe's errors, unless they show that the server rejects all writes.
+    """Suppress the errors of a test write to Redis, unless they show that it rejects all writes.
 
-    Other errors may concern only the probe's key: an ACL may deny it, or its slot may be migrating.
+    Other errors may concern only the test key: an ACL may deny it, or its Redis Cluster hash slot
+    may be migrating.
     """
     try:
         yield

@@ -3,20 +3,21 @@
 from typing import Final
 
 OBSERVER_STALE_MS: Final = 10_000
-"""The observer's records are stale, and health checks ignore them, when older than this.
+"""Health checks ignore the observer process's records once they are this far out of date.
 
 Even an idle observer reports its progress every two seconds.
 """
 OBSERVER_LAG_MS: Final = 30_000
-"""An observer that lags by this much is reported as a problem.
+"""The observer process is reported as a problem once its records are this far out of date.
 
-Records that are stale but lag by less are only a notice.
+A lag between `OBSERVER_STALE_MS` and this limit is listed, but does not change the health status.
 """
 SWEEP_OVERDUE_MS: Final = 10_000
 UNCLAIMED_MS: Final = 8_000
-"""A node's worker counts as missing once a request to that node has gone unreceived this long.
+"""How long a prepare request may wait for a Celery worker before the worker counts as missing.
 
-The request is not counted if any participant on that node has voted within this time.
+The request is ignored if any transaction participant of the same node (service) has voted within
+this time, because the vote shows that the node's worker is running.
 """
 IN_DOUBT_MS: Final = 15_000
 """An undecided transaction is reported as in doubt once a branch has been prepared this long.
@@ -28,25 +29,38 @@ PAST_DEADLINE_MS: Final = 10_000
 DEADLOCK_MS: Final = 10_000
 BACKLOG_MS: Final = 30_000
 BACKLOG_SHARE_TO_CLEAR: Final = 0.5
-"""Without message ages, a backlog ends when it is down to this share of the last minute's peak."""
+"""A queue's backlog clears when its length falls to this share of the last minute's peak.
+
+This applies only if the queue's store does not report the age of the oldest message.
+"""
 UNFLUSHED_MS: Final = 30_000
 SAMPLE_STALE_MS: Final = 30_000
-"""A queue or cache whose last sample is older than this is not assessed."""
+"""Health checks skip a queue or cache whose statistics were last read longer ago than this."""
 QUEUE_GONE_MS: Final = 3_600_000
-"""A queue that has not been sampled for this long counts as removed, so its incidents can close."""
+"""A queue counts as deleted once its statistics have not been read for this long.
+
+Its open incidents can then close.
+"""
 
 OUTCOME_WINDOW_MS: Final = 60_000
 TIMEOUT_STREAK_MS: Final = 3_600_000
-"""How far back consecutive timeouts count, if the last of them is within `OUTCOME_WINDOW_MS`."""
+"""How far back to look when counting consecutive transactions that timed out.
+
+They are counted only if the latest timeout is within `OUTCOME_WINDOW_MS`.
+"""
 LATE_ABORT_MS: Final = 180_000
-"""An abort this long after the deadline cleans up after an earlier outage, and is not counted."""
+"""Health checks ignore a transaction that was aborted at least this long after its deadline.
+
+Such a late abort is the cleanup after an earlier outage, not a sign of a current problem.
+"""
 NO_COMMIT_MS: Final = 10_000
 STOPPED_TIMEOUTS: Final = 3
 STOPPED_ABORTS: Final = 20
-"""The number of consecutive aborts at which commits are reported as stopped.
+"""The number of consecutive aborted transactions at which commits are reported as stopped.
 
-`STOPPED_TIMEOUTS` timeouts since the last commit are enough too. In both cases, nothing must have
-committed for `NO_COMMIT_MS`.
+This rule is skipped if the usual share of aborts is `SPIKE_SHARE` or more. Commits are also
+reported as stopped after `STOPPED_TIMEOUTS` timeouts since the last commit. Both rules apply only
+if no transaction has committed for `NO_COMMIT_MS`.
 """
 SPIKE_ABORTS: Final = 10
 SPIKE_SHARE, SPIKE_SHARE_TO_CLEAR = 0.5, 0.3
@@ -58,8 +72,8 @@ A problem is reported at the first number, and clears below the second.
 """
 
 RECONNECT_MS: Final = 12_000
-"""How long the symptoms of a problem that has ended go unreported, so that they can clear.
+"""How long after a problem ends the other problems that it caused still go unreported.
 
-For example, workers need time to reconnect after a broker outage.
+This gives them time to clear. For example, workers need time to reconnect after a broker outage.
 """
 AFFECTED_MAX: Final = 5

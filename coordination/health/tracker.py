@@ -24,17 +24,18 @@ logger = logging.getLogger(__name__)
 
 OPEN_AFTER_MS: Final = 4_000
 RESTART_MS: Final = 30_000
-"""How long a background process that may still be starting can be missing without an incident.
+"""How long a background process that may be restarting can be missing before an incident opens.
 
-This replaces `OPEN_AFTER_MS` if the process was shut down cleanly, or went missing before this
-tracker started or at an unknown time (a clean shutdown removes its heartbeat).
+This delay replaces the shorter `OPEN_AFTER_MS` in three cases: the process was shut down cleanly,
+it went missing before this tracker started, or it went missing at an unknown time (a clean shutdown
+removes its heartbeat).
 """
 CLOSE_AFTER_MS: Final = 15_000
 RESAMPLE_MS: Final = 72_000
-"""How long a new tracker leaves the incidents of queues open.
+"""How long after it starts an incident tracker does not close any incident about a queue.
 
-Its own process may be the observer that was missing, and some queue problems show only in a minute
-of samples.
+The tracker may run in an observer process that has only just resumed reading queue statistics. Some
+queue problems show only in a minute of statistics, so until then they would seem solved.
 """
 RETENTION_DAYS: Final = 35
 PRUNE_EVERY_MS: Final = 3_600_000
@@ -103,9 +104,16 @@ class IncidentTracker:
         self._using = using
         self._tracked: dict[ProblemKey, TrackedProblem] = {}
         self._unsaved: dict[ProblemKey, TrackedProblem] = {}
-        """The lasting problems that are not saved yet, such as an outage of this database."""
+        """The problems that have lasted long enough to become incidents, but are not saved yet.
+
+        For example, an outage of the database that stores the incidents can be saved only
+        afterwards.
+        """
         self._running_ms: dict[Cause, int] = {}
-        """For each cause of a missing process, when this tracker last saw the process running."""
+        """When this tracker last saw each kind of background process running.
+
+        The key is the `Cause` that is reported when that kind of process is missing.
+        """
         self._started_ms: int | None = None
         self._saving_since_ms: int | None = None
         self._prune_at_ms = 0
@@ -138,10 +146,12 @@ class IncidentTracker:
             database_pool(self._using).run(_PRUNE, (), deadline_ms=DEADLINE_MS)
 
     def _without_stale_start(self, problem: Problem) -> Problem:
-        """Drop a missing process's start time if this tracker saw its role running well after it.
+        """Return `problem`, with `since_ms` cleared if that time is too early to be true.
 
-        After a clean shutdown, the role's last heartbeat may be that of an earlier process, which
-        crashed up to an hour ago.
+        For a missing process, `since_ms` is the last heartbeat of any process of that kind. A clean
+        shutdown removes the process's heartbeat, so the last one may be from an earlier process
+        that crashed up to an hour ago. The time is cleared if this tracker saw such a process
+        running well after it.
         """
         # Twice the limit, because a process that has crashed counts as running for `SILENT_MS`.
         earliest_ms = self._running_ms.get(problem.cause, 0) - 2 * SILENT_MS

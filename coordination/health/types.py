@@ -21,13 +21,16 @@ class AffectedObject(NamedTuple):
     kind: str
     """One of `transaction`, `lock`, `counter`, `queue` and `cache`."""
     key: str
-    """The key of the object's record, such as a transaction's gid or a queue's `store name`."""
+    """The object's identifier, such as a transaction's id (gid) or a queue's `<store> <name>`."""
     name: str
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Problem:
-    """One root cause, with its effect and its fix. The texts are translated when they are shown."""
+    """A health problem, such as an unreachable database, with its effect and its fix.
+
+    The texts are translated when they are shown.
+    """
 
     cause: Cause
     subject: str = ""
@@ -43,7 +46,10 @@ class Problem:
     since_ms: int | None = None
     """When the problem began, in milliseconds since the epoch, if that is known."""
     was_shut_down: bool = False
-    """Whether the missing process is known to have exited cleanly. Not stored with an incident."""
+    """For a problem about a missing process, whether that process is known to have exited cleanly.
+
+    The value is not stored in the problem's `Incident` row.
+    """
 
     @property
     def key(self) -> ProblemKey:
@@ -73,7 +79,7 @@ class Problem:
 
     @property
     def affected(self) -> tuple[AffectedObject, ...]:
-        """Some of the affected objects, including those of `symptoms`."""
+        """Examples of the objects, such as locks, that this problem or its `symptoms` affect."""
         own = [AffectedObject(*each) for each in self.params.get("affected", ())]
         others = [each for symptom in self.symptoms for each in symptom.affected]
         return tuple(dict.fromkeys(own + others))
@@ -108,11 +114,11 @@ class Health:
     notices: tuple[Problem, ...] = ()
     """Things to clean up that do not affect the status, such as old dead letters."""
     observer_age_ms: int | None = None
-    """The age of the observer's records, or None if it is unknown."""
+    """How far the observer process's records lag behind the present, or None if that is unknown."""
     unknown: frozenset[Cause] = frozenset()
-    """The causes that cannot be ruled out at the moment, because their evidence is missing."""
+    """The kinds of problem that cannot be checked at the moment, because their data is missing."""
     unsampled_queues: frozenset[str] = frozenset()
-    """The keys of single queues whose problems cannot be ruled out, for lack of a recent sample."""
+    """The keys of the queues that may have a problem, but whose statistics are too old to tell."""
 
     @property
     def problems_and_symptoms(self) -> tuple[Problem, ...]:
@@ -122,14 +128,14 @@ class Health:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ObserverProgress:
-    """How current the observer's records are."""
+    """How up to date the observer is: the process that turns events into monitoring records."""
 
     is_stopped: bool
     """Whether no observer has run recently, or ever."""
     is_lagging: bool
     """Whether an observer runs, but is far behind the events."""
     as_of_ms: int | None
-    """The time up to which the records are complete, or None if no observer has ever run."""
+    """The time up to which the observer has processed all events, or None if it has never run."""
     age_ms: int | None
     """How long ago `as_of_ms` was."""
 

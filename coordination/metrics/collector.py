@@ -23,5 +23,8 @@ class Collector:
         return []
 
     def collect(self) -> Iterator[Metric]:
-        """Return the current metrics. Raises the errors of `database.run`."""
+        """Return the current metrics.
+
+        Raises StatementError, ConnectionLost or StoreUnavailable if the database query fails.
+        """
         return families(queries.read())

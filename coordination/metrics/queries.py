@@ -85,7 +85,7 @@ class UnfinishedTransactionMetrics(NamedTuple):
     in_doubt_s: float | None
     stuck: int
     overdue_s: float | None
-    """The seconds by which the sweeper is late in handling the most overdue transaction."""
+    """How many seconds the sweeper (the recovery process) is behind on unfinished transactions."""
 
 
 class VerdictMetrics(NamedTuple):
@@ -149,7 +149,7 @@ class MetricsSnapshot:
     totals: Mapping[str, int]
     unfinished: UnfinishedTransactionMetrics
     silent_s: float | None
-    """Seconds since an observer last reported, or None if none ever has."""
+    """Seconds since an observer process last recorded its progress, or None if none ever has."""
     verdicts: tuple[VerdictMetrics, ...]
     locks: tuple[LockMetrics, ...]
     queues: tuple[QueueMetrics, ...]
@@ -161,7 +161,10 @@ class MetricsSnapshot:
 
 
 def read() -> MetricsSnapshot:
-    """Read the current values of all metrics. Raises the errors of `database.run`."""
+    """Read the current values of all metrics.
+
+    Raises StatementError, ConnectionLost or StoreUnavailable if the database query fails.
+    """
     settings = conf.current().transactions
     replies = database.run(
         settings.using,

@@ -1,1 +1,1 @@
-"""The overview page: health, incidents, verdicts and figures, and the navigation's counts."""
+"""The overview page (health, incidents, guarantee checks, statistics) and the menu's counts."""

@@ -36,7 +36,7 @@ class Figure:
     label: Text
     value: float | None
     unit: Literal["count", "rate", "percent", "micros"] = "count"
-    """The value's unit. While the data is stale, the page shows only `count` values."""
+    """The value's unit. While the observer's records are out of date, only counts are shown."""
     alarm: str = ""
     """The colour (`bad` or `wait`) that highlights the value if it is not zero. Empty for none."""
 
@@ -55,7 +55,10 @@ class FigureGroup:
 
 
 def read_figures(as_of_ms: int) -> tuple[FigureGroup, ...]:
-    """Return the overview's numbers for locks, counters, queues, caches and workers, if in use."""
+    """Return the overview page's statistics for locks, counters, queues, caches and workers.
+
+    A group is left out if the project has no objects of that kind.
+    """
     groups = []
     for page, icon, title, read in (
         ("locks", "lock", _("Locks"), _lock_figures),
@@ -73,12 +76,18 @@ def read_figures(as_of_ms: int) -> tuple[FigureGroup, ...]:
 
 
 def live_processes() -> list[ProcessStatus] | None:
-    """Return the reports of the processes that send heartbeats, or None if they are unknown."""
+    """Return the status that each running process sent with its last heartbeat.
+
+    Return None if the heartbeats cannot be read, or not in time.
+    """
     return _HEARTBEATS.read({"heartbeats": worker_queries.live_reports}).get("heartbeats")
 
 
 def _rate_window(column: str, as_of_ms: int) -> Q:
-    """Select the complete ten-second buckets from which rates are computed."""
+    """Return a filter on the time `column` for the period over which per-second rates are averaged.
+
+    The period lasts `_RATE_WINDOW_S`, and ends at `as_of_ms` rounded down to ten seconds.
+    """
     end_ms = as_of_ms // _BUCKET_MS * _BUCKET_MS
     start, end = time_at(ms=end_ms - _RATE_WINDOW_S * 1000), time_at(ms=end_ms)
     return Q(**{f"{column}__gte": start, f"{column}__lt": end})

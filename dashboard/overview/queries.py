@@ -47,7 +47,8 @@ class OverviewData:
     def to_json(self) -> dict[str, Any]:
         """Return this object as JSON-serializable data.
 
-        The health status is left out, because the feed sends it in its heartbeat messages.
+        The overall health status is left out, because the dashboard's live feed already sends it to
+        the browser in its heartbeat messages.
         """
         return {
             "at": self.at_ms,

@@ -41,7 +41,7 @@ class RateBucket:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class InDoubtSummary:
-    """The number of in-doubt transactions, and the start time of the oldest."""
+    """The number of transactions in doubt (prepared but undecided), and when the oldest began."""
 
     count: int
     oldest_ms: int | None

@@ -100,17 +100,17 @@ class CeleryQueueRow:
     silent: tuple[str, ...]
     """The workers of this queue that have stopped sending heartbeats."""
     left_ms: int | None = None
-    """The time of the last heartbeat from any of the silent workers."""
+    """When the last heartbeat came from this queue's workers that have stopped sending them."""
     is_worker_missing: bool = False
     """Whether the health assessment reports this queue's worker as missing."""
 
     @property
     def state(self) -> CeleryQueueState:
-        """The state of the Celery queue, based on whether a live worker consumes it.
+        """The state of the Celery queue: TAKEN if a live worker consumes it.
 
-        Without a live worker, the queue is DESERTED if it needs one, or has waiting messages or
-        workers that stopped sending heartbeats. Otherwise it is UNUSED, or UNKNOWN if the broker
-        did not report its length.
+        Otherwise the queue is DESERTED if messages are waiting, if its workers have stopped sending
+        heartbeats, or if the health assessment reports its worker as missing. Any other queue is
+        UNUSED, or UNKNOWN if the broker did not report its length.
         """
         if self.takers:
             return CeleryQueueState.TAKEN

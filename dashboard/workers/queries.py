@@ -122,6 +122,7 @@ def _read_heartbeats(now_ms: int) -> tuple[list[WorkerRow], Text]:
     try:
         return [WorkerRow.from_heartbeat(heartbeat, now_ms) for heartbeat in heartbeats.read()], ""
     except CoordinationError as error:
-        _Outage.pause.begin()
+        # In this order, so that a concurrent request never finds a pause without its reason.
         _Outage.why = str(error)
+        _Outage.pause.begin()
         return [], _Outage.why

@@ -1,4 +1,7 @@
-"""The name under which this package was imported, and the routes and files that belong to it."""
+"""Builds the dashboard's URL names and URLs, and locates its static files and templates.
+
+Also provides the name under which the dashboard package was imported.
+"""
 
 from __future__ import annotations
 

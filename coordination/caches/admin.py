@@ -1,4 +1,8 @@
-"""The Django admin for caches. Records are read-only, and every action calls `operations`."""
+"""Django admin pages for caches.
+
+The rows cannot be edited. Admin actions, such as invalidate and flush, change a cache by calling
+the `operations` module.
+"""
 
 from collections.abc import Sequence
 from dataclasses import dataclass

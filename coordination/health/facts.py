@@ -1,4 +1,7 @@
-"""The evidence from which health is assessed. Times are milliseconds since the epoch."""
+"""Data classes for the input of the health assessment, such as server outages and heartbeats.
+
+Times are milliseconds since the epoch.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,4 +1,4 @@
-"""The `semaphore()` function: limits how many callers can hold a name at once."""
+"""The `semaphore()` function: a named lock that a limited number of callers can hold at once."""
 
 from collections.abc import Mapping
 from typing import Any, Never

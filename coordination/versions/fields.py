@@ -1,4 +1,4 @@
-"""The field `version` of a VersionedModel."""
+"""Defines the `version` field with which a VersionedModel detects concurrent updates of a row."""
 
 from typing import Any
 

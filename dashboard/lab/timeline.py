@@ -1,4 +1,7 @@
-"""Build the data from which the page's script draws one run. Times are in microseconds."""
+"""Builds the JSON from which the lab page draws the timeline of one simulated transaction.
+
+Times are in microseconds.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The view of the lab page."""
+"""The view of the lab page, which simulates two commit protocols and shows them side by side."""
 
 from __future__ import annotations
 

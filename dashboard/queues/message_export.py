@@ -1,4 +1,4 @@
-"""The JSON file with the bodies and headers of selected messages."""
+"""Exports selected queue messages, with their bodies and headers, as a JSON download."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Queries for the list of task results. They read the backend's own table, not the observer's."""
+"""Database queries for the dashboard's list of background task results.
+
+They read the table in which the `TASKS` backend saves results. They do not use the tables that
+`concord observe` builds from events.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A task's result as the pages show it."""
+"""Defines the row that represents one background task in the dashboard's task result pages."""
 
 from __future__ import annotations
 

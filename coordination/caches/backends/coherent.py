@@ -371,6 +371,7 @@ def _check_connection_factory(options: CacheOptions, where: str) -> None:
     if applies and not path.startswith("django_redis."):
         raise SettingsError(
             f"DJANGO_REDIS_CONNECTION_FACTORY is {path!r}, but {where} opens its own connections. "
+            "It would ignore that factory, so its connections need explicit settings. "
             "Describe them in LOCATION and CONNECTION_POOL_KWARGS, and set "
             "OPTIONS['CONNECTION_FACTORY'] to 'django_redis.pool.ConnectionFactory'."
         )

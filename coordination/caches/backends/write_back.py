@@ -1,4 +1,7 @@
-"""The write-back backend: a write goes to Redis and a journal there, and later to the database."""
+"""The write-back cache backend: a write goes to Redis at once, and to the database later.
+
+Until then, the write is recorded in a journal (a log of pending writes), also in Redis.
+"""
 
 import dataclasses
 import logging
@@ -167,7 +170,11 @@ class WriteBackTiers(Tiers):
                 wait_ms = pause_ms(attempt, base_ms=RETRY_MS, cap_ms=RETRY_MS_MAX)
                 if (left_s := deadline - clock.monotonic()) <= 0:
                     if last_error is not None:
-                        logger.warning("cache %s could not be flushed: %s", self.name, last_error)
+                        logger.warning(
+                            "cache %s could not be flushed to its SOURCE before the timeout: %s",
+                            self.name,
+                            last_error,
+                        )
                     return False
                 time.sleep(min(wait_ms / 1000, left_s))
             return True

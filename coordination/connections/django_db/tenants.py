@@ -145,7 +145,8 @@ def _load(alias: str, schema: str) -> Any:
     if alias not in aliases():
         raise InvalidArgument(
             f"This work belongs to tenant {schema!r}, but database {alias!r} does not use the "
-            "backend of django-tenants here. Give this process the settings of the web servers.",
+            "backend of django-tenants here, so this process cannot select the tenant's schema. "
+            "Give this process the settings of the web servers.",
             store=alias,
         )
     with connections[alias].cursor() as cursor:

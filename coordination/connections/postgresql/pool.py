@@ -55,7 +55,11 @@ class PostgreSQLPool(IdlePool[PostgreSQLConnection, "PendingStatement"]):
     def __init__(self, alias: str, *, store: str, connect_ms: int = CONNECT_MS) -> None:
         """Create an empty pool. `store` is the store's alias, for error messages."""
         if alias not in connections.settings:
-            raise InvalidArgument(f"DATABASES has no alias {alias!r}.", store=store)
+            raise InvalidArgument(
+                f"DATABASES has no alias {alias!r}. Add it, because store {store!r} is configured "
+                "to use that database.",
+                store=store,
+            )
         self._alias = alias
         self._store = store
         self._connect_s = connect_ms / 1000

@@ -1,4 +1,4 @@
-"""Parses STORES of the COORDINATION setting."""
+"""Parses and validates `COORDINATION["STORES"]`, the servers that hold Concord's data."""
 
 import re
 from collections.abc import Callable, Mapping
@@ -89,10 +89,14 @@ def _store(
     if "USING" in table and backend != DATABASE:
         raise SettingsError(
             f"{where}['USING'] is for the database backend, or names a cache for the redis "
-            "backend. Remove it, and put this store's address in 'LOCATION'."
+            "backend. Neither applies to this store. Remove 'USING', and put this store's address "
+            "in 'LOCATION'."
         )
     if "LOCATION" in table and backend == DATABASE:
-        raise SettingsError(f"{where}['LOCATION'] is not for the database backend; use 'USING'.")
+        raise SettingsError(
+            f"{where}['LOCATION'] is not for the database backend; use 'USING'. Set 'USING' to "
+            "the database's alias in DATABASES."
+        )
     if backend not in BACKENDS:
         return _custom_store(alias, backend, table, where)
     options = validators.section(table, "OPTIONS", where, STORE_OPTIONS[backend])

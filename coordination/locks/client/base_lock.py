@@ -246,7 +246,10 @@ class BaseLock:
 
     def _require_grant(self) -> Grant:
         if self.grant is None:
-            raise NotOwner(f"{self.resource} is not held by this object.", name=self.name)
+            raise NotOwner(
+                f"{self.resource} is not held by this object. Acquire it with this object first.",
+                name=self.name,
+            )
         return self.grant
 
     def __repr__(self) -> str:

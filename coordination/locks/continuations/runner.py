@@ -65,7 +65,11 @@ def run(id_: str, attempt: int) -> str:
     try:
         grant = _renew_grant(row)
     except CoordinationError as error:
-        logger.warning("Could not start continuation %s; will retry: %s", id_, error)
+        logger.warning(
+            "Could not start continuation %s (a task that waited for a lock); will retry: %s",
+            id_,
+            error,
+        )
         repository.mark_unsent(row)
         return "later"
     if grant is None:
@@ -145,7 +149,10 @@ def _record_result(row: Continuation, state: ContinuationState, **changes: Any) 
                 raise
             failures += 1
             logger.info(
-                "Could not record the result of continuation %s; will retry: %s", row.id, error
+                "Could not record the result of continuation %s (a task that ran under a lock); "
+                "will retry: %s",
+                row.id,
+                error,
             )
             connections[using].close_if_unusable_or_obsolete()
             time.sleep(pause_ms(failures, base_ms=50, cap_ms=2_000) / 1000)

@@ -1,1 +1,1 @@
-"""Membership code that runs in the caller's process: the heartbeat thread."""
+"""The heartbeat thread that keeps the calling process a member of a hash ring."""

@@ -1,4 +1,4 @@
-"""Value types that membership stores return."""
+"""Data classes that describe the processes in a hash ring, as membership stores return them."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass

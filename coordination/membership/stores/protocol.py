@@ -1,4 +1,7 @@
-"""The interface of a membership store. Repeating an operation with the same member id is safe."""
+"""The interface of a store that tracks which processes are members of each hash ring.
+
+Repeating an operation with the same member id is safe.
+"""
 
 from typing import Protocol
 

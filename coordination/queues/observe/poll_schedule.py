@@ -1,4 +1,7 @@
-"""Decides which queues to poll next, keeping the load on a store low. This module does no I/O."""
+"""Decides which queues `concord observe` polls next for monitoring. This module does no I/O.
+
+The schedule keeps the load on the server that stores the queues low.
+"""
 
 from __future__ import annotations
 

@@ -130,5 +130,8 @@ class SagaOrder:
                     f"`after` takes steps that enlist() returned, not {short_repr(step)}."
                 )
             if step.gid != self._gid:
-                raise InvalidArgument(f"{short_repr(step, 120)} is a step of another transaction.")
+                raise InvalidArgument(
+                    f"{short_repr(step, 120)} is a step of another transaction. `after` takes only "
+                    "steps that enlist() returned for this transaction."
+                )
         return tuple(sorted({step.number for step in steps}))

@@ -216,7 +216,8 @@ class ModelSource:
         field = meta.pk if name == "pk" else meta.get_field(name)
         if not isinstance(field, models.Field) or not field.unique:
             raise InvalidArgument(
-                f"{type(self).__name__}.key names {name!r}, which is not a unique field."
+                f"{type(self).__name__}.key names {name!r}, which is not a unique field. A cache "
+                "key must identify one row, so use the primary key or a field with unique=True."
             )
         return field
 

@@ -1,4 +1,8 @@
-"""Translates between the cache's Redis keys and payloads and the project's `SOURCE` class."""
+"""Connects a write-back cache to the project's `SOURCE` class, which saves and loads its data.
+
+It converts between the keys and serialized values in Redis and the keys and Python values that the
+`SOURCE` class works with.
+"""
 
 import re
 from collections import defaultdict
@@ -163,5 +167,6 @@ class SourceAdapter:
         if self.tenant_keys is not None and not is_per_tenant:
             raise InvalidArgument(
                 f"{model} has one table for all tenants, but each tenant would cache its rows "
-                "under different keys. Remove the cache's KEY_FUNCTION."
+                "under different keys, and so miss the other tenants' writes. "
+                "Remove the cache's KEY_FUNCTION."
             )

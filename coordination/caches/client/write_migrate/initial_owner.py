@@ -1,4 +1,8 @@
-"""The `OWNER` policies, which choose the owner of an unowned key. They never move an owned key."""
+"""Chooses which process becomes the owner of an unowned key in a write-migrate cache.
+
+A key's owner is the one process that reads it from its own memory. The cache's `OWNER` option
+selects one of the policies defined here. A policy never moves a key that already has an owner.
+"""
 
 from collections.abc import Callable, Sequence
 

@@ -1,4 +1,7 @@
-"""The database that the dashboard reads the observer's records from, and its query timeout."""
+"""Selects the database that dashboard pages read from, and limits how long a query may run.
+
+That database holds the monitoring records that `concord observe` writes.
+"""
 
 from __future__ import annotations
 

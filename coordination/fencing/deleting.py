@@ -1,4 +1,7 @@
-"""An older import path of `cascading`. New code imports it from `coordination.fencing`."""
+"""Re-exports `cascading` so that its older import path keeps working.
+
+New code imports it from `coordination.fencing`.
+"""
 
 from coordination.fencing.client.cascade_deletes import cascading
 

@@ -1,4 +1,7 @@
-"""`FenceTrigger`: a migration operation that makes PostgreSQL itself reject older tokens."""
+"""Defines `FenceTrigger`, a migration operation that protects rows from outdated lock holders.
+
+It adds a PostgreSQL trigger that rejects any UPDATE that lowers a row's fencing token.
+"""
 
 from typing import Any
 

@@ -1,4 +1,7 @@
-"""The audit log of operators' actions. The observer writes one row for each action's event."""
+"""The audit log of operators' manual actions, such as the forced release of a lock.
+
+Each action emits an event, from which `concord observe` writes one row.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The isolation mixin for Django's test classes."""
+"""Defines the `TestCase` mixin that gives each test its own locks, counters, queues and caches."""
 
 from typing import TYPE_CHECKING, Any
 from unittest import TestCase

@@ -1,4 +1,8 @@
-"""Queries for the event log and for the current feed position."""
+"""Database queries for the dashboard's log of recorded events.
+
+Also reads the feed position: the sequence number of the latest event, from which a page's live
+updates continue.
+"""
 
 from __future__ import annotations
 

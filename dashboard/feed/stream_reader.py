@@ -1,4 +1,7 @@
-"""Read feed items from the Redis stream, or from the event log when there is no stream."""
+"""Reads the events that update open dashboard pages live.
+
+They come from a Redis stream, or from the event log in the database when there is no stream.
+"""
 
 from __future__ import annotations
 

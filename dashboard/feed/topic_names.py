@@ -1,4 +1,4 @@
-"""The syntax of the topic names that a client may request."""
+"""Validates the topic names, such as `locks`, with which a browser subscribes to live updates."""
 
 from __future__ import annotations
 

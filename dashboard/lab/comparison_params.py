@@ -1,4 +1,7 @@
-"""The parameters of a lab comparison, and their encoding in the page's query string."""
+"""Defines the parameters of the lab page, which simulates two commit protocols side by side.
+
+Also encodes those parameters in the page's query string.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The predefined comparisons that the lab page offers."""
+"""Predefined examples for the lab page, each comparing two commit protocols in a simulation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The configuration of the list of task results."""
+"""Defines the filters and sortable columns of the dashboard's list of Django task results."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The library behind `{% load counting %}`."""
+"""Registers the template tags and filters of the counter pages as `{% load counting %}`."""
 
 from ..tags.counting import register
 

@@ -1,4 +1,7 @@
-"""The view that shows the wait-for graph, its cycles and recent deadlocks."""
+"""The page that shows which lock holders each waiter is blocked by (the wait-for graph).
+
+It also shows the graph's cycles and recent deadlocks.
+"""
 
 from __future__ import annotations
 

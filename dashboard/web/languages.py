@@ -1,4 +1,8 @@
-"""The viewer's language: the scripts' translations, and the language of a WebSocket."""
+"""Localises the dashboard for each viewer.
+
+Provides the translations for the dashboard's JavaScript, and chooses the human language of the
+texts that are sent over a WebSocket.
+"""
 
 from __future__ import annotations
 

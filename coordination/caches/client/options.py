@@ -209,8 +209,9 @@ def _validate_keys(raw: object, where: str, known: Sequence[str]) -> Mapping[str
             continue
         if key == "IGNORE_EXCEPTIONS":
             raise SettingsError(
-                f"{where}[{key!r}] would hide lost writes in this backend. Remove it, or use "
-                "coordination.caches.WriteNotifyCache."
+                f"{where}[{key!r}] is not supported: ignoring Redis errors would hide lost writes "
+                "in this backend. Remove it, or use coordination.caches.WriteNotifyCache, which "
+                "supports this option."
             )
         is_typo = isinstance(key, str) and get_close_matches(key.upper(), known, cutoff=0.9)
         if is_typo:

@@ -1,1 +1,5 @@
-"""Pure cache logic: value types, Pub/Sub messages, staleness measurement and audit findings."""
+"""Cache logic without I/O.
+
+Defines the value types and Pub/Sub messages, measures how stale each process's copies of cached
+values are, and describes the problems that a cache audit finds.
+"""

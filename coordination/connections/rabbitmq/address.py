@@ -131,7 +131,8 @@ def _tls_options(query: dict[str, str]) -> dict[str, Any]:
     if names := sorted(query.keys() & {"password", "ssl_password"}):
         raise ValueError(
             f"The parameter {names[0]!r} is not supported. Use a key file that is not encrypted, "
-            "and put the user's password before the host."
+            "so that TLS needs no password. To log in, put the user's password before the host in "
+            "the URL."
         )
     verify = "verify" if "verify" in query else "ssl_cert_reqs"
     mode = _choice(query, verify, _VERIFY_MODES, default=ssl.CERT_REQUIRED)

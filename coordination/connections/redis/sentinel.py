@@ -91,7 +91,9 @@ class SentinelPool(RedisPool):
         try:
             if connection.call("ROLE", until=until)[0] != b"master":
                 # The Sentinels have not noticed the failover yet.
-                raise RedisConnectionLost("the server is a replica")
+                raise RedisConnectionLost(
+                    "the server is a replica, although Sentinel named it as the primary"
+                )
         except RedisReplyError:
             pass  # the account may not run ROLE; a replica rejects writes anyway
         except BaseException:

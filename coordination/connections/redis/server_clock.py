@@ -1,4 +1,4 @@
-"""Deadlines and key expiry, measured by the Redis server's clock."""
+"""Converts a timeout into a deadline on the Redis server's clock, and makes keys expire."""
 
 from collections.abc import Callable
 

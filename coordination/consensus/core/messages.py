@@ -1,4 +1,7 @@
-"""The requests that a proposer sends to an acceptor. Each is for one register."""
+"""Defines the Paxos requests that a proposer sends to an acceptor: prepare, accept and read.
+
+Each request is about one register, a named value that can be set only once.
+"""
 
 from dataclasses import dataclass
 

@@ -122,7 +122,9 @@ def _span(name: str, per: object, sliding: object) -> WindowSpec:
     per_ms = durations.to_ms(per, what="per")
     if per_ms > PER_MS_MAX:
         raise InvalidArgument(
-            f"per must be a year at most, not {short_repr(per)} seconds.", name=name
+            f"per must be a year at most, not {short_repr(per)} seconds. It is the length of the "
+            "time window.",
+            name=name,
         )
     if not isinstance(sliding, bool):
         raise InvalidArgument(

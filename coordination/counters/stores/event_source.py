@@ -1,4 +1,4 @@
-"""What the observer reads from a counter store: its event streams and its current values."""
+"""The interface through which `concord observe` reads a counter store's events and values."""
 
 from __future__ import annotations
 

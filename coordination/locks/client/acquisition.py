@@ -245,7 +245,8 @@ def require_active(
     """
     if isinstance(result, RequestFinished):
         raise OutcomeUnknown(
-            f"{request.resource} was granted, but the grant ended before the reply arrived.",
+            f"{request.resource} was granted, but the grant ended before the reply arrived. "
+            "The caller does not hold the lock and must acquire it again.",
             name=request.name,
             store=store.alias,
         )

@@ -1,4 +1,4 @@
-"""Replays the whole recorded lock history through the checker, without saving anything."""
+"""Checks the whole recorded lock history again for violated guarantees. Saves nothing."""
 
 from __future__ import annotations
 

@@ -87,7 +87,9 @@ def _run_action(options: Mapping[str, Any]) -> dict[str, Any]:
         options["outcome"] or options["retry"] or options["explain"] or options["acknowledge"]
     )
     if gid is None and has_action:
-        raise CommandError("This option needs a transaction. Pass its id (gid) as an argument.")
+        raise CommandError(
+            "The requested action needs a transaction. Pass its id (gid) as an argument."
+        )
     if gid is None and options["orphan"]:
         resolved = operations.resolve_orphans(actor=actor, reason=_reason(options))
         return {"orphans": [asdict(each) for each in resolved]}

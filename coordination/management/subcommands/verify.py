@@ -107,8 +107,8 @@ def _pages(gids: list[str] | None) -> Iterator[list[CompletedTransaction]]:
         missing = sorted(set(gids) - {transaction.gid for transaction in known})
         if missing:
             raise CommandError(
-                "not a completed transaction of this node within the retention period: "
-                + ", ".join(missing)
+                "Cannot verify these ids, because each is not a completed transaction of this node "
+                "within the retention period: " + ", ".join(missing)
             )
         yield known
         return

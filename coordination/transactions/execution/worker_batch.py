@@ -142,7 +142,9 @@ class WorkerBatch:
                         self._hand_off()
                 except Exception:
                     logger.exception(
-                        "The batch watchdog failed; the sweeper will retry its branches."
+                        "The batch watchdog failed to record the votes of a slow batch of "
+                        "transactions, or to pass them to other workers; the sweeper will retry "
+                        "the batch's branches."
                     )
         finally:
             connections.close_all()

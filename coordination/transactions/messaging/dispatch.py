@@ -102,7 +102,8 @@ def send_signature(
         return False
     except Exception:
         logger.exception(
-            "Could not send task %s because of an unexpected error; check its signature.",
+            "Could not send task %s because of an unexpected error; check its signature "
+            "(the Celery task's name, arguments and options).",
             payload.get("task"),
         )
         return False

@@ -32,7 +32,8 @@ def require_applied(state: HoldState, *, what: str) -> None:
     if state is not HoldState.APPLIED:
         raise OutcomeContradicted(
             ActualOutcome.HEURISTIC_ROLLBACK,
-            f"{what} has no capacity reserved for this branch: the reservation is {state}",
+            f"{what} has no capacity reserved for this branch: the reservation is {state}, "
+            "although the transaction committed",
         )
 
 
@@ -41,5 +42,6 @@ def require_cancelled(state: HoldState, *, what: str) -> None:
     if state is not HoldState.CANCELLED:
         raise OutcomeContradicted(
             ActualOutcome.HEURISTIC_COMMIT,
-            f"{what} has already applied this branch's change: the reservation is {state}",
+            f"{what} has already applied this branch's change: the reservation is {state}, "
+            "although the transaction aborted",
         )

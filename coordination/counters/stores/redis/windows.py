@@ -1,4 +1,7 @@
-"""Windowed counters in Redis: one Lua script, which uses the server's clock."""
+"""Counts amounts per time window in Redis, for windowed counters and rate limits.
+
+One Lua script does the counting, using the Redis server's clock.
+"""
 
 from functools import cache
 from pathlib import Path

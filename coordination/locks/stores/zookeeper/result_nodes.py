@@ -1,4 +1,7 @@
-"""Nodes that store the result of a finished request, for retries and delayed duplicates."""
+"""Encodes and parses the ZooKeeper nodes that store the result of a finished lock request.
+
+A retry or a delayed duplicate of the request then gets the same result.
+"""
 
 import json
 from collections.abc import Sequence

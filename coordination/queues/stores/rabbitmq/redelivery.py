@@ -172,7 +172,8 @@ class Redelivery:
             verdicts = self._publisher.send(queue, copies, deadline_ms=deadline_ms)
         except CoordinationError as error:
             logger.warning(
-                "could not republish %s messages; will retry on their next delivery: %s",
+                "could not republish %s messages to reset RabbitMQ's count of their deliveries; "
+                "will retry on their next delivery: %s",
                 len(stale),
                 error,
             )

@@ -157,7 +157,8 @@ class SqliteQueues:
         if self._file.joined and not testcase.is_innermost(self._settings.using):
             raise NotSupportedByStore(
                 f"Store {self.alias!r} cannot reserve messages inside atomic() on "
-                f"{self._settings.using!r}, because a rollback would undo the counted attempt. "
+                f"{self._settings.using!r}, because a rollback would undo the counted attempt "
+                "to deliver them, and a failing message could be retried forever. "
                 "Reserve them before entering the block.",
                 name=queue.name,
                 store=self.alias,

@@ -1,4 +1,7 @@
-"""The public API: `register` for one write-once value, and `register_group` for batches."""
+"""The public API for consensus: named values that can be written only once (registers).
+
+`register` gives access to one such value, and `register_group` to batches of them.
+"""
 
 from coordination.consensus.client.register import WriteOnce
 from coordination.consensus.client.register_group import RegisterGroup, register_group

@@ -1,4 +1,7 @@
-"""Time buckets of measurements, and how they add up to longer buckets. Does no I/O."""
+"""Defines the time intervals (buckets) in which statistics such as commit counts are kept.
+
+It also adds up short buckets into longer ones, which are kept for longer. Does no I/O.
+"""
 
 from __future__ import annotations
 

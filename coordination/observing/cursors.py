@@ -1,4 +1,8 @@
-"""Compare-and-set on a cursor row, so that only one of several processes commits a batch."""
+"""Advances the database row that records how far events have been processed (the cursor).
+
+The update is a compare-and-set, so if several processes handle the same batch of events, only one
+of them commits its results.
+"""
 
 from __future__ import annotations
 

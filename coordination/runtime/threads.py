@@ -164,7 +164,12 @@ def paused(*, keep_sessions: bool) -> Iterator[None]:
         for thread in list(_threads.joined):
             thread.join(max(0.0, until - clock.monotonic()))
             if thread.is_alive():
-                logger.warning("The thread %s is still in use and was not paused.", thread.name)
+                logger.warning(
+                    "The thread %s is still in use and was not paused. Concord pauses its "
+                    "background threads, for example before a fork, but this one did not stop in "
+                    "time.",
+                    thread.name,
+                )
         _threads.joined.clear()
         yield
     finally:

@@ -1,4 +1,7 @@
-"""Compute the numeric difference between the states observed before and after a step."""
+"""Computes how much a transaction participant changed its data, for participant contract tests.
+
+It subtracts the numbers that the test's `observe()` returns before and after a step.
+"""
 
 from collections.abc import Mapping, Sequence
 from typing import Any

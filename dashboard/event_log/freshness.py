@@ -1,4 +1,6 @@
-"""How current the observer's records are.
+"""Determines whether the monitoring records that the dashboard shows are out of date.
+
+The observer process (`manage.py concord observe`) builds these records from events.
 
 While the records are stale, pages compute states as of the observer's last progress and not as of
 now. Otherwise a lease that was renewed in the meantime would look expired, for example.

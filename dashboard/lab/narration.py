@@ -1,4 +1,7 @@
-"""The list of events beside a timeline, in the viewer's language."""
+"""Describes each event of a simulated transaction in a line of text, in the viewer's language.
+
+The dashboard lists these lines beside the simulation's timeline.
+"""
 
 from __future__ import annotations
 

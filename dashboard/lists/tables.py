@@ -1,4 +1,7 @@
-"""The records behind a list, and the queries that sort them, select them and suggest values."""
+"""Queries the database rows that the dashboard's list pages show.
+
+The queries sort and filter the rows, and suggest values for the list's filter.
+"""
 
 from __future__ import annotations
 

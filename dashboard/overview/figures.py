@@ -1,4 +1,7 @@
-"""The overview's figures for locks, counters, queues, caches and workers, where they are in use."""
+"""Computes the summary numbers on the dashboard's overview page.
+
+They cover locks, counters, queues, caches and workers, each only if the project uses them.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The totals and the counts of problems next to the navigation entries."""
+"""Counts objects, such as locks, and problems shown in the dashboard's navigation menu."""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""The template tags and filters of the pages."""
+"""The Django template tags and filters that the dashboard's pages use."""

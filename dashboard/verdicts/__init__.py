@@ -1,1 +1,1 @@
-"""The verdict pages, which show whether each guarantee holds."""
+"""The dashboard pages that show whether audits found each of Concord's guarantees to be met."""

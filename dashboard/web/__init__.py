@@ -1,1 +1,1 @@
-"""What all pages share: permissions, login, the page frame, action handling and scripts."""
+"""Code shared by all dashboard pages: permissions, login, layout, action handling and scripts."""

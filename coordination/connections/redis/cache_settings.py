@@ -266,7 +266,7 @@ def _sentinel_query(arguments: Mapping[str, Any]) -> dict[str, str]:
     if unsupported := sorted(arguments.keys() & {"credential_provider", "connection_pool"}):
         raise ValueError(
             f"OPTIONS['SENTINEL_KWARGS'][{unsupported[0]!r}] is not supported. Give the Sentinels "
-            "a 'username' and a 'password'."
+            "a 'username' and a 'password' in SENTINEL_KWARGS instead."
         )
     encrypted = bool(as_flag(arguments.get("ssl")))
     wanted = ("username", "password", *(TLS_OPTIONS if encrypted else ()))

@@ -1,4 +1,7 @@
-"""The per-register results of a batch call. Failures are returned as values instead of raised."""
+"""The results of reading or writing a batch of write-once values (registers), one per register.
+
+Failures are returned as values instead of raised.
+"""
 
 from collections.abc import Callable
 from dataclasses import dataclass

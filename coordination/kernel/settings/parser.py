@@ -187,7 +187,10 @@ def _check_register(
         return
     if register == "paxos":
         if not consensus.acceptors:
-            raise SettingsError(f"{where} is 'paxos', but CONSENSUS names no ACCEPTORS.")
+            raise SettingsError(
+                f"{where} is 'paxos', but CONSENSUS names no ACCEPTORS. List the stores that hold "
+                "the Paxos votes in CONSENSUS['ACCEPTORS']."
+            )
         return
     backend = stores[register].backend
     if backend not in (DATABASE, ZOOKEEPER):
@@ -259,7 +262,8 @@ def _locks(table: Mapping[str, object]) -> LockSettings:
     if locks.ttl_ms > locks.max_hold_ms:
         raise SettingsError(
             f"{where}['TTL'] ({locks.ttl_ms / 1000:g} s) is longer than 'MAX_HOLD' "
-            f"({locks.max_hold_ms / 1000:g} s)."
+            f"({locks.max_hold_ms / 1000:g} s). A single lease cannot exceed the longest time that "
+            "a lock may be held. Lower TTL or raise MAX_HOLD."
         )
     return locks
 
@@ -277,7 +281,8 @@ def _queues(table: Mapping[str, object]) -> QueueSettings:
     if queues.backoff_ms > queues.backoff_max_ms:
         raise SettingsError(
             f"{where}['BACKOFF'] ({queues.backoff_ms / 1000:g} s) is longer than 'BACKOFF_MAX' "
-            f"({queues.backoff_max_ms / 1000:g} s)."
+            f"({queues.backoff_max_ms / 1000:g} s). The first retry delay cannot exceed the "
+            "longest one. Lower BACKOFF or raise BACKOFF_MAX."
         )
     return queues
 
@@ -294,13 +299,15 @@ def _consensus(
     for alias in aliases:
         if stores[alias].backend == RABBITMQ:
             raise SettingsError(
-                f"{where}['ACCEPTORS']: RabbitMQ store {alias!r} cannot be an acceptor."
+                f"{where}['ACCEPTORS']: RabbitMQ store {alias!r} cannot be an acceptor. "
+                "Acceptors store Paxos votes: use Redis, ZooKeeper or PostgreSQL."
             )
         # Two acceptors on one server would fail together, but count as two votes.
         for server in _servers(stores[alias]):
             if other := alias_by_server.get(server):
                 raise SettingsError(
-                    f"{where}['ACCEPTORS']: {other!r} and {alias!r} are the same server."
+                    f"{where}['ACCEPTORS']: {other!r} and {alias!r} are the same server. They "
+                    "would fail together but count as two Paxos votes. Give each its own server."
                 )
             alias_by_server[server] = alias
     if aliases and (len(aliases) < 3 or len(aliases) % 2 == 0):

@@ -1,4 +1,7 @@
-"""Immutable values for the contents of a LockRecord row. Field names are stored as JSON keys."""
+"""Immutable types for the state of a lock as saved for monitoring in a `LockRecord` row.
+
+Their field names are stored as JSON keys.
+"""
 
 from __future__ import annotations
 

@@ -70,7 +70,9 @@ def _select_caches(aliases: list[str]) -> dict[str, WriteBackCache]:
         if alias not in available:
             raise CommandError(unknown_message("write-back cache", alias, available))
     if not available:
-        raise CommandError("CACHES has no coordination.caches.WriteBackCache.")
+        raise CommandError(
+            "CACHES has no coordination.caches.WriteBackCache, so there is nothing to flush."
+        )
     return {alias: available[alias] for alias in aliases or available}
 
 

@@ -112,7 +112,9 @@ class HeartbeatThread:
             try:
                 membership.leave()
             except CoordinationError as error:
-                logger.info("%r could not leave; its lease will expire: %s", membership, error)
+                logger.info(
+                    "%r could not leave its group; its lease will expire: %s", membership, error
+                )
 
     def _run(self) -> None:
         pause = threading.Event()

@@ -1,4 +1,4 @@
-"""Run a move, redrive or purge in the caller's process, as a series of idempotent steps.
+"""Moves, redrives or purges a queue's messages in the caller's process, in idempotent steps.
 
 Only the messages that are in the queue at the first step are affected.
 """

@@ -1,4 +1,4 @@
-"""Records what is published during a test that uses `coordination.testing`."""
+"""Records the queue messages published during a test that uses `coordination.testing`."""
 
 from collections.abc import Sequence
 from typing import NamedTuple

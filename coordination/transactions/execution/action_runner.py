@@ -1,5 +1,7 @@
-"""Carry out the actions that `engine.step` returns, prepare single branches, and record votes and
-decisions.
+"""Performs the I/O that advances a distributed transaction towards commit or abort.
+
+It carries out the actions that the state machine (`engine.step`) returns, prepares single branches,
+and records votes and decisions.
 
 Celery tasks, inline callers, the sweeper and operator actions all use this module. Every function
 may be killed at any line or run twice: the coordinator's rows are the source of truth, and messages

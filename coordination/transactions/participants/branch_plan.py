@@ -1,4 +1,7 @@
-"""Turn `enlist()` calls into branches: decide where each runs, and its role in the protocol."""
+"""Turns a distributed transaction's `enlist()` calls into branches, one per participant call.
+
+It decides where each branch runs, and which role it has in the commit protocol.
+"""
 
 import hashlib
 import json

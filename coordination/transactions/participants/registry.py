@@ -213,7 +213,8 @@ class Saga:
             return
         if not callable(getattr(cls, "action", None)):
             raise InvalidArgument(
-                f"The Saga participant class {cls.__name__} lacks action. Define that method.",
+                f"The Saga participant class {cls.__name__} lacks action(), the method that "
+                "performs its step of the saga. Define that method.",
                 name=cls.name,
             )
         compensate = getattr(cls, "compensate", None)

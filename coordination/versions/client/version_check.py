@@ -63,7 +63,8 @@ def version_read(row: models.Model, using: str) -> int:
         # Loading it now could return a version whose other fields this instance has never seen.
         raise InvalidArgument(
             f"{row._meta.label} {short_repr(row.pk)} was read without its version: leave it out of "
-            "defer(), or name it in only()."
+            "defer(), or name it in only(). The version field is needed to detect whether another "
+            "writer has changed the row."
         )
     version = row.__dict__[FIELD]
     if isinstance(version, bool) or not isinstance(version, int) or version < 0:

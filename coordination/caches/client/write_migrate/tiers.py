@@ -1,5 +1,7 @@
-"""The per-process state of a write-migrate cache, and the thread that renews its ownership
-lease.
+"""Holds a process's in-memory state for a write-migrate cache, and renews its ownership lease.
+
+In such a cache, a process becomes the owner of the keys that it writes. A background thread renews
+the lease, without which that ownership expires.
 """
 
 import atexit

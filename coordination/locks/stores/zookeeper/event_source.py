@@ -1,4 +1,4 @@
-"""Reads lock events from ZooKeeper, for the importer.
+"""Reads lock events from ZooKeeper, for the importer that copies them into the database.
 
 All events form one stream (a single shard). The importer numbers events from 1 and the ZooKeeper
 event log from 0, so each position here is the log's position plus 1.

@@ -1,4 +1,8 @@
-"""The simulated processes: the caller, workers, sweepers, and an operator who aborts."""
+"""Models the processes that take part in a distributed transaction, for the commit simulator.
+
+They are the caller, the workers, the sweepers (which resume stalled transactions) and an operator
+who aborts the transaction.
+"""
 
 from collections.abc import Sequence
 from contextlib import suppress

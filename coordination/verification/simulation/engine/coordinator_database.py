@@ -1,4 +1,6 @@
-"""The coordinator's database: one transaction's rows, its clock, and what is flushed to disk.
+"""Simulates the transaction coordinator's database in memory, for the commit simulator.
+
+It models one transaction's rows, the database's clock, and which writes have reached the disk.
 
 Each method is one atomic statement, and models an SQL function of migration 0002.
 """

@@ -56,8 +56,8 @@ class PostgreSQLPool(IdlePool[PostgreSQLConnection, "PendingStatement"]):
         """Create an empty pool. `store` is the store's alias, for error messages."""
         if alias not in connections.settings:
             raise InvalidArgument(
-                f"DATABASES has no alias {alias!r}. Add it, because store {store!r} is configured "
-                "to use that database.",
+                f"DATABASES has no alias {alias!r}. Add it, or correct the setting or argument "
+                "that names this database.",
                 store=store,
             )
         self._alias = alias

@@ -1,4 +1,4 @@
-"""Checks of a project that uses django-tenants."""
+"""System checks for django-tenants: Concord's tables must be in the public schema only."""
 
 from typing import Any
 

@@ -1,4 +1,7 @@
-"""The table of task results, in the database whose commits enqueue the tasks."""
+"""The model that stores the status and result of each task of Django's tasks framework.
+
+Its table is in the database whose commits enqueue the tasks.
+"""
 
 from __future__ import annotations
 

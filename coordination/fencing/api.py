@@ -66,7 +66,9 @@ class FencedValue:
         written in these cases. The store may raise StoreUnavailable or OutcomeUnknown.
         """
         if value is None:
-            raise InvalidArgument(f"{self!r} cannot hold None: call delete().", name=self.name)
+            raise InvalidArgument(
+                f"{self!r} cannot hold None: call delete() to remove the value.", name=self.name
+            )
         text = json_value(value, what=f"fenced value {self.name!r}", bytes_max=VALUE_BYTES_MAX)
         self._write(text, token, op_id, "set()")
 

@@ -1,4 +1,7 @@
-"""The health statuses, and the causes of problems. Their values are stored and exported."""
+"""Enums for Concord's health report: the overall status, and the causes of problems.
+
+Their string values are stored and exported, so they must not change.
+"""
 
 from enum import StrEnum
 from typing import Final

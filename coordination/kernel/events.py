@@ -1,4 +1,4 @@
-"""The event that a store records for each state change."""
+"""Defines `StoreEvent`, a store's record of one change to an object such as a lock or counter."""
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -112,8 +112,9 @@ def run_locked(
     id_ = _request_id(op_id, resource)
     if isinstance(signature, dict) and signature.get("options"):
         raise InvalidArgument(
-            "The signature for run_locked cannot have options, because the task runs inside the "
-            "worker that is granted the lock. Remove the options."
+            "The signature for run_locked cannot have options (such as queue or countdown): the "
+            "worker that is granted the lock runs the task directly, so they would have no effect. "
+            "Remove the options."
         )
     return _enqueue(id_, resource, lock_options, ContinuationForm.RUN, signature, on_timeout)
 
@@ -128,7 +129,8 @@ def release(
     request, store = _request_for_grant(name, grant, using)
     if store.release(request) is ReleaseResult.LOST:
         raise NotOwner(
-            f"{request.resource} is not held by grant {short_repr(grant)}.",
+            f"{request.resource} is not held by grant {short_repr(grant)}, so it was not released. "
+            "The lease may have expired, or `grant` is not the id that `acquire` returned.",
             name=request.resource.name,
         )
     return {}
@@ -153,7 +155,9 @@ def renew(
     if held is not None:
         raise held
     raise NotOwner(
-        f"{request.resource} is not held by grant {short_repr(grant)}.", name=request.resource.name
+        f"{request.resource} is not held by grant {short_repr(grant)}, so the lease was not "
+        "renewed. It may have expired or been released. Acquire the lock again.",
+        name=request.resource.name,
     )
 
 

@@ -1,4 +1,7 @@
-"""The hash ring: an immutable, thread-safe map from key to slot to member."""
+"""The hash ring, which assigns each key to one member of a group. Immutable and thread-safe.
+
+A key hashes to one of a fixed number of slots, and each slot belongs to one member.
+"""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -85,7 +88,10 @@ class Ring:
         Raises NoMembers if the ring is empty, and InvalidArgument for an invalid `slot` or `n`.
         """
         if type(n) is not int or n < 1:
-            raise InvalidArgument(f"n must be an integer of at least 1, not {short_repr(n, 40)}.")
+            raise InvalidArgument(
+                f"n must be an integer of at least 1, not {short_repr(n, 40)}. "
+                "It is the number of members to return."
+            )
         owner = self.owner_of_slot(slot)
         others = [name for name in self.members if name != owner]
         others.sort(key=lambda name: rank(name, self.members[name], slot))

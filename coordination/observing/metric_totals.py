@@ -1,4 +1,4 @@
-"""Monotonic totals for metrics, stored as one row each."""
+"""Maintains the running totals behind counter metrics. Each is a database row that only grows."""
 
 from __future__ import annotations
 

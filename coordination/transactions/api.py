@@ -131,7 +131,8 @@ class DistributedTransaction:
             self._check_last_resource(enlistment)
         if enlistment in self._enlisted:
             raise InvalidArgument(
-                f"participant {participant!r} is already enlisted with these arguments.",
+                f"participant {participant!r} is already enlisted with these arguments. "
+                "To run it again in this transaction, enlist it with different arguments.",
                 name=participant,
             )
         self._check_branch_limit(1)
@@ -468,7 +469,7 @@ class NestedTransaction(DistributedTransaction):
             raise InvalidArgument(
                 f"transaction {self.name!r} is nested in a participant's function, so it joins the "
                 f"outer transaction {self.gid}, which has its own {' and '.join(rejected)}. "
-                "Leave that out of the nested call.",
+                f"Remove {' and '.join(rejected)} from the arguments of the nested call.",
                 name=self.name,
             )
 

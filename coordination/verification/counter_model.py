@@ -1,4 +1,7 @@
-"""The sequential specification of a counter, for the linearizability checker."""
+"""A model of how a correct counter behaves when it handles one call at a time.
+
+The linearizability checker tests recorded concurrent calls against this model.
+"""
 
 from dataclasses import dataclass
 

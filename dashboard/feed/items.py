@@ -1,4 +1,4 @@
-"""The parsed form of a feed message."""
+"""Parses the messages that update the dashboard live: an event and its object's new record."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The view of the overview page."""
+"""The Django view that renders the dashboard's overview page."""
 
 from __future__ import annotations
 

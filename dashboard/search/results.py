@@ -1,4 +1,4 @@
-"""The results of a search, and their order."""
+"""Defines a result of the dashboard's search, and ranks results by how well they match."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The routes of the search."""
+"""URL patterns of the dashboard's search: the results page and its JSON endpoint."""
 
 from django.urls import path
 

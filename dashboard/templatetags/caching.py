@@ -1,4 +1,4 @@
-"""The library behind `{% load caching %}`."""
+"""Makes the template library `dashboard.tags.caching` available as `{% load caching %}`."""
 
 from ..tags.caching import register
 

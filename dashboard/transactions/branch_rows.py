@@ -1,4 +1,6 @@
-"""The immutable row that describes one branch of a transaction."""
+"""The immutable data that the dashboard shows for a branch (a participant's part of a
+transaction).
+"""
 
 from __future__ import annotations
 

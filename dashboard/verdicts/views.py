@@ -1,4 +1,7 @@
-"""Views that show a verdict with its evidence and violations, and that acknowledge violations."""
+"""Dashboard views for a verdict: the result of checking that one of Concord's guarantees holds.
+
+They show its evidence and violations, and let an operator acknowledge the violations.
+"""
 
 from __future__ import annotations
 

@@ -125,7 +125,8 @@ class ChangeListener:
         except ImproperlyConfigured as error:
             self._is_closed = True
             logger.warning(
-                "Local copies are disabled, so every read of %s goes to Redis. %s",
+                "Local copies are disabled, so every read of %s goes to Redis. The thread that "
+                "keeps this process's copies of cached values up to date could not start: %s",
                 self._values.alias,
                 error,
             )

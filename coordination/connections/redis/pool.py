@@ -160,7 +160,8 @@ def _handshake_commands(options: ConnectionOptions, *, protocol: int) -> list[An
         credentials = options.credentials()
     except Exception as error:
         raise RedisConnectionLost(
-            f"the credential provider raised {type(error).__name__}"
+            f"the credential provider raised {type(error).__name__}, so the connection to Redis "
+            "could not be authenticated"
         ) from error
     commands: list[Any] = []
     if credentials:

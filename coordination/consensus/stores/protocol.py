@@ -1,4 +1,7 @@
-"""The interfaces of a register store and of a Paxos acceptor."""
+"""The interfaces of a store of write-once values (registers), and of a Paxos acceptor.
+
+An acceptor is one of the stores that vote on a register's value.
+"""
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Protocol

@@ -1,1 +1,5 @@
-"""The checks behind fenced writes: tokens, lost updates, cascades and stale write reports."""
+"""Protects database rows from writes by a former holder of a lock (fencing).
+
+These modules check fencing tokens on writes and cascading deletes, detect lost updates, and report
+the writes that were rejected.
+"""

@@ -1,4 +1,7 @@
-"""Reading events from Redis, where each shard has one stream whose oldest entries are trimmed."""
+"""Reads a Redis store's state-change events, so that the observer process can import them.
+
+Each shard has one Redis stream, whose oldest entries are trimmed.
+"""
 
 from __future__ import annotations
 

@@ -99,7 +99,11 @@ def relay_all() -> int:
                 with statement_deadline(using):
                     relayed += relay(using)
         except (DatabaseError, InterfaceError) as error:
-            logger.warning("could not relay the outbox of %s: %s", using, str(error).strip())
+            logger.warning(
+                "could not relay the outbox of database %s, so its messages stay unpublished: %s",
+                using,
+                str(error).strip(),
+            )
     return relayed
 
 

@@ -98,4 +98,8 @@ def _abort(new: NewTransaction, reason: str) -> None:
         if status is not None and status.outcome is not None:
             SagaRunner(gid=new.gid, local_seqs=inline, recheck_all=True).advance()
     except Exception as error:  # noqa: BLE001 - the caller must see the original exception
-        logger.warning("Could not abort transaction %s; the sweeper takes over: %s", new.gid, error)
+        logger.warning(
+            "Could not abort transaction %s; the background sweeper will finish it: %s",
+            new.gid,
+            error,
+        )

@@ -93,7 +93,9 @@ def _run_phase(
     for gid, seqs in seqs_by_gid.items():
         if not is_gid(gid) or not seqs or not all(_is_seq(seq) for seq in seqs):
             raise InvalidArgument(
-                f"invalid branch ids {short_repr(gid)}:{short_repr(seqs)} in a message."
+                f"invalid branch ids {short_repr(gid)}:{short_repr(seqs)} in a message. "
+                "The worker needs a valid transaction id and a list of branch numbers, so it ran "
+                "no branch."
             )
     handle_local, handle_peer = _HANDLERS[phase]
     try:

@@ -234,7 +234,8 @@ class Mailbox:
         except CoordinationError as error:
             self._resume_delivery_at = clock.monotonic() + DELIVERY_PAUSE_MS / 1000
             logger.warning(
-                "Could not deliver decisions to the mailbox; waiters will poll the database: %s",
+                "Could not deliver decisions (commit or abort) through Redis to the callers that "
+                "wait for those transactions; waiters will poll the database: %s",
                 error,
             )
 

@@ -78,7 +78,9 @@ def _run_step(step: Callable[[], int]) -> int | None:
     try:
         return step()
     except (CoordinationError, StatementError) as error:
-        logger.warning("sweep failed: %s", error)
+        logger.warning(
+            "The background sweep failed to recover or clean up transactions; will retry: %s", error
+        )
     except Exception:
         logger.exception("sweep failed")
     close_old_connections()

@@ -1,1 +1,1 @@
-"""The coordinator's tables, and the store that reads and writes them."""
+"""The tables that record the state of distributed transactions, and the code that accesses them."""

@@ -1,4 +1,7 @@
-"""Enforces a write-back cache's `DURABILITY`, and applies backpressure when its journal is full."""
+"""Makes a write to a write-back cache wait for a replica or the database, as `DURABILITY` says.
+
+Also applies backpressure when the journal (the changes not yet in the database) is full.
+"""
 
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -157,7 +160,9 @@ class DurabilityGuard:
         if not self._flush(keys, seconds):
             raise OutcomeUnknown(
                 f"{self._store.alias}: the change is in the journal, but was not flushed to the "
-                f"database within {seconds:g} s.",
+                f"database within {seconds:g} s. The journal is the cache's list of pending writes "
+                "in Redis, so the change may still reach the database. Check that "
+                "`manage.py concord flush` is running.",
                 store=self._store.alias,
             )
 
@@ -170,6 +175,6 @@ class DurabilityGuard:
         if not replicas:
             raise OutcomeUnknown(
                 f"{self._store.alias}: the change is in Redis, but no replica confirmed it within "
-                f"{wait_ms} ms.",
+                f"{wait_ms} ms. A failover could lose the change. Check the Redis replicas.",
                 store=self._store.alias,
             )

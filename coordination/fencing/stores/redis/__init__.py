@@ -1,1 +1,1 @@
-"""Fenced values in Redis, with their Lua script."""
+"""Stores fenced values in Redis: a Lua script rejects writes from a former holder of a lock."""

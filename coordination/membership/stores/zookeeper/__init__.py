@@ -1,1 +1,1 @@
-"""Ring members in ZooKeeper, as ephemeral nodes."""
+"""Tracks the live members of a hash ring in ZooKeeper, as ephemeral nodes."""

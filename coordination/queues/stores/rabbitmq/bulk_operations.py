@@ -1,6 +1,6 @@
-"""Redrive and purge on RabbitMQ. Each works from the head of the queue, and handles only as many
-messages as were ready when it started.
+"""Requeues dead letters (redrive) and deletes messages in bulk (purge) on RabbitMQ.
 
+Both work from the head of the queue, and handle only as many messages as were ready at the start.
 Each message stays unacked while it is handled, and is requeued if the step fails.
 """
 

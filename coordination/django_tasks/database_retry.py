@@ -1,5 +1,6 @@
-"""Retries result writes during a database outage, so a failover neither fails nor repeats a
-task.
+"""Retries saving a Django task's result while the database is unavailable.
+
+A short outage, such as a failover, then neither fails the task nor makes it run again.
 """
 
 from __future__ import annotations

@@ -68,8 +68,12 @@ class ResultMaintainer:
                 with statement_deadline(self.using):
                     self.step()
             except django.db.Error as error:
-                logger.warning("Could not renew or prune task results; retrying: %s", error)
+                logger.warning(
+                    "Could not save task heartbeats or prune task results; retrying: %s", error
+                )
             except Exception:
-                logger.exception("Task results were not renewed or pruned; retrying.")
+                logger.exception(
+                    "Unexpected error while saving task heartbeats or pruning results; retrying."
+                )
             return_pooled_connections()
         connections.close_all()

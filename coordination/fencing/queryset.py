@@ -1,4 +1,4 @@
-"""The queryset of fenced models, whose writes need a token.
+"""The queryset of `FencedModel`, whose writes need the fencing token of a lock.
 
 Pickled querysets refer to this module and to `_token`, so neither may be renamed.
 """
@@ -202,7 +202,8 @@ class FencedQuerySet(models.QuerySet[M]):
             raise InvalidArgument(
                 f"{self._method_name(method)} needs a token: call "
                 f".fenced(grant).{method[:-1]}…) with the "
-                "grant of the lock that guards it, or .fenced(UNFENCED)."
+                "grant of the lock that guards these rows, or .fenced(UNFENCED) to write without "
+                "checking a fencing token."
             )
         return validate_token(self._token, what=self._method_name(method))
 

@@ -1,4 +1,7 @@
-"""An older import path of `stale_tokens`. New code imports it from `coordination.fencing`."""
+"""Keeps the old import path `coordination.fencing.refusals.stale_tokens` working.
+
+New code imports `stale_tokens` from `coordination.fencing`.
+"""
 
 from coordination.fencing.client.trigger_errors import stale_tokens
 

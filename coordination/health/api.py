@@ -1,4 +1,4 @@
-"""Read the health of the system."""
+"""The functions that report Concord's health: its overall status and any current problems."""
 
 import threading
 

@@ -1,4 +1,7 @@
-"""One cheap check, with a deadline and a reused connection, for each server that Concord uses."""
+"""Checks the health of each server that Concord uses.
+
+Each check is cheap, has a deadline and reuses its connection.
+"""
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -140,7 +143,10 @@ class _CoordinatorReader:
         """Query the health data, or return None if the database lacks Concord's tables."""
         # A statement that waits for a locked table keeps its connection after the client has left.
         if self._has_failed and self._pool.run(_IS_STILL_RUNNING, (), deadline_ms=DEADLINE_MS):
-            raise StoreUnavailable("Queries on Concord's tables do not finish.")
+            raise StoreUnavailable(
+                "Queries on Concord's tables do not finish. The previous health query is still "
+                "running; check whether another session has locked a table."
+            )
         self._has_failed = True
         try:
             facts = queries.read_coordinator(self._pool, self._settings, deadline_ms=DEADLINE_MS)

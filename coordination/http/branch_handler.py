@@ -153,9 +153,14 @@ def _block_branch(work: BranchWork, participant: Participant, reason: str) -> No
         if witness_rows.is_prepared(work.using, gid):
             completion.finish_branch(work, Outcome.ABORTED)
         if witness_rows.write_tombstone(work.using, gid) != witness_rows.TOMBSTONE:
-            raise InDoubt(f"branch {gid} is committed on {work.using}; {reason}")
+            raise InDoubt(
+                f"branch {gid} is committed on {work.using}, so it cannot be aborted; {reason}"
+            )
     elif tcc.abort_unless_reserved(work, reason, participant).vote is not Vote.NO:
-        raise InDoubt(f"branch {gid} is reserved on {work.using}; {reason}")
+        raise InDoubt(
+            f"branch {gid} is reserved on {work.using}, and only its participant's own code can "
+            f"cancel the reservation; {reason}"
+        )
 
 
 def _vote_response(ballot: BranchBallot) -> BranchResponse:

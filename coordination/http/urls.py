@@ -1,4 +1,7 @@
-"""The single URL that serves all participants. Include it in the project's URLconf."""
+"""The URL at which other services call this project's participants in distributed transactions.
+
+One URL serves all participants. Include this module in the project's URLconf.
+"""
 
 from django.urls import path
 

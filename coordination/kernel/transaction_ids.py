@@ -51,7 +51,10 @@ def make_gid(node: str, seconds: int, random_bytes: bytes) -> str:
     """
     _require_node(node)
     if len(random_bytes) != GID_RANDOM_BYTES:
-        raise InvalidArgument(f"a gid takes {GID_RANDOM_BYTES} random bytes, not {random_bytes!r}.")
+        raise InvalidArgument(
+            f"a gid (global transaction id) takes {GID_RANDOM_BYTES} random bytes, "
+            f"not {random_bytes!r}."
+        )
     return f"{node}-{seconds & 0xFFFFFFFF:08x}-{random_bytes.hex()}"
 
 
@@ -86,7 +89,8 @@ def branch_gid(gid: str, seq: int, quorum: QuorumSpec | None = None) -> str:
     """
     if not is_gid(gid) or not 1 <= seq <= SEQ_MAX:
         raise InvalidArgument(
-            f"Cannot make a branch gid from gid {short_repr(gid)} and seq {seq!r}."
+            f"Cannot make a branch gid from gid {short_repr(gid)} and seq {seq!r}. The gid must "
+            f"be a global transaction id, and seq a branch number from 1 to {SEQ_MAX}."
         )
     if quorum is None:
         return f"cc:{gid}:{seq}"

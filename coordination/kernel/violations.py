@@ -1,4 +1,4 @@
-"""A violation of one of Concord's guarantees, found by checking a history of recorded events."""
+"""Defines the record of a violated Concord guarantee, as found by checking recorded events."""
 
 from __future__ import annotations
 

@@ -116,7 +116,10 @@ class FeedPublisher:
             return
         position = self._event_log.renew_epoch(position.epoch)
         logger.info(
-            "restarting the feed at seq %d with the new epoch %s", position.seq, position.epoch
+            "restarting the feed (the dashboard's Redis stream of events) at seq %d with the new "
+            "epoch %s",
+            position.seq,
+            position.epoch,
         )
         self._feed.append((), epoch=position.epoch, fresh=True)
         self._fill(position, max(0, position.seq - TAIL_EVENTS), fresh=True)
@@ -162,7 +165,11 @@ class FeedPublisher:
     def _on_unavailable(self, error: FeedUnavailable) -> None:
         self._in_sync = False
         self._backoff.begin()
-        logger.warning("the feed is unavailable; read models are still being updated: %s", error)
+        logger.warning(
+            "the feed is unavailable, so new events are not published to the dashboard's Redis "
+            "stream; the monitoring tables (read models) are still being updated: %s",
+            error,
+        )
 
 
 def _chunks(messages: Sequence[FeedEntry]) -> list[Sequence[FeedEntry]]:

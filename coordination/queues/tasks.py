@@ -1,4 +1,7 @@
-"""The Celery tasks of queues. They have stable names, take and return JSON, and are idempotent."""
+"""Defines the Celery tasks that run queue operations, such as publishing a message.
+
+The tasks have stable names, take and return JSON, and are idempotent.
+"""
 
 from collections.abc import Mapping, Sequence
 from datetime import datetime

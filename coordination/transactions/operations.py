@@ -164,7 +164,9 @@ def acknowledge(gid: str, *, actor: str, reason: str) -> int:
     open_before = len(branches.rows) + len(others.rows)
     if not open_before:
         raise InvalidArgument(
-            f"transaction {gid} has no unacknowledged violation of atomicity.", name=gid
+            f"transaction {gid} has no unacknowledged violation of atomicity, so there is nothing "
+            "to acknowledge.",
+            name=gid,
         )
     _record_action(gid, "acknowledge", actor=actor, reason=reason)
     return open_before
@@ -236,7 +238,9 @@ def _agree_with_quorum(
         problem = (
             "has not decided, so it can only be aborted" if decided is None else f"{decided} it"
         )
-        raise InvalidArgument(f"transaction {gid}: its Paxos quorum {problem}.", name=gid)
+        raise InvalidArgument(
+            f"transaction {gid} cannot be {requested}: its Paxos quorum {problem}.", name=gid
+        )
 
 
 def _finish_orphan(

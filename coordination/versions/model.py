@@ -1,4 +1,4 @@
-"""`VersionedModel`: rows that reject a write based on an older version."""
+"""Defines `VersionedModel`, which rejects a save if the row has changed since it was read."""
 
 from collections.abc import Sequence
 from importlib.util import find_spec

@@ -1,4 +1,7 @@
-"""Find the hash rings of caches and memberships. The observer keeps no records of them."""
+"""Read the consistent hash rings of caches and membership groups for the dashboard.
+
+The rings are read directly from the stores, because `concord observe` does not record them.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""Cache monitoring: the staleness auditor, its read models and the log of operator actions."""
+"""Monitors caches: checks for stale reads, saves the results and logs operators' actions."""

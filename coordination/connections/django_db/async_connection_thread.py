@@ -1,4 +1,4 @@
-"""Finds out which thread holds the Django connections of a coroutine."""
+"""Helps async code choose the thread for ORM calls, as Django's connections are per thread."""
 
 import asyncio
 from collections.abc import Iterator

@@ -1,4 +1,8 @@
-"""Releases Django's connections between units of work, and opens connections outside its pools."""
+"""Manages the Django database connections that Concord's own threads use.
+
+It closes broken or expired connections between calls, as Django does between requests, and returns
+pooled ones to their pool. It can also open a connection that bypasses the pool.
+"""
 
 from contextlib import suppress
 from functools import cache

@@ -1,4 +1,4 @@
-"""Deletes the queues and exchanges of a test's namespace."""
+"""Deletes the RabbitMQ queues and exchanges that one test created under its own namespace."""
 
 from collections.abc import Iterable
 

@@ -1,6 +1,7 @@
-"""Calls that wait for RabbitMQ's replies without blocking the I/O thread.
+"""Runs RabbitMQ operations on the I/O thread, pausing each one until its reply arrives.
 
-A call is a generator that yields each `AmqpReply` that it waits for.
+An operation (a call) is a generator that yields each `AmqpReply` that it waits for, so waiting
+never blocks the thread.
 """
 
 from __future__ import annotations

@@ -141,7 +141,8 @@ class ZooKeeperStore:
             self.close()
         elif self._client is not None:
             logger.warning(
-                "%r: uWSGI's master holds a lease, so its session stays open while it forks, and "
+                "%r: uWSGI's master holds a lease (a lock or membership), so its ZooKeeper session "
+                "stays open while it forks. The session's threads keep running during the fork, so "
                 "a worker may hang. Set `py-call-uwsgi-fork-hooks` or `lazy-apps` in uWSGI.",
                 self,
             )

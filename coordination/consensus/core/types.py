@@ -87,8 +87,8 @@ class Register:
             validate_identifier(self.opening, what=f"the opening of register {self.name!r}")
             if len(self.opening.encode()) > OPENING_BYTES_MAX:
                 raise InvalidArgument(
-                    f"The opening of register {self.name!r} must not be longer than "
-                    f"{OPENING_BYTES_MAX} bytes.",
+                    f"The opening of register {self.name!r} (the value declared in advance as "
+                    f"`opening`) must not be longer than {OPENING_BYTES_MAX} bytes.",
                     name=self.name,
                 )
 

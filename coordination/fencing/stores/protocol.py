@@ -1,4 +1,4 @@
-"""The interface of a store for fenced values."""
+"""Defines the storage interface for values that reject writes with an outdated fencing token."""
 
 from typing import Protocol
 

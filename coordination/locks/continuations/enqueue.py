@@ -110,7 +110,10 @@ def _request_lock(row: Continuation) -> None:
             dispatch.mark_granted(row, result.token)
         except (OperationalError, OSError) as error:
             logger.warning(
-                "Could not start continuation %s; `concord sweep` will retry: %s", row.id, error
+                "Could not start continuation %s (a Celery task that was granted its lock); "
+                "`concord sweep` will retry: %s",
+                row.id,
+                error,
             )
 
 

@@ -1,4 +1,4 @@
-"""Chooses the lock store and the event source for a store alias."""
+"""Chooses the lock implementation, and the reader of lock events, for a configured store."""
 
 import logging
 from collections.abc import Callable

@@ -41,8 +41,8 @@ def handle(options: Mapping[str, Any]) -> None:
         raise CommandError(f"{unknown[0]!r} is not one of the backend's QUEUES: {backend.queues}.")
     if not names:
         raise CommandError(
-            "The backend's QUEUES is empty, which allows any queue. Pass the queue names as "
-            "arguments."
+            "The backend's QUEUES is empty, which allows any queue, so the worker cannot tell "
+            "which queues to run. Pass the queue names as arguments."
         )
     from coordination.django_tasks.worker import run_worker
 

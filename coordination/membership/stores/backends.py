@@ -1,4 +1,4 @@
-"""Chooses the membership store for a store alias."""
+"""Chooses the backend (Redis or ZooKeeper) that tracks group members in a configured store."""
 
 from collections.abc import Callable
 

@@ -1,4 +1,7 @@
-"""Storage for what a checker remembers about each object between audit passes."""
+"""Saves each audited object's state, so that the next audit can continue from its last event.
+
+An audit checks the events of an object, such as a lock, for violations of Concord's guarantees.
+"""
 
 from __future__ import annotations
 

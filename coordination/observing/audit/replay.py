@@ -1,4 +1,7 @@
-"""Checking a primitive's whole recorded history again, for `manage.py concord verify`."""
+"""Rechecks all stored events of one kind of object, such as locks, for violated guarantees.
+
+`manage.py concord verify` uses this module.
+"""
 
 from __future__ import annotations
 

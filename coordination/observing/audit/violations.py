@@ -1,4 +1,7 @@
-"""Saving violations. A violation that is found again is stored only once."""
+"""Saves the violations of Concord's guarantees that audits find, in `concord_violation`.
+
+A violation that is found again is stored only once.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""What the importer does when a store has lost events before they were imported.
+"""Handles events that a store, such as Redis, lost before they were copied to the database.
 
-It either only records the loss, or repairs the read models from snapshots of the store's state.
+The event importer either only records the loss, or repairs the monitoring tables (read models) from
+snapshots of the store's current state.
 """
 
 from __future__ import annotations
@@ -151,8 +152,8 @@ class SnapshotResync(GapHandler, ABC, Generic[NameT, SnapshotT]):
         for name in names:
             if name not in self._snapshots:
                 logger.warning(
-                    "cannot repair the read model of %s after lost events: "
-                    "its state in %s is unreadable",
+                    "cannot repair the read model (monitoring record) of %s after lost events: "
+                    "its state in store %s is unreadable",
                     name,
                     self.alias,
                 )

@@ -1,4 +1,4 @@
-"""Publishes to a store outside any transaction, retrying when a reply is lost."""
+"""Publishes queue messages at once, outside any transaction, and retries if the reply is lost."""
 
 from collections.abc import Sequence
 

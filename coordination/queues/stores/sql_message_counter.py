@@ -1,4 +1,4 @@
-"""Counts the messages of a PostgreSQL or SQLite queue for the auditor, in one statement."""
+"""Counts a PostgreSQL or SQLite queue's messages in one statement, to check that none is lost."""
 
 from __future__ import annotations
 

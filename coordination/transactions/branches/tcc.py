@@ -119,7 +119,9 @@ def reserve(
         if context.refusal is not None:
             raise VotedNo(context.refusal)
         if context.remaining == 0:
-            raise MustRollBack("the participant returned after the deadline")
+            raise MustRollBack(
+                "the participant returned after the deadline, so its reserve step is rolled back"
+            )
         enlist(work, context)
         rows.check_will_commit(TRY)
         if context.signatures:

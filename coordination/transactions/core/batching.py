@@ -1,5 +1,7 @@
-"""Pure batching rules: how often new transactions are stored in a group commit, and how many
-branches share one Celery message or one commit of votes.
+"""Computes how the work of distributed transactions is batched. Does no I/O.
+
+The rules decide how often a process saves its new transactions together in one database commit, and
+how many branches (participants' parts) share one Celery message or one commit of their votes.
 """
 
 from collections.abc import Iterator, Mapping, Sequence

@@ -1,1 +1,1 @@
-"""Queues in RabbitMQ, with their delivery state in Redis."""
+"""The RabbitMQ backend of queues. Each message's attempts and lease are tracked in Redis."""

@@ -104,7 +104,9 @@ class ConfirmingPublisher:
         )
         if responses != [ConfirmStatus.CONFIRMED]:
             raise StoreUnavailable(
-                f"RabbitMQ store {alias!r} did not confirm a delayed message.", store=alias
+                f"RabbitMQ store {alias!r} did not confirm a delayed message that was published "
+                "to its delay queue.",
+                store=alias,
             )
 
     def send(

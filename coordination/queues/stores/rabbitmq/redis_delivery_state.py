@@ -1,4 +1,7 @@
-"""RabbitMQ delivery state in Redis: one small hash per message, and one script per operation."""
+"""Tracks in Redis each RabbitMQ message's attempts, its lease and whether it is completed.
+
+Each message has one small Redis hash, and each operation is one Lua script.
+"""
 
 import json
 from collections.abc import Sequence

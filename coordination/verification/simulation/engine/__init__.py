@@ -1,1 +1,1 @@
-"""A model of the transaction engine's environment: databases, callers, workers and sweepers."""
+"""Simulates databases, callers, workers and recovery processes to test the transaction engine."""

@@ -1,1 +1,1 @@
-"""The Redis side of write-migrate caches: values that only their owner node may change."""
+"""Redis storage for write-migrate caches, in which only a key's current owner may change it."""

@@ -1,4 +1,4 @@
-"""The table of alert deliveries."""
+"""The Django model that tracks the sending of each incident alert by webhook or e-mail."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Checks that the channels of COORDINATION["ALERTS"] can deliver."""
+"""Django system checks that the webhook and e-mail alerts in COORDINATION["ALERTS"] can be sent."""
 
 import ssl
 from collections.abc import Iterator

@@ -1,4 +1,4 @@
-"""The queue handler that runs one task and records its result."""
+"""Runs the Django task (`django.tasks`) that a queue message describes, and records its result."""
 
 from __future__ import annotations
 

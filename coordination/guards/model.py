@@ -1,4 +1,7 @@
-"""`GuardedModel`: the common base of `FencedModel` and `VersionedModel`."""
+"""`GuardedModel`: an abstract Django model that remembers the row state that it last read.
+
+`FencedModel` and `VersionedModel` both extend it, and use that state to detect write conflicts.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,5 +1,6 @@
-"""The title, effect, fix and command of each cause. The texts are translated when shown.
+"""The texts that explain each cause of a health problem to an operator.
 
+Each cause has a title, an effect, a fix and a shell command. The texts are translated when shown.
 Incidents store only the cause, the subject and the parameters, so any parameter may be missing.
 """
 

@@ -1,4 +1,7 @@
-"""The limits beyond which something counts as a problem. They leave room for a busy machine."""
+"""The limits, such as on lag and backlog, beyond which a health check reports a problem.
+
+The limits are generous, so that a machine that is merely busy causes no false alarm.
+"""
 
 from typing import Final
 

@@ -158,7 +158,10 @@ def _check(value: object, *, depth: int, budget: int, typed: bool) -> int:
         return budget - len(value)
     if isinstance(value, int):
         if abs(value) > INTEGER_MAX:
-            raise _InvalidPart(f"is beyond ±(2^53-1): {short_repr(value)}. Pass a str.")
+            raise _InvalidPart(
+                f"is beyond ±(2^53-1): {short_repr(value)}. Pass a str. JSON parsers may round an "
+                "integer this large."
+            )
     elif isinstance(value, float):
         if not math.isfinite(value):
             raise _InvalidPart(f"is {value!r}, which JSON cannot carry.")

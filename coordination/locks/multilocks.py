@@ -185,7 +185,10 @@ class MultiLock:
     def _pop_grant(self) -> MultiGrant:
         grant, self._grant = self._grant, None
         if grant is None:
-            raise NotOwner("This multilock is not held by this object.")
+            raise NotOwner(
+                "This multilock is not held by this object: it was never acquired, or was already "
+                "released."
+            )
         return grant
 
     def _require_granted(self, grant: MultiGrant | None) -> MultiGrant:

@@ -233,7 +233,10 @@ def _require_support(selection: Selection, verb: BulkAction) -> None:
     if len(selection.ids) > PICK_MAX:
         raise InvalidArgument(f"Select at most {PICK_MAX:,} messages, not {len(selection.ids):,}.")
     if verb is BulkAction.REDRIVE and not selection.dead_letters:
-        raise InvalidArgument("Only dead letters can be redriven. Move other messages instead.")
+        raise InvalidArgument(
+            "Only dead letters can be redriven (sent back to the queue in which they failed). "
+            "Move other messages instead."
+        )
     if selection.ids:
         queue.require(Capability.PICK)
     if verb is BulkAction.MOVE:
@@ -259,7 +262,8 @@ def _scan(selection: Selection, *, bodies: bool) -> Iterator[ScannedMessage]:
         if len(seen) > 2 * SCAN_MAX:  # with a margin for messages that arrived during `preview`
             raise InvalidArgument(
                 f"Queue {queue.name!r} holds more than {SCAN_MAX:,} messages, which is too many to "
-                "read. Move the messages to another queue to keep them."
+                "read for an export or a preview. If you wanted a copy before a purge, move the "
+                "messages to another queue instead: that empties this queue and keeps them."
             )
         if cursor is None:
             return
@@ -296,7 +300,7 @@ def _require_previewed(selection: Selection, survey: _Survey) -> None:
     if not previewed.issuperset(survey.seqs):
         raise InvalidArgument(
             f"Queue {selection.queue.name!r} now holds messages that were not counted for this "
-            "confirmation. Start the action again to see the current count."
+            "confirmation, so nothing was changed. Start the action again to see the current count."
         )
 
 
@@ -340,7 +344,8 @@ def _require_only_selected(selection: Selection, verb: BulkAction) -> None:
     raise InvalidArgument(
         f"Queue {name!r} may hold other messages besides the selected dead letters. They cannot be "
         "filtered out, because the store cannot list messages or the queue has more than "
-        f"{SCAN_MAX:,}. Open {name!r} to act on all of its messages."
+        f"{SCAN_MAX:,}. The action was refused, because it would affect them too. Open {name!r} to "
+        "act on all of its messages."
     )
 
 

@@ -1,4 +1,7 @@
-"""Internal exceptions that a branch raises when it cannot return a vote or a result."""
+"""Internal exceptions for a branch (one participant's part of a distributed transaction).
+
+A branch raises them when it cannot yet report its vote, or the result of its commit or rollback.
+"""
 
 from dataclasses import dataclass
 

@@ -1,4 +1,7 @@
-"""The live state behind detail pages, shared by all sockets that show the same object."""
+"""Keeps the data of a dashboard detail page, such as that of one lock, up to date on the server.
+
+All WebSockets that show the same object share one copy of the data.
+"""
 
 from __future__ import annotations
 

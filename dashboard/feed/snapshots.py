@@ -1,7 +1,7 @@
-"""Read a topic's snapshot directly from the database, for pages that poll.
+"""Read the current data of a live dashboard view (a topic's snapshot) from the database.
 
-A snapshot has the same content as the one that a socket receives. It depends on no earlier request,
-so any web process can serve any poll.
+Pages that poll over HTTP use this instead of a WebSocket. A snapshot has the same content as the
+one that a socket receives. It depends on no earlier request, so any web process can serve any poll.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What else happened during an incident: its transactions and the operators' interventions."""
+"""Finds the transactions and operators' actions during an incident, to show on the dashboard."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The routes of the list of interventions."""
+"""The URL route of the dashboard page that lists operators' manual actions (interventions)."""
 
 from django.urls import path
 

@@ -1,4 +1,4 @@
-"""Faults that are injected into both protocols of a lab comparison.
+"""Defines faults for the lab page, which simulates two commit protocols under the same failure.
 
 The protocols have different processes and steps, so a shared fault is defined by a role and a stage
 of the transaction, such as "the coordinator crashes after the last vote". The injection point for

@@ -1,4 +1,4 @@
-"""The routes of the lab."""
+"""The URL route of the dashboard's lab page, which simulates distributed transactions."""
 
 from django.urls import path
 

@@ -1,4 +1,4 @@
-"""The URL of a list, and the data of its controls: sort links, time range and suggestions."""
+"""Builds a dashboard list page's URL, sort links, time range choices and filter suggestions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""The controls above a list: quick filters with counts, and a chip for each filter term."""
+"""Builds the filter controls that are shown above a list on the dashboard.
+
+These are one-click filters with their row counts, and a label (chip) for each active filter term.
+"""
 
 from __future__ import annotations
 

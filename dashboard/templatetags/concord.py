@@ -1,4 +1,4 @@
-"""The library behind `{% load concord %}`."""
+"""Registers the template tags shared by all dashboard pages as `{% load concord %}`."""
 
 from ..tags.concord import register
 

@@ -1,4 +1,4 @@
-"""The library behind `{% load working %}`."""
+"""Registers the template tags of the dashboard's workers page as `{% load working %}`."""
 
 from ..tags.working import register
 

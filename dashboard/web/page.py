@@ -1,4 +1,4 @@
-"""Render a page inside the shared frame, with the settings that its scripts need."""
+"""Render a dashboard page in the layout that all pages share, with settings for its JavaScript."""
 
 from __future__ import annotations
 

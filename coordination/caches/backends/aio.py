@@ -1,4 +1,7 @@
-"""Django's async cache API. Local hits return at once; other calls run in a thread pool."""
+"""Implements Django's async cache methods, such as `aget`, for Concord's cache backends.
+
+A hit in this process's memory returns at once. Other calls run in a thread pool.
+"""
 
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, TypeVar

@@ -1,4 +1,7 @@
-"""Runs a call outside the caller's transaction, in another thread with the caller's tenant."""
+"""Runs a cache's database work on a separate connection, outside the caller's transaction.
+
+The work runs in another thread, which uses the same django-tenants tenant as the caller.
+"""
 
 from collections.abc import Callable
 from typing import TypeVar

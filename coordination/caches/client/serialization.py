@@ -1,4 +1,7 @@
-"""Converts values to bytes and back. Integers are stored as digits, so Redis can add to them."""
+"""Converts cached values to bytes and back.
+
+Integers are stored as decimal digits, so that Redis can increment them.
+"""
 
 import inspect
 from collections.abc import Callable, Mapping

@@ -1,7 +1,8 @@
-"""Adds up the staleness reports of a cache's processes and finds violated guarantees.
+"""Checks a cache's guarantees against each process's report of how stale its reads were.
 
-The counters in a report are totals since the process started, so only their increase over the
-previous report is new. The first report of a process counts in full.
+A violation is a read that was staler than the cache allows, or a lost write-back change. The
+counters in a report are totals since the process started, so only their increase over the previous
+report is new. The first report of a process counts in full.
 """
 
 from __future__ import annotations

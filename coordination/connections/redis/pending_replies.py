@@ -1,4 +1,4 @@
-"""Redis commands that were sent on a dedicated connection and whose replies are read later."""
+"""Tracks Redis commands already sent on a dedicated connection, to read their replies later."""
 
 import weakref
 from collections.abc import Callable

@@ -1,1 +1,4 @@
-"""SQLite access: Concord's separate lock file, the project's file, and cross-process wakeups."""
+"""Access to SQLite: the project's database file, and the separate file that holds Concord's locks.
+
+This package also wakes waiting processes on the same host.
+"""

@@ -124,11 +124,13 @@ class Sidecar:
         # Garbage collection can finalize a generator anywhere, and that may release a lock. SQLite
         # would crash if a connection were used or closed in the middle of its own call.
         if self._mutex._is_owned():  # type: ignore[attr-defined]
-            raise self._unavailable("this thread is in the middle of another call")
+            raise self._unavailable(
+                "this thread is in the middle of another call to the SQLite file"
+            )
         until = clock.monotonic() + deadline_ms / 1000
         try:
             if not self._mutex.acquire(timeout=max(0.0, until - clock.monotonic())):
-                raise self._unavailable("another thread is still using the file")
+                raise self._unavailable("timed out while another thread is still using the file")
             try:
                 connection = self._begin(until, "BEGIN" if reads else "BEGIN IMMEDIATE")
                 yield connection
@@ -217,7 +219,8 @@ class Sidecar:
             if rolled_back:
                 raise self._unavailable(str(error)) from error
             raise OutcomeUnknown(
-                f"Store {self._store!r}: the outcome is unknown: {error}.",
+                f"Store {self._store!r}: SQLite's COMMIT failed but may have taken effect, so the "
+                f"outcome is unknown: {error}.",
                 store=self._store,
                 reason=str(error),
             ) from error

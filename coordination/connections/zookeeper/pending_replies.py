@@ -1,4 +1,4 @@
-"""ZooKeeper requests that were sent, and whose replies kazoo's connection thread delivers."""
+"""Tracks asynchronous ZooKeeper requests until kazoo's connection thread delivers their replies."""
 
 import contextlib
 import threading

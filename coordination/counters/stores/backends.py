@@ -171,5 +171,7 @@ def _configured() -> list[CounterBackend]:
             backends.append(_backend(alias))
         except CoordinationError as error:
             # For example, kazoo is not installed. The other stores must still be observed.
-            logger.warning("the counters of store %s are not observed: %s", alias, error)
+            logger.warning(
+                "Cannot use store %s, so its counters are not monitored: %s", alias, error
+            )
     return backends

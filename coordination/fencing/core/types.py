@@ -1,4 +1,7 @@
-"""Data classes for reading and writing fenced values. They do no I/O."""
+"""Data classes for reading and writing fenced values. They do no I/O.
+
+A fenced value rejects a write whose lock's fencing token is older than that of the last write.
+"""
 
 from dataclasses import dataclass
 from typing import Any

@@ -203,7 +203,8 @@ def tuples(raw: object, where: str, size: int) -> list[tuple[str, tuple[str, ...
         return []
     if isinstance(raw, set | frozenset) and len(raw) > 1:
         raise SettingsError(
-            f"{where} is a set, which has no order, but the first match wins. Use a list."
+            f"{where} is a set, which has no order, but the first match wins. Use a list, so that "
+            "the entries are tried in a fixed order."
         )
     if not isinstance(raw, list | tuple | set | frozenset):
         raise SettingsError(f"{where} must be a list of tuples or a dict, not {safe_repr(raw)}.")

@@ -1,1 +1,1 @@
-"""The code that runs in the caller's process: acquiring, waiting, renewing and releasing."""
+"""The lock code that runs in the caller's process: acquiring, waiting, renewing and releasing."""

@@ -1,4 +1,4 @@
-"""Builds the request that is sent to a store, with a unique id and the caller's identity."""
+"""Builds the request to acquire a lock, with a unique id and the caller's identity."""
 
 import secrets
 from itertools import count

@@ -1,1 +1,5 @@
-"""Turns lock events into read models, audits mutual exclusion and prunes old history."""
+"""Processes lock events in the background, for monitoring.
+
+It updates the dashboard's lock tables, checks that conflicting holders never overlapped, and
+deletes old history.
+"""

@@ -1,4 +1,4 @@
-"""The protocol that every lock store implements."""
+"""The interface (`typing.Protocol`) that every storage backend for locks implements."""
 
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager

@@ -190,7 +190,8 @@ def _plan(options: Mapping[str, Any]) -> RunPlan:
         )
     if options["queues"] and Role.CALL in plan.skipped:
         raise CommandError(
-            f"--queues is for the role call, which is not started: {plan.skipped[Role.CALL]}.",
+            f"--queues is for the role call, which is not started: {plan.skipped[Role.CALL]}. "
+            "Only that role's Celery worker consumes the extra queues. Start it, or omit --queues.",
             returncode=2,
         )
     return plan

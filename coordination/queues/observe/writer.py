@@ -1,4 +1,4 @@
-"""Writes the changes that queue events make to the queue and message records."""
+"""Updates the dashboard's tables of queues and messages with the changes from queue events."""
 
 from __future__ import annotations
 

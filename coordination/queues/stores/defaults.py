@@ -1,4 +1,4 @@
-"""The default options of a queue, used for those that the call that creates the queue omits."""
+"""The default options of a queue. They apply to any option that is omitted when it is created."""
 
 from typing import Any
 

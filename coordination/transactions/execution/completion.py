@@ -1,6 +1,7 @@
-"""Commit or roll back branches after the decision, and record their results.
+"""Commit or roll back each branch (one participant's work) of a decided distributed transaction.
 
-If a branch's result is uncertain, nothing is recorded and the sweeper retries it.
+Each branch's result is then recorded. If a branch's result is uncertain, nothing is recorded and
+the sweeper retries it.
 """
 
 import logging

@@ -1,4 +1,4 @@
-"""Read the evidence of how branches finished from a participant's database.
+"""Read from a participant's database whether its parts (branches) of transactions committed.
 
 The evidence is the witness rows (an XA branch committed or aborted), the barrier rows (a TCC or
 saga step ran) and the list of prepared transactions. Reading takes one round trip for any number of

@@ -187,7 +187,9 @@ def finish(orphan: PreparedBranch, outcome: Outcome) -> bool:
         logger.warning("Could not finish orphaned branch %s: %s", orphan.branch_gid, error)
         return False
     logger.warning(
-        "Orphaned branch %s was still prepared and is now %s.", orphan.branch_gid, result.actual
+        "Orphaned branch %s was still prepared, with no process to finish it, and is now %s.",
+        orphan.branch_gid,
+        result.actual,
     )
     return True
 

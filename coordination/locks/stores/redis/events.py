@@ -1,4 +1,4 @@
-"""Reads lock events from Redis, for the importer.
+"""Reads lock events from Redis, so that they can be copied into the database's event log.
 
 Locks are spread over shards, each with one Redis stream. An event's position in its shard is the id
 of its stream entry.

@@ -1,4 +1,7 @@
-"""The invariants that a transaction must satisfy in every state and in its final state."""
+"""The correctness rules that the simulator checks for each simulated distributed transaction.
+
+Some must hold after every step, and others only when the run has ended.
+"""
 
 from collections.abc import Mapping, Sequence
 

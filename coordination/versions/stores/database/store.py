@@ -76,7 +76,8 @@ class DatabaseVersionStore:
             if self.is_conflict(error):
                 raise AttemptConflict from error
             raise OutcomeUnknown(
-                f"It is unknown whether database {self._using!r} committed the attempt: {error}",
+                f"It is unknown whether database {self._using!r} committed the attempt to update "
+                f"the optimistic() value: {error}",
                 store=self.alias,
                 reason=str(error),
             ) from error

@@ -66,12 +66,12 @@ def test_worker_reports_its_tasks_and_is_removed_on_shutdown(
 
 def test_page_reports_a_queue_without_a_live_consumer() -> None:
     tell("prepare@a", "bank.prepare", ago_s=60)
-    tell("finish@a", "bank.finish", "bank.decide", ago_s=-3_600)  # never turns silent
+    tell("rest@a", "bank.finish", "bank.decide", "bank.call", ago_s=-3_600)  # never turns silent
     current_app.send_task("coordination.branch.prepare", queue="bank.prepare")
     client = signed_in(viewer())
     page = client.get("/workers/")
     assert "bank.prepare; 1 message is waiting." in page.content.decode()
-    assert [row.name for row in page.context["workers"].rows] == ["prepare@a", "finish@a"]
+    assert [row.name for row in page.context["workers"].rows] == ["prepare@a", "rest@a"]
     assert 'data-cause="prepare_worker_missing"' in client.get("/").text
     assert backlog(["bank.prepare", "no.such"]) == {"bank.prepare": 1, "no.such": 0}
 

@@ -86,7 +86,12 @@ def bootstrap(registers: PaxosRegisters, *, deadline_ms: int) -> QuorumView:
     def left_ms() -> int:
         return max(1, int((until - clock.monotonic()) * 1000))
 
-    view = _installed_view(_read_infos(acceptors, left_ms()))
+    infos = _read_infos(acceptors, left_ms())
+    if any(info.view is not None and info.view.version for info in infos.values()):
+        # A concurrent bootstrap may have initialized an acceptor just after it was read, which
+        # would look like lost data. Every acceptor is initialized before a view is installed.
+        infos = _read_infos(acceptors, left_ms())
+    view = _installed_view(infos)
     if view is None:
         placeholder = QuorumView(0, tuple(QuorumMember(each.alias, "") for each in acceptors))
         for each in acceptors:

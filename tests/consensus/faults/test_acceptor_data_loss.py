@@ -281,6 +281,24 @@ def test_concurrent_bootstraps_create_one_quorum(
     assert bootstrap(quorum, deadline_ms=BOOTSTRAP_MS) == views[0]
 
 
+def test_bootstrap_accepts_a_quorum_that_is_created_between_its_reads(
+    servers_of_quorum: RedisQuorumServers, elect: Elect, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    quorum = elect(servers_of_quorum.stores(), bootstrapped=False)
+    first = min(quorum.acceptors, key=lambda each: each.alias)
+    read_info, other_views = first.read_info, []
+
+    def read_then_bootstrap_elsewhere(*, deadline_ms):
+        info = read_info(deadline_ms=deadline_ms)
+        first.read_info = read_info
+        other_views.append(bootstrap(quorum, deadline_ms=BOOTSTRAP_MS))
+        return info
+
+    monkeypatch.setattr(first, "read_info", read_then_bootstrap_elsewhere)
+
+    assert [bootstrap(quorum, deadline_ms=BOOTSTRAP_MS)] == other_views
+
+
 def test_bootstrap_with_other_acceptors_points_to_the_settings(
     servers_of_quorum: RedisQuorumServers, elect: Elect
 ) -> None:

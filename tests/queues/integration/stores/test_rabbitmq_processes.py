@@ -106,17 +106,16 @@ def test_killed_consumers_lose_nothing(q: Queue) -> None:
             os.waitpid(child, 0)
         os.close(writing)
         done.update(int(line) for line in output)
-    done.update(each.body for each in drained_after_all(q))
-    assert set(done) == set(range(60))
+
+    def all_arrived() -> bool:
+        done.update(each.body for each in drained(q))
+        return set(done) == set(range(60))
+
+    # `stats()` cannot tell when to stop: it does not count a killed consumer's messages until the
+    # broker has noticed the closed connection.
+    until(all_arrived)
     # Each kill can repeat at most the one message between the write and the ack.
     assert done.total() <= 60 + 3
-
-
-def drained_after_all(q: Queue) -> list[Delivery]:
-    """Drain the queue, including messages that wait for a lease to expire."""
-    found: list[Delivery] = []
-    until(lambda: bool(found.extend(drained(q))) or q.stats().held == 0)
-    return found
 
 
 def test_confirmed_messages_survive_a_killed_publisher(q: Queue) -> None:

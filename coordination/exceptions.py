@@ -162,6 +162,14 @@ class BadSignature(CoordinationError, PermissionError):
     """A message from another service has no valid signature; it was not processed."""
 
 
+class NotPermitted(CoordinationError, PermissionError):
+    """The caller may not perform this action, or Concord is read-only; nothing was applied."""
+
+
+class DecryptionFailed(CoordinationError, ValueError):
+    """A stored value cannot be decrypted, because its key is missing or the value is damaged."""
+
+
 class RegisterForgotten(CoordinationError, LookupError):
     """The write-once register was deleted after its retention period, and cannot be used again."""
 

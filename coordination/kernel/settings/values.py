@@ -3,6 +3,7 @@
 `parser.parse_settings` builds them, and ``coordination.conf`` reads Django's settings.
 """
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
@@ -188,6 +189,16 @@ class AlertSettings:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class EncryptionSettings:
+    """The values of COORDINATION["ENCRYPTION"]."""
+
+    keys: Mapping[str, bytes] = field(repr=False)
+    """The keys that can decrypt, by id."""
+    current_key: str | None
+    """The id of the key that encrypts new values, or None if they are stored in clear text."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
     """The whole COORDINATION setting, validated and with all defaults filled in."""
 
@@ -228,6 +239,13 @@ class Settings:
     Concord's records.
     """
     alerts: AlertSettings
+    encryption: EncryptionSettings
+    redact: re.Pattern[str] | None
+    """Values under keys that match this pattern are masked for display. None masks nothing."""
+    read_only: bool
+    """Whether this process refuses all interventions of operators."""
+    audit_keys: Mapping[str, str] = field(repr=False)
+    """The secrets of the audit log's hash chain, by key id. If empty, SECRET_KEY is used."""
     given: frozenset[str] = field(default=frozenset(), compare=False)
     """The top-level keys of COORDINATION that the project has set explicitly."""
 

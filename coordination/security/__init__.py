@@ -1,0 +1,1 @@
+"""Encryption at rest and redaction, which all primitives share."""

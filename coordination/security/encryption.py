@@ -1,0 +1,146 @@
+"""Encrypts and decrypts stored values with the keys in COORDINATION["ENCRYPTION"].
+
+The cipher is AES-256-GCM-SIV (RFC 8452) with a random nonce. Plain AES-GCM allows only 2**32 random
+nonces per key, which a busy queue can reach within weeks.
+
+Every value is bound to a `context`, such as "queue:emails". The context is authenticated but not
+stored, so a value that was copied to another queue, key or transaction does not decrypt.
+
+The stored formats are:
+
+    bytes   b"\\x00concord1:" + key id + b":" + nonce + ciphertext
+    JSON    {"__concord_encrypted__": "1:" + key id + ":" + base64(nonce + ciphertext)}
+
+The `encrypt_*` functions return their input unchanged while encryption is off, and the `decrypt_*`
+functions return clear values unchanged, so that data from before encryption still opens.
+"""
+
+import json
+import os
+from base64 import b64decode, b64encode
+from typing import TYPE_CHECKING, Any, Final
+
+from django.core.exceptions import ImproperlyConfigured
+
+from coordination import conf
+from coordination.exceptions import DecryptionFailed
+from coordination.kernel.reprs import short_repr
+
+if TYPE_CHECKING:
+    from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
+
+JSON_MARKER: Final = "__concord_encrypted__"
+BYTES_PREFIX: Final = b"\x00concord1:"
+_VERSION: Final = "1"
+_NONCE_BYTES: Final = 12
+
+
+def current_key_id() -> str | None:
+    """Return the id of the key that encrypts new values, or None if they are stored in clear."""
+    return conf.current().encryption.current_key
+
+
+def encrypt_bytes(data: bytes, context: str) -> bytes:
+    """Return `data` encrypted and bound to `context`."""
+    if (key_id := current_key_id()) is None:
+        return data
+    return b"%s%s:%s" % (BYTES_PREFIX, key_id.encode(), _encrypt(key_id, data, context))
+
+
+def decrypt_bytes(stored: bytes, context: str) -> bytes:
+    """Reverse `encrypt_bytes`. Raises DecryptionFailed for a missing key or a damaged value."""
+    if not stored.startswith(BYTES_PREFIX):
+        return stored
+    key_id, _, encrypted = stored[len(BYTES_PREFIX) :].partition(b":")
+    return _decrypt(key_id.decode(errors="replace"), encrypted, context)
+
+
+def encrypt_json(value: Any, context: str) -> Any:
+    """Return a JSON object that holds the JSON value `value`, encrypted and bound to `context`."""
+    if (key_id := current_key_id()) is None:
+        return value
+    return {JSON_MARKER: _encrypt_text(key_id, json.dumps(value, separators=(",", ":")), context)}
+
+
+def encrypt_json_text(text: str, context: str) -> str:
+    """Like `encrypt_json`, but take and return serialized JSON."""
+    if (key_id := current_key_id()) is None:
+        return text
+    return f'{{"{JSON_MARKER}":"{_encrypt_text(key_id, text, context)}"}}'
+
+
+def decrypt_json(stored: Any, context: str) -> Any:
+    """Reverse `encrypt_json`. Raises DecryptionFailed for a missing key or a damaged value."""
+    if not _is_encrypted_json(stored):
+        return stored
+    try:
+        version, key_id, encoded = str(stored[JSON_MARKER]).split(":")
+        encrypted = b64decode(encoded, validate=True)
+    except ValueError:
+        raise _damaged(context) from None
+    if version != _VERSION:
+        raise DecryptionFailed(
+            f"A value of {short_repr(context)} has encryption format {short_repr(version, 20)}, "
+            f"but this release of Concord reads only format {_VERSION}. Upgrade this process."
+        )
+    return json.loads(_decrypt(key_id, encrypted, context))
+
+
+def key_id_of(stored: Any) -> str | None:
+    """Return the id of the key that encrypted the bytes or JSON value, or None if it is clear."""
+    if isinstance(stored, bytes) and stored.startswith(BYTES_PREFIX):
+        return stored[len(BYTES_PREFIX) :].partition(b":")[0][:32].decode(errors="replace")
+    if _is_encrypted_json(stored):
+        return str(stored[JSON_MARKER]).partition(":")[2].partition(":")[0][:32]
+    return None
+
+
+def _is_encrypted_json(stored: Any) -> bool:
+    return isinstance(stored, dict) and len(stored) == 1 and JSON_MARKER in stored
+
+
+def _encrypt_text(key_id: str, text: str, context: str) -> str:
+    encrypted = _encrypt(key_id, text.encode(errors="surrogatepass"), context)
+    return f"{_VERSION}:{key_id}:{b64encode(encrypted).decode()}"
+
+
+def _encrypt(key_id: str, data: bytes, context: str) -> bytes:
+    nonce = os.urandom(_NONCE_BYTES)
+    return nonce + cipher(key_id).encrypt(nonce, data, context.encode(errors="surrogatepass"))
+
+
+def _decrypt(key_id: str, encrypted: bytes, context: str) -> bytes:
+    if key_id not in conf.current().encryption.keys:
+        raise DecryptionFailed(
+            f"A value of {short_repr(context)} is encrypted with the key {short_repr(key_id, 40)}, "
+            "which COORDINATION['ENCRYPTION']['KEYS'] does not list. Add that key."
+        )
+    aead = cipher(key_id)
+    from cryptography.exceptions import InvalidTag
+
+    nonce, ciphertext = encrypted[:_NONCE_BYTES], encrypted[_NONCE_BYTES:]
+    try:
+        return aead.decrypt(nonce, ciphertext, context.encode(errors="surrogatepass"))
+    except (InvalidTag, ValueError):
+        raise _damaged(context, key_id) from None
+
+
+def _damaged(context: str, key_id: str = "") -> DecryptionFailed:
+    wrong_key = f", or the key {key_id!r} is not the one that encrypted it" if key_id else ""
+    return DecryptionFailed(
+        f"A value of {short_repr(context)} cannot be decrypted: it is damaged or was copied from "
+        f"elsewhere{wrong_key}. Check COORDINATION['ENCRYPTION']['KEYS'], or restore the value."
+    )
+
+
+@conf.cached
+def cipher(key_id: str) -> "AESGCMSIV":
+    """Return the cipher of a configured key. Raises ImproperlyConfigured without `cryptography`."""
+    try:
+        from cryptography.hazmat.primitives.ciphers.aead import AESGCMSIV
+    except ImportError as error:
+        raise ImproperlyConfigured(
+            "COORDINATION['ENCRYPTION'] needs the cryptography package. Install it with: "
+            "pip install 'django-concord[encryption]'"
+        ) from error
+    return AESGCMSIV(conf.current().encryption.keys[key_id])

@@ -5,7 +5,7 @@ imports it first. Without a provider, each function here returns after one quick
 """
 
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cache
 from typing import TYPE_CHECKING, Literal
@@ -18,6 +18,27 @@ HEADER = "traceparent"
 
 Attributes = Mapping[str, str | int | bool]
 Kind = Literal["INTERNAL", "CLIENT", "CONSUMER"]
+
+
+class _Redaction:
+    """The functions that mask secrets. A higher layer sets them, because they read the settings."""
+
+    text: Callable[[str], str] = str
+    exception: Callable[[BaseException], BaseException] = lambda error: error
+
+
+def set_redaction(
+    text: Callable[[str], str], exception: Callable[[BaseException], BaseException]
+) -> None:
+    """Pass every attribute, status and exception through these functions before recording it."""
+    _Redaction.text, _Redaction.exception = text, exception
+
+
+def _redacted(attributes: Attributes) -> Attributes:
+    return {
+        name: _Redaction.text(value) if isinstance(value, str) else value
+        for name, value in attributes.items()
+    }
 
 
 class RecordedSpan:
@@ -36,13 +57,13 @@ class RecordedSpan:
 
     def set_attributes(self, attributes: Attributes) -> None:
         """Add attributes that were not known when the span started."""
-        self._span.set_attributes(attributes)
+        self._span.set_attributes(_redacted(attributes))
 
     def fail(self, reason: str) -> None:
         """Set the span's status to error."""
         from opentelemetry.trace import StatusCode
 
-        self._span.set_status(StatusCode.ERROR, reason)
+        self._span.set_status(StatusCode.ERROR, _Redaction.text(reason))
 
     def end(self) -> None:
         """End the span."""
@@ -96,7 +117,7 @@ def start(
         name,
         context,
         kind=trace.SpanKind[kind],
-        attributes=attributes,
+        attributes=_redacted(attributes),
         links=links,
         start_time=since_ns,
     )
@@ -105,11 +126,21 @@ def start(
 
 def use_span(span: RecordedSpan | None) -> AbstractContextManager[object]:
     """Make `span` the current span during the block, and record any exception on it."""
-    if span is None:
-        return nullcontext()
+    return nullcontext() if span is None else _use_span(span)
+
+
+@contextmanager
+def _use_span(span: RecordedSpan) -> Iterator[None]:
     from opentelemetry import trace
 
-    return trace.use_span(span._span)
+    with trace.use_span(span._span, record_exception=False, set_status_on_exception=False):
+        try:
+            yield
+        except Exception as error:
+            safe = _Redaction.exception(error)
+            span._span.record_exception(safe)
+            span._span.set_status(trace.StatusCode.ERROR, f"{type(safe).__name__}: {safe}")
+            raise
 
 
 @contextmanager

@@ -1,0 +1,77 @@
+"""Masks the values of keys that match COORDINATION["REDACT"], before they are displayed or logged.
+
+Every function returns a copy, and masking twice changes nothing. Never store a masked value or pass
+it to an action.
+"""
+
+import re
+from collections.abc import Mapping
+from typing import Any, Final
+
+from django.core.exceptions import ImproperlyConfigured
+
+from coordination import conf
+from coordination.kernel.settings.security import DEFAULT_REDACT
+from coordination.security.secret_text import secret_spans
+
+MASK: Final = "[redacted]"
+_USER_FIELDS: Final = frozenset({"args", "body", "headers", "kwargs", "metadata", "then_signature"})
+"""The fields of Concord's events and records whose keys the application chooses."""
+_DEPTH_MAX: Final = 200
+
+
+def redact(value: Any) -> Any:
+    """Mask an application's JSON-like value: by key at any depth, and inside every string."""
+    pattern = _pattern()
+    return value if pattern is None else _redact(value, pattern, by_key=True, depth=0)
+
+
+def redact_record(value: Any) -> Any:
+    """Mask one of Concord's own events or records.
+
+    Keys are matched only inside the fields that hold the application's data, so that Concord's
+    fields, such as the fencing `token`, stay visible.
+    """
+    pattern = _pattern()
+    return value if pattern is None else _redact(value, pattern, by_key=False, depth=0)
+
+
+def redact_text(text: str) -> str:
+    """Mask `key=value`, `"key": "value"` and `Key: value` in free text, which may be truncated."""
+    pattern = _pattern()
+    return text if pattern is None else _redact_text(text, pattern)
+
+
+def _pattern() -> re.Pattern[str] | None:
+    try:
+        return conf.current().redact
+    except ImproperlyConfigured:  # the error about the settings may itself be logged
+        return re.compile(DEFAULT_REDACT, re.IGNORECASE)
+
+
+def _redact(value: Any, pattern: re.Pattern[str], *, by_key: bool, depth: int) -> Any:
+    if isinstance(value, str):
+        return _redact_text(value, pattern)
+    if not isinstance(value, Mapping | list | tuple):
+        return value
+    if depth > _DEPTH_MAX:
+        return MASK
+    if not isinstance(value, Mapping):
+        items = [_redact(item, pattern, by_key=by_key, depth=depth + 1) for item in value]
+        return items if isinstance(value, list) else tuple(items)
+    return {
+        key: MASK
+        if by_key and pattern.search(str(key))
+        else _redact(item, pattern, by_key=by_key or key in _USER_FIELDS, depth=depth + 1)
+        for key, item in value.items()
+    }
+
+
+def _redact_text(text: str, pattern: re.Pattern[str]) -> str:
+    if ":" not in text and "=" not in text:
+        return text
+    parts, position = [], 0
+    for start, end in secret_spans(text, pattern.search):
+        parts += [text[position:start], MASK]
+        position = end
+    return "".join((*parts, text[position:])) if parts else text

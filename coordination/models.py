@@ -1,6 +1,7 @@
 """Imports every primitive's models, so that Django discovers them."""
 
 from coordination.alerts.tables import AlertDelivery
+from coordination.audit.tables import AuditEntry, AuditHead
 from coordination.caches.observe.records import CacheBucket, CacheRecord
 from coordination.caches.stores.tables import CacheDeadLetter, CacheRemoval, CacheWatermark
 from coordination.consensus.stores.tables import AcceptorCell, ConsensusSeat, RegisterRow
@@ -50,6 +51,8 @@ __all__ = [
     "UNFENCED",
     "AcceptorCell",
     "AlertDelivery",
+    "AuditEntry",
+    "AuditHead",
     "Barrier",
     "Branch",
     "CacheBucket",

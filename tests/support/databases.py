@@ -27,11 +27,22 @@ PEOPLE = (
     *("auth_group_permissions", "auth_group"),
 )
 PREPARED = "SELECT gid FROM pg_prepared_xacts WHERE database = current_database()"
+EMPTY_AUDIT_LOG = """
+DO $$ BEGIN
+    IF to_regclass('concord_audit_entry') IS NOT NULL THEN
+        SET LOCAL session_replication_role = replica;  -- disables the append-only trigger
+        DELETE FROM concord_audit_entry;
+        DELETE FROM concord_audit_head;
+    END IF;
+END $$"""
 
 
 @pytest.fixture
 def _django_db_helper(django_db_setup: None, django_db_blocker: DjangoDbBlocker) -> Iterator[None]:
     with django_db_blocker.unblock():
+        # Tests without this fixture append to the audit log too.
+        with connections["default"].cursor() as cursor:
+            cursor.execute(EMPTY_AUDIT_LOG)
         yield
         for using in ALIASES:
             empty(using)
@@ -43,6 +54,7 @@ def empty(using: str) -> None:
         cursor.execute(PREPARED)
         for (gid,) in cursor.fetchall():
             cursor.execute(f"ROLLBACK PREPARED '{gid}'")
+        cursor.execute(EMPTY_AUDIT_LOG)
         # Use one transaction, so that foreign keys are checked only at its end.
         cursor.execute("; ".join(f"DELETE FROM {table}" for table in tables(using)))
 
@@ -51,5 +63,5 @@ def empty(using: str) -> None:
 def tables(using: str) -> tuple[str, ...]:
     """Return the tables that tests write to."""
     there = connections[using].introspection.table_names()
-    ours = [table for table in there if table.startswith(OURS)]
+    ours = [table for table in there if table.startswith(OURS) and "_audit_" not in table]
     return (*ours, *(table for table in PEOPLE if table in there))

@@ -1,0 +1,214 @@
+"""Records interventions in the audit log, and refuses them if COORDINATION["READ_ONLY"] is set."""
+
+import getpass
+import logging
+import os
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from itertools import islice
+from typing import Any, Final
+
+from coordination import conf
+from coordination.audit import repository
+from coordination.audit.actions import Action
+from coordination.audit.chain import Entry
+from coordination.audit.repository import NoAuditLog
+from coordination.audit.tables import EntryStatus
+from coordination.exceptions import (
+    CoordinationError,
+    InvalidArgument,
+    NotPermitted,
+    StoreUnavailable,
+)
+from coordination.kernel.reprs import short_repr
+from coordination.kernel.text_sanitizer import note_text
+from coordination.runtime.process_identity import identity
+
+logger = logging.getLogger("coordination.audit")
+
+ITEMS_MAX: Final = 1_000
+"""The most items of one list or dict in `before` and `after` that are recorded."""
+_DEPTH_MAX: Final = 4
+_READ_ONLY: Final = (
+    "Concord is read-only, so it refuses all interventions. To allow them, set "
+    "COORDINATION['READ_ONLY'] to False."
+)
+
+
+@dataclass(slots=True, kw_only=True)
+class RunningIntervention:
+    """What an action adds to its result entry. Never put a payload or a secret here."""
+
+    object: str
+    before: dict[str, Any] = field(default_factory=dict)
+    after: Mapping[str, Any] = field(default_factory=dict)
+    error: BaseException | None = None
+    """An error that ended the action, if the action returns it instead of raising it."""
+    has_ended: bool = False
+
+
+_origin: ContextVar[tuple[str, str]] = ContextVar("concord_audit_origin", default=("python", ""))
+_running: ContextVar[RunningIntervention | None] = ContextVar("concord_audit", default=None)
+
+
+@contextmanager
+def origin(entry_point: str, *, address: str = "") -> Iterator[None]:
+    """Say where the block's interventions come from: "dashboard", "admin", "command" or "task".
+
+    `address` is the client's address. It defaults to this process's host name and process id.
+    """
+    token = _origin.set((entry_point, address))
+    try:
+        yield
+    finally:
+        _origin.reset(token)
+
+
+@contextmanager
+def intervention(
+    action: Action,
+    *,
+    object: str,  # noqa: A002
+    name: Any,
+    actor: Any,
+    reason: Any,
+    before: Mapping[str, Any] | None = None,
+) -> Iterator[RunningIntervention]:
+    """Record the intent durably, run the block, and record its result or error.
+
+    Validate the arguments inside the block, so that a refusal is recorded too. Inside another
+    intervention on the same kind of `object`, the block is a step of that one and gets no entries.
+
+    Raises:
+        NotPermitted: COORDINATION["READ_ONLY"] is set.
+        StoreUnavailable: the intent could not be recorded, so the block did not run.
+    """
+    running = RunningIntervention(object=object, before=dict(before or {}))
+    outer = _running.get()
+    if outer is not None and outer.object == object and not outer.has_ended:
+        yield running
+        return
+    entry = new_entry(action, object=object, name=name, actor=actor, reason=reason, before=before)
+    if conf.current().read_only and action is not Action.VIEW_PAYLOAD:
+        refusal = NotPermitted(_READ_ONLY)
+        _append_or_log(entry | _outcome(refusal))
+        raise refusal
+    number = _append_intent(entry)
+    token = _running.set(running)
+    try:
+        yield running
+    except BaseException as error:
+        running.error = error
+        raise
+    finally:
+        running.has_ended = True
+        _running.reset(token)
+        states = {"before": _plain(running.before), "after": _plain(running.after)}
+        result = entry | states | _outcome(running.error) | {"intent_id": number}
+        if number is None:
+            logger.warning("Not in the audit log: %s", repository.summary(result))
+        else:
+            _append_or_log(result)
+
+
+def record_refusal(
+    action: Action,
+    *,
+    object: str,  # noqa: A002
+    name: Any,
+    actor: Any,
+    reason: Any,
+    cause: str | Exception,
+) -> None:
+    """Record that an entry point refused an action. If the log is unavailable, log an error."""
+    entry = new_entry(action, object=object, name=name, actor=actor, reason=reason)
+    _append_or_log(entry | {"status": EntryStatus.REFUSED, "error": _text(cause)})
+
+
+def system_user() -> str:
+    """Return the operating system's user name, as the actor if no better one is known."""
+    try:
+        return getpass.getuser()
+    except (KeyError, OSError):  # a container's user often has no name
+        return f"uid {os.getuid()}"
+
+
+def new_entry(
+    action: str, *, before: Mapping[str, Any] | None = None, **texts: Any
+) -> dict[str, Any]:
+    """Return the columns of an intent from the current origin. `texts` sets text columns."""
+    entry_point, address = _origin.get()
+    texts = {"entry_point": entry_point, "address": address or identity(), **texts}
+    return {
+        "at": None,
+        "status": EntryStatus.STARTED,
+        "intent_id": None,
+        "action": action,
+        "before": _plain(before or {}),
+        "after": {},
+        "error": "",
+        "source": "",
+        **{column: _text(value) for column, value in texts.items()},
+    }
+
+
+def _append_intent(entry: Entry) -> int | None:
+    """Return the intent's number, or None if the project has no audit log."""
+    try:
+        return repository.append(entry)
+    except NoAuditLog as error:
+        logger.warning("Not in the audit log: %s. %s", repository.summary(entry), error)
+        return None
+    except CoordinationError as error:
+        logger.error("Refused without the audit log: %s. %s", repository.summary(entry), error)  # noqa: TRY400
+        raise StoreUnavailable(
+            "The action was refused, because it could not be recorded in the audit log. Try again "
+            f"when the database is available. {error}",
+            name=entry["name"],
+            store=conf.current().transactions.using,
+            reason=error.reason,
+        ) from error
+
+
+def _append_or_log(entry: Entry) -> None:
+    """Append an entry without raising, because the caller must learn the action's own outcome."""
+    try:
+        repository.append(entry)
+    except CoordinationError as error:
+        level = logging.WARNING if isinstance(error, NoAuditLog) else logging.ERROR
+        logger.log(level, "Not in the audit log: %s. %s", repository.summary(entry), error)
+
+
+def _outcome(error: BaseException | None) -> dict[str, str]:
+    if error is None:
+        return {"status": EntryStatus.DONE}
+    if not isinstance(error, CoordinationError):
+        # The message of another library's error may quote a payload.
+        return {"status": EntryStatus.UNKNOWN, "error": type(error).__name__}
+    if error.applied is not False:
+        status = EntryStatus.UNKNOWN
+    else:
+        status = EntryStatus.FAILED if isinstance(error, StoreUnavailable) else EntryStatus.REFUSED
+    return {"status": status, "error": _text(f"{type(error).__name__}: {error}")}
+
+
+def _text(value: Any) -> str:
+    """Return text that PostgreSQL stores unchanged, even for an argument that is invalid."""
+    try:
+        return "" if value is None else note_text(value, what="value")
+    except InvalidArgument:
+        return _text(short_repr(value))
+
+
+def _plain(value: Any, depth: int = 0) -> Any:
+    """Return JSON values that `jsonb` stores unchanged. It would reformat floats."""
+    if value is None or (isinstance(value, int) and value.bit_length() <= 128):
+        return value
+    if isinstance(value, str) or not isinstance(value, Collection) or depth == _DEPTH_MAX:
+        return _text(value)
+    if isinstance(value, Mapping):
+        items = islice(value.items(), ITEMS_MAX)
+        return {_text(key): _plain(each, depth + 1) for key, each in items}
+    return [_plain(each, depth + 1) for each in islice(value, ITEMS_MAX)]

@@ -1,0 +1,146 @@
+"""Appends and reads audit log entries, on connections outside the caller's transaction.
+
+An append reads the end of the log, hashes the entry in this process, and inserts it under the next
+number. If another writer took that number first, it starts again. Numbers therefore have no gaps,
+no lock is held between two statements, and the key never reaches the database.
+"""
+
+import json
+import logging
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import cache
+from typing import Final
+
+from django.db import connections
+
+from coordination import conf
+from coordination.audit import chain
+from coordination.audit.chain import Entry
+from coordination.connections.django_db.errors import StatementError
+from coordination.connections.postgresql.pool import PostgreSQLPool, Row, Value
+from coordination.exceptions import NotSupportedByStore, StoreUnavailable
+from coordination.runtime import clock, testmode
+
+logger = logging.getLogger("coordination.audit")
+
+DEADLINE_MS: Final = 5_000
+"""The time limit for one append, including its retries, and for reading one page."""
+PAGE_ENTRIES: Final = 500
+_UNDEFINED_TABLE: Final = "42P01"
+
+# Times are cut to milliseconds, because `dumpdata` keeps no more.
+_READ_END: Final = """
+SELECT (SELECT max(number) FROM concord_audit_entry), h.number, h.seal,
+    to_jsonb(date_trunc('milliseconds', coalesce($1::timestamptz, clock_timestamp()))
+        AT TIME ZONE 'UTC') #>> '{}' || 'Z',
+    (SELECT min(number) FROM concord_audit_entry WHERE source = $2::text)
+FROM (VALUES (1)) AS one(id) LEFT JOIN concord_audit_head h USING (id)
+"""
+_COLUMNS: Final = ", ".join((*chain.HASHED_COLUMNS, "digest"))
+_INSERT: Final = f"""
+WITH entry AS (
+    INSERT INTO concord_audit_entry ({_COLUMNS})
+    SELECT {_COLUMNS} FROM jsonb_populate_record(NULL::concord_audit_entry, $1::jsonb)
+    ON CONFLICT (number) DO NOTHING RETURNING number
+)
+INSERT INTO concord_audit_head (id, number, seal) SELECT 1, number, $2::text FROM entry
+ON CONFLICT (id) DO UPDATE SET number = excluded.number, seal = excluded.seal RETURNING number
+"""  # noqa: S608
+_READ_PAGE: Final = f"""
+SELECT to_jsonb(e) || jsonb_build_object('at', to_jsonb(at AT TIME ZONE 'UTC') #>> '{{}}' || 'Z')
+FROM concord_audit_entry e WHERE number BETWEEN $1::bigint AND $2::bigint
+ORDER BY number LIMIT {PAGE_ENTRIES}
+"""  # noqa: S608
+
+
+class NoAuditLog(NotSupportedByStore):
+    """This project has no audit log; nothing was recorded."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class LogEnd:
+    """The end of the log at one moment. The numbers are 0 if there is no such row."""
+
+    last_number: int
+    head_number: int
+    seal: str
+
+
+def append(fields: Entry) -> int:
+    """Append an entry, and return its number once it is durable.
+
+    `fields` has every column but those of the chain. With `at` None, the database's clock is used.
+    An entry whose `source` is already in the log is not appended again.
+
+    Raises NoAuditLog, StoreUnavailable or OutcomeUnknown.
+    """
+    until = clock.monotonic() + DEADLINE_MS / 1000
+    key_id, key = next(iter(chain.keys().items()), ("", b""))
+    if not key:
+        raise NoAuditLog("The audit log needs SECRET_KEY or COORDINATION['AUDIT_KEYS'].")
+    while clock.monotonic() < until:
+        (row,) = _run(_READ_END, fields["at"], fields["source"] or None, until=until)
+        if row[4] is not None:
+            return int(row[4])
+        end = _log_end(row)
+        number = max(end.last_number, end.head_number) + 1
+        # The seal is not checked: a forged one breaks this entry's link, which `verify` reports.
+        entry = {**fields, "number": number, "at": row[3], "key_id": key_id}
+        entry["previous"] = chain.link(end.seal)
+        entry["digest"] = chain.digest(key, entry)
+        if _run(_INSERT, json.dumps(entry), chain.seal(key, entry), until=until):
+            logger.info("Audit log head %s (%s)", chain.anchor(entry), summary(entry))
+            return number
+    raise StoreUnavailable(f"Other writers kept the audit log busy for {DEADLINE_MS:,} ms.")
+
+
+def summary(entry: Entry) -> str:
+    """Describe an entry in one line, for Python's logging."""
+    return "{status}: {action} {name!r} by {actor!r} from {entry_point} {address!r}".format(**entry)
+
+
+def read_end() -> LogEnd:
+    """Return the end of the log. Raises the same errors as `append`."""
+    return _log_end(_run(_READ_END, None, None)[0])
+
+
+def entries(*, up_to: int) -> Iterator[Entry]:
+    """Yield the entries up to this number, in order. Raises the same errors as `append`."""
+    first = -(2**63)
+    while first <= up_to and (page := _run(_READ_PAGE, first, up_to)):
+        for (text,) in page:
+            entry = json.loads(text or "")
+            first = entry["number"] + 1
+            yield entry
+
+
+def _log_end(row: Row) -> LogEnd:
+    return LogEnd(last_number=int(row[0] or 0), head_number=int(row[1] or 0), seal=row[2] or "")
+
+
+def _run(sql: str, *params: Value, until: float | None = None) -> list[Row]:
+    using = conf.current().transactions.using
+    if using not in connections or connections[using].vendor != "postgresql":
+        raise NoAuditLog(
+            "The audit log needs COORDINATION['TRANSACTIONS']['USING'] to name a PostgreSQL "
+            f"database, but it is {using!r}."
+        )
+    name = str(connections.settings[using]["NAME"])
+    if testmode.active() and name == testmode.development_names.get(using):
+        raise NoAuditLog(f"This test run has no test database for {using!r}.")
+    left_ms = DEADLINE_MS if until is None else max(1, int((until - clock.monotonic()) * 1000))
+    try:
+        return _pool(using).run(sql, params, deadline_ms=left_ms)
+    except StoreUnavailable as error:
+        cause = error.__cause__
+        if isinstance(cause, StatementError) and cause.sqlstate == _UNDEFINED_TABLE:
+            raise NoAuditLog(
+                f"The audit log's tables do not exist. Run manage.py migrate --database={using}."
+            ) from error
+        raise
+
+
+@cache
+def _pool(using: str) -> PostgreSQLPool:
+    return PostgreSQLPool(using, store="audit log")

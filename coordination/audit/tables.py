@@ -1,0 +1,83 @@
+"""The tables of the audit log. Only `repository` writes them; the models are for reading."""
+
+from enum import StrEnum
+
+from django.db import models
+from django.utils.translation import gettext_lazy as _
+
+
+class EntryStatus(StrEnum):
+    """What an audit log entry says about its action."""
+
+    STARTED = "started"
+    """The intent. If it has no result, the action is still running or its process died."""
+    DONE = "done"
+    REFUSED = "refused"
+    """The action was not permitted, was invalid, or was based on an outdated state."""
+    FAILED = "failed"
+    """A store was unavailable."""
+    UNKNOWN = "unknown"
+    """The action may or may not have taken effect."""
+    IMPORTED = "imported"
+    """The action was recorded before the audit log existed."""
+
+
+class AuditEntry(models.Model):
+    """An intent, a result, a refusal or an imported action.
+
+    Each intervention has exactly one entry without `intent`. If that entry is STARTED, its `result`
+    is a later entry that repeats its columns and adds `after` or `error`.
+    """
+
+    number = models.BigIntegerField(primary_key=True)
+    """The position in the log, from 1 and without gaps."""
+    at = models.DateTimeField()
+    status = models.TextField()
+    intent = models.OneToOneField(
+        "self", models.DO_NOTHING, null=True, db_constraint=False, related_name="result"
+    )
+    action = models.TextField()
+    object = models.TextField()
+    name = models.TextField()
+    actor = models.TextField()
+    entry_point = models.TextField()
+    address = models.TextField()
+    reason = models.TextField()
+    before = models.JSONField(default=dict)
+    """The request's arguments, and what is known of the state before the action."""
+    after = models.JSONField(default=dict)
+    error = models.TextField()
+    source = models.TextField()
+    """The row that an imported entry was copied from, such as "intervention:7"."""
+    key_id = models.TextField()
+    previous = models.TextField()
+    """The link to the preceding entry. See `chain`."""
+    digest = models.TextField()
+
+    class Meta:
+        db_table = "concord_audit_entry"
+        verbose_name = _("audit log entry")
+        verbose_name_plural = _("audit log entries")
+        default_permissions = ("view",)
+        indexes = (
+            models.Index(fields=("at",), name="concord_audit_at"),
+            models.Index(fields=("source",), name="concord_audit_source"),
+        )
+
+    def __str__(self) -> str:
+        return f"{self.number} {self.action} {self.name} by {self.actor}"
+
+
+class AuditHead(models.Model):
+    """The single row that says which entry is the last, so that a deleted end is noticed."""
+
+    id = models.SmallIntegerField(primary_key=True)
+    number = models.BigIntegerField()
+    seal = models.TextField()
+
+    class Meta:
+        db_table = "concord_audit_head"
+        default_permissions = ()
+
+    def __str__(self) -> str:
+        return f"head at {self.number}"

@@ -29,11 +29,15 @@ PEOPLE = (
 PREPARED = "SELECT gid FROM pg_prepared_xacts WHERE database = current_database()"
 EMPTY_AUDIT_LOG = """
 DO $$ BEGIN
-    IF to_regclass('concord_audit_entry') IS NOT NULL THEN
-        SET LOCAL session_replication_role = replica;  -- disables the append-only trigger
-        DELETE FROM concord_audit_entry;
-        DELETE FROM concord_audit_head;
+    IF to_regclass('concord_audit_entry') IS NULL THEN
+        RETURN;
     END IF;
+    IF EXISTS (SELECT FROM concord_audit_entry) THEN
+        ALTER TABLE concord_audit_entry DISABLE TRIGGER concord_audit_delete;
+        DELETE FROM concord_audit_entry;
+        ALTER TABLE concord_audit_entry ENABLE TRIGGER concord_audit_delete;
+    END IF;
+    DELETE FROM concord_audit_head;
 END $$"""
 
 

@@ -10,6 +10,7 @@ import environ
 from csp.constants import NONCE, NONE, SELF
 from django.core.exceptions import ImproperlyConfigured
 
+from concord_dashboard.login_throttle import throttle_logins
 from config.logs import logging_settings
 
 BASE_DIR = Path(__file__).resolve().parent.parent
@@ -121,6 +122,8 @@ TEMPLATES = [
 ]
 LOGIN_URL = "dashboard:login"
 LOGIN_REDIRECT_URL = "/"
+# Behind a proxy, set FORWARDED_ALLOW_IPS, so that uvicorn reports each client's own address.
+throttle_logins(globals())
 LANGUAGE_CODE = "en"
 LANGUAGES = [("en", "English"), ("zh-hans", "简体中文")]
 TIME_ZONE = "UTC"

@@ -4,6 +4,7 @@ import select
 
 from django.apps import AppConfig
 from django.core.exceptions import ImproperlyConfigured
+from django.db.models.signals import post_migrate
 from django.utils.module_loading import autodiscover_modules
 from django.utils.translation import gettext_lazy
 
@@ -25,6 +26,7 @@ class CoordinationConfig(AppConfig):
         """Set up Celery, and register the checks, signal receivers and every app's participants."""
         # The imports that look unused register checks, receivers and fork hooks.
         from coordination import checks  # noqa: F401
+        from coordination.audit import groups
         from coordination.caches import checks as cache_checks  # noqa: F401
         from coordination.celery_support import application
         from coordination.checks import login  # noqa: F401
@@ -37,6 +39,7 @@ class CoordinationConfig(AppConfig):
         from coordination.workers import celery_heartbeat, celery_worker, connection_reuse  # noqa: F401
 
         dump_and_flush_hooks.install(self)
+        post_migrate.connect(groups.create_permissions_and_groups, sender=self)
         testmode.remember_development_databases()
         _check_failpoints_are_allowed()
         application.install()

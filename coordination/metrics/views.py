@@ -9,13 +9,14 @@ from django.views.decorators.http import require_safe
 from prometheus_client.exposition import choose_encoder
 
 from coordination import conf
+from coordination.audit.permissions import VIEW_DASHBOARD
 from coordination.connections.django_db.database import UNREACHABLE
 from coordination.exceptions import NotSupportedByStore
 from coordination.metrics.collector import Collector
 
 UNAUTHORIZED_BODY = (
     "Send COORDINATION['METRICS_TOKEN'] as a bearer token, or log in as a user with the permission "
-    "coordination.view_transactionrecord.\n"
+    f"{VIEW_DASHBOARD}.\n"
 )
 
 
@@ -44,4 +45,4 @@ def _may_read(request: HttpRequest) -> bool:
     if token is not None and constant_time_compare(authorization, f"Bearer {token}"):
         return True
     user = getattr(request, "user", None)
-    return user is not None and user.has_perm("coordination.view_transactionrecord")
+    return user is not None and VIEW_DASHBOARD.is_held_by(user)

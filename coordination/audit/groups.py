@@ -1,0 +1,66 @@
+"""Creates Concord's named permissions and its groups after `migrate`.
+
+The permissions are not in a model's `Meta`, because the groups must be created exactly once, and
+the creation of `view_dashboard` marks that moment. A later `migrate` therefore does not undo an
+administrator's edit, renaming or deletion of a group.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from django.apps import apps as global_apps
+from django.db import DEFAULT_DB_ALIAS, router, transaction
+
+from coordination.audit.permissions import PERMISSIONS, VIEW_DASHBOARD
+from coordination.connections.django_db import tenants
+
+GROUPS: Final = {
+    "concord_viewer": ("view_dashboard",),
+    "concord_operator": (
+        *("view_dashboard", "revoke_lock", "force_release_lock", "adjust_counter", "reset_counter"),
+        *("pause_queue", "redrive_queue", "move_message", "purge_queue", "control_bulk_operation"),
+        *("invalidate_cache", "flush_cache", "migrate_cache_key", "retry_transaction"),
+    ),
+    "concord_resolver": (
+        *("view_dashboard", "retry_transaction", "resolve_transaction", "acknowledge_violation"),
+    ),
+    "concord_auditor": ("view_dashboard", "view_audit_log"),
+}
+"""The codenames with which each group is created."""
+
+
+def create_permissions_and_groups(
+    *, using: str = DEFAULT_DB_ALIAS, apps: Any = global_apps, **_: Any
+) -> None:
+    """Create the missing permissions and, the first time, the groups. Receives `post_migrate`."""
+    try:
+        content_types = apps.get_model("contenttypes", "ContentType").objects.db_manager(using)
+        permission_model = apps.get_model("auth", "Permission")
+        groups = apps.get_model("auth", "Group").objects.using(using)
+        models = {each: apps.get_model("coordination", each.model) for each in PERMISSIONS}
+    except LookupError:  # django.contrib.auth is not installed, or migrations are pending
+        return
+    # Concord's pages open only in the public schema.
+    if using in tenants.current() or not router.allow_migrate_model(using, permission_model):
+        return
+    if any(field.name == "name" for field in content_types.model._meta.fields):
+        return  # contenttypes is half migrated, so no content type can be created yet
+    content_types.clear_cache()
+    with transaction.atomic(using=using):
+        rows, is_new = {}, {}
+        for each, model in models.items():
+            rows[each.codename], is_new[each] = permission_model.objects.using(using).get_or_create(
+                content_type=content_types.get_for_model(model),
+                codename=each.codename,
+                defaults={"name": each.label},
+            )
+        if not is_new[VIEW_DASHBOARD]:
+            return
+        for name, codenames in GROUPS.items():
+            group, created = groups.get_or_create(name=name)
+            if created:  # otherwise the group is the project's own
+                links = group.permissions.through
+                links.objects.using(using).bulk_create(
+                    links(group_id=group.pk, permission_id=rows[each].pk) for each in codenames
+                )

@@ -1,0 +1,175 @@
+"""Concord's named permissions, and the one that each action requires."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from coordination.audit.actions import Action
+
+
+@dataclass(frozen=True, slots=True)
+class NamedPermission:
+    """A Django permission of the `coordination` app. Its `str()` is the name for `has_perm()`."""
+
+    codename: str
+    model: str
+    """The model under which the admin lists the permission."""
+    label: str
+    legacy: str = ""
+    """The codename that earlier releases required. It grants this permission too."""
+    actions: tuple[Action, ...] = ()
+
+    def __str__(self) -> str:
+        return f"coordination.{self.codename}"
+
+    def is_held_by(self, user: Any) -> bool:
+        """Return whether any authentication backend grants `user` the new or the old codename."""
+        codenames = filter(None, (self.codename, self.legacy))
+        return any(user.has_perm(f"coordination.{each}") for each in codenames)
+
+
+VIEW_DASHBOARD: Final = NamedPermission(
+    "view_dashboard",
+    "transactionrecord",
+    "Can view the dashboard, the metrics and Concord's admin pages",
+    "view_transactionrecord",
+)
+VIEW_AUDIT_LOG: Final = NamedPermission(
+    "view_audit_log", "auditentry", "Can view and export the audit log", "view_transactionrecord"
+)
+PERMISSIONS: Final = (
+    VIEW_DASHBOARD,
+    VIEW_AUDIT_LOG,
+    NamedPermission(
+        "revoke_lock",
+        "lockrecord",
+        "Can ask holders to release a lock",
+        "change_lockrecord",
+        actions=(Action.REVOKE_LOCK,),
+    ),
+    NamedPermission(
+        "force_release_lock",
+        "lockrecord",
+        "Can force-release a lock",
+        "delete_lockrecord",
+        actions=(Action.FORCE_RELEASE_LOCK,),
+    ),
+    NamedPermission(
+        "adjust_counter",
+        "counterrecord",
+        "Can adjust a counter",
+        "change_counterrecord",
+        actions=(Action.ADJUST_COUNTER,),
+    ),
+    NamedPermission(
+        "reset_counter",
+        "counterrecord",
+        "Can reset a counter",
+        "delete_counterrecord",
+        actions=(Action.RESET_COUNTER,),
+    ),
+    NamedPermission(
+        "pause_queue",
+        "queuerecord",
+        "Can pause and resume a queue",
+        "change_queuerecord",
+        actions=(Action.PAUSE_QUEUE, Action.RESUME_QUEUE),
+    ),
+    NamedPermission(
+        "redrive_queue",
+        "queuerecord",
+        "Can redrive dead letters",
+        "change_queuerecord",
+        actions=(Action.REDRIVE_QUEUE, Action.REQUEUE_MESSAGE),
+    ),
+    NamedPermission(
+        "move_message",
+        "queuerecord",
+        "Can move messages to another queue",
+        "change_queuerecord",
+        actions=(Action.MOVE_QUEUE, Action.MOVE_MESSAGE),
+    ),
+    NamedPermission(
+        "purge_queue",
+        "queuerecord",
+        "Can delete a queue's messages",
+        "delete_queuerecord",
+        actions=(Action.PURGE_QUEUE, Action.DISCARD_MESSAGE),
+    ),
+    NamedPermission(
+        "control_bulk_operation",
+        "queuesweep",
+        "Can stop and resume a bulk operation",
+        "change_queuerecord",
+        actions=(Action.STOP_BULK, Action.RESUME_BULK),
+    ),
+    NamedPermission(
+        "invalidate_cache",
+        "cacherecord",
+        "Can invalidate cache keys",
+        "change_cacherecord",
+        actions=(Action.INVALIDATE_CACHE,),
+    ),
+    NamedPermission(
+        "flush_cache",
+        "cacherecord",
+        "Can flush a write-back cache",
+        "change_cacherecord",
+        actions=(Action.FLUSH_CACHE,),
+    ),
+    NamedPermission(
+        "migrate_cache_key",
+        "cacherecord",
+        "Can migrate cache keys and drain nodes",
+        "change_cacherecord",
+        actions=(Action.MIGRATE_CACHE_KEY, Action.DRAIN_CACHE_NODE),
+    ),
+    NamedPermission(
+        "retry_transaction",
+        "transaction",
+        "Can retry transactions",
+        "resolve_transaction",
+        actions=(Action.RETRY_TRANSACTION, Action.RETRY_ALL_TRANSACTIONS),
+    ),
+    NamedPermission(
+        "resolve_transaction",
+        "transaction",
+        "Can retry and resolve transactions in doubt",
+        actions=(Action.RESOLVE_TRANSACTION, Action.RESOLVE_ORPHAN),
+    ),
+    NamedPermission(
+        "acknowledge_violation",
+        "violation",
+        "Can acknowledge violations",
+        "resolve_transaction",
+        actions=(Action.ACKNOWLEDGE_TRANSACTION, Action.ACKNOWLEDGE_VIOLATION),
+    ),
+    NamedPermission(
+        "administer_store",
+        "transactionrecord",
+        "Can move locks and change acceptors",
+        actions=(
+            Action.MOVE_LOCKS,
+            Action.BOOTSTRAP_ACCEPTORS,
+            Action.RETIRE_ACCEPTOR,
+            Action.ADMIT_ACCEPTOR,
+            Action.FORGET_REGISTERS,
+        ),
+    ),
+    NamedPermission(
+        "view_payload",
+        "transactionrecord",
+        "Can reveal masked values in payloads",
+        actions=(Action.VIEW_PAYLOAD,),
+    ),
+)
+ACTION_PERMISSIONS: Final[Mapping[Action, NamedPermission]] = {
+    action: permission for permission in PERMISSIONS for action in permission.actions
+}
+
+
+def has_permission(user: Any, action: Action) -> bool:
+    """Return whether `user` holds the permission that `action` requires."""
+    return ACTION_PERMISSIONS[action].is_held_by(user)

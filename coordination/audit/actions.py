@@ -1,4 +1,4 @@
-"""The kinds of action that the audit log records."""
+"""The kinds of action that the audit log records, and the statuses of its entries."""
 
 from enum import StrEnum
 
@@ -43,3 +43,19 @@ class Action(StrEnum):
 
     VIEW_PAYLOAD = "view_payload"
     """Revealing masked values. It changes nothing, so READ_ONLY allows it."""
+
+
+class EntryStatus(StrEnum):
+    """What an audit log entry says about its action."""
+
+    STARTED = "started"
+    """The intent. If it has no result, the action is still running or its process died."""
+    DONE = "done"
+    REFUSED = "refused"
+    """The action was not permitted, was invalid, or was based on an outdated state."""
+    FAILED = "failed"
+    """A store was unavailable."""
+    UNKNOWN = "unknown"
+    """The action may or may not have taken effect."""
+    IMPORTED = "imported"
+    """The action was recorded before the audit log existed."""

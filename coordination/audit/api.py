@@ -12,10 +12,9 @@ from typing import Any, Final
 
 from coordination import conf
 from coordination.audit import repository
-from coordination.audit.actions import Action
+from coordination.audit.actions import Action, EntryStatus
 from coordination.audit.chain import Entry
 from coordination.audit.repository import NoAuditLog
-from coordination.audit.tables import EntryStatus
 from coordination.exceptions import (
     CoordinationError,
     InvalidArgument,
@@ -43,7 +42,7 @@ class RunningIntervention:
 
     object: str
     before: dict[str, Any] = field(default_factory=dict)
-    after: Mapping[str, Any] = field(default_factory=dict)
+    after: dict[str, Any] = field(default_factory=dict)
     error: BaseException | None = None
     """An error that ended the action, if the action returns it instead of raising it."""
     has_ended: bool = False
@@ -121,9 +120,10 @@ def record_refusal(
     actor: Any,
     reason: Any,
     cause: str | Exception,
+    before: Mapping[str, Any] | None = None,
 ) -> None:
     """Record that an entry point refused an action. If the log is unavailable, log an error."""
-    entry = new_entry(action, object=object, name=name, actor=actor, reason=reason)
+    entry = new_entry(action, object=object, name=name, actor=actor, reason=reason, before=before)
     _append_or_log(entry | {"status": EntryStatus.REFUSED, "error": _text(cause)})
 
 

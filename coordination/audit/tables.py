@@ -1,25 +1,11 @@
 """The tables of the audit log. Only `repository` writes them; the models are for reading."""
 
-from enum import StrEnum
-
 from django.db import models
 from django.utils.translation import gettext_lazy as _
 
+from coordination.audit.actions import EntryStatus
 
-class EntryStatus(StrEnum):
-    """What an audit log entry says about its action."""
-
-    STARTED = "started"
-    """The intent. If it has no result, the action is still running or its process died."""
-    DONE = "done"
-    REFUSED = "refused"
-    """The action was not permitted, was invalid, or was based on an outdated state."""
-    FAILED = "failed"
-    """A store was unavailable."""
-    UNKNOWN = "unknown"
-    """The action may or may not have taken effect."""
-    IMPORTED = "imported"
-    """The action was recorded before the audit log existed."""
+__all__ = ["AuditEntry", "AuditHead", "EntryStatus"]
 
 
 class AuditEntry(models.Model):

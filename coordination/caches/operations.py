@@ -1,17 +1,19 @@
 """Operator actions and queries on caches, by their alias in `CACHES`.
 
-Each action is logged with its actor and reason before it runs.
+Each action is recorded in the audit log.
 """
 
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Any, Final
 
 from django.conf import settings
 from django.core.cache import caches
 
 from coordination.admin_base.reasons import require_actor, require_reason
+from coordination.audit.actions import Action
+from coordination.audit.api import intervention
 from coordination.caches.backends.coherent import CoherentCache
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.backends.write_migrate import WriteMigrateCache
@@ -87,23 +89,33 @@ def invalidate(
     NotSupportedByStore for a write-back cache whose source has no `load`. Can raise
     StoreUnavailable and OutcomeUnknown.
     """
-    require_actor(actor)
-    require_reason(reason)
-    _validate_key(key)
-    cache = get_cache(alias)
-    remove: DeleteValues = cache.tiers.delete_many
-    if isinstance(cache, WriteBackCache):
-        cache.tiers.require_readable()
-        remove = cache.tiers.evict_many
-    data = {"key": key, "all_below": all_below, "reason": reason.strip()}
-    log_action("cache.invalidated", alias, actor=actor, data=data)
-    if all_below:
-        removed = _remove_prefix(cache, key, remove)
-    else:
-        (existed,) = remove([cache.name_of(key)])
-        removed = InvalidationResult(values=int(existed), is_complete=True)
-    logger.info("%d values of cache %s invalidated by %s", removed.values, alias, actor)
-    return removed
+    before = {"key": key, "all_below": all_below}
+    with intervention(
+        Action.INVALIDATE_CACHE,
+        object="cache",
+        name=alias,
+        actor=actor,
+        reason=reason,
+        before=before,
+    ) as record:
+        require_actor(actor)
+        require_reason(reason)
+        _validate_key(key)
+        cache = get_cache(alias)
+        remove: DeleteValues = cache.tiers.delete_many
+        if isinstance(cache, WriteBackCache):
+            cache.tiers.require_readable()
+            remove = cache.tiers.evict_many
+        data = {"key": key, "all_below": all_below, "reason": reason.strip()}
+        log_action("cache.invalidated", alias, actor=actor, data=data)
+        if all_below:
+            removed = _remove_prefix(cache, key, remove)
+        else:
+            (existed,) = remove([cache.name_of(key)])
+            removed = InvalidationResult(values=int(existed), is_complete=True)
+        record.after = asdict(removed)
+        logger.info("%d values of cache %s invalidated by %s", removed.values, alias, actor)
+        return removed
 
 
 def flush(alias: str, *, actor: str, reason: str) -> bool:
@@ -112,15 +124,21 @@ def flush(alias: str, *, actor: str, reason: str) -> bool:
     Raises InvalidArgument for any other cache or a missing actor or reason. Can raise
     StoreUnavailable and OutcomeUnknown.
     """
-    require_actor(actor)
-    require_reason(reason)
-    cache = get_cache(alias)
-    if not isinstance(cache, WriteBackCache):
-        raise InvalidArgument(
-            f"Cache {alias!r} has no pending writes to flush, because it is not a WriteBackCache."
-        )
-    log_action("cache.flushed", alias, actor=actor, data={"reason": reason.strip()})
-    return cache.flush(wait=ACTION_TIMEOUT_S)
+    with intervention(
+        Action.FLUSH_CACHE, object="cache", name=alias, actor=actor, reason=reason
+    ) as record:
+        require_actor(actor)
+        require_reason(reason)
+        cache = get_cache(alias)
+        if not isinstance(cache, WriteBackCache):
+            raise InvalidArgument(
+                f"Cache {alias!r} has no pending writes to flush, because it is not a "
+                "WriteBackCache."
+            )
+        log_action("cache.flushed", alias, actor=actor, data={"reason": reason.strip()})
+        is_complete = cache.flush(wait=ACTION_TIMEOUT_S)
+        record.after = {"is_complete": is_complete}
+        return is_complete
 
 
 def nodes(alias: str) -> list[str]:
@@ -140,13 +158,24 @@ def migrate(alias: str, key: str, *, to: str, actor: str, reason: str) -> bool:
     the key is empty, the node is not live, or the actor or reason is missing. Raises
     StoreUnavailable if the current owner does not release the key. Can raise OutcomeUnknown.
     """
-    require_actor(actor)
-    require_reason(reason)
-    _validate_key(key)
-    cache = _get_write_migrate_cache(alias)
-    data = {"key": key, "to": to, "reason": reason.strip()}
-    log_action("cache.migrated", alias, actor=actor, data=data)
-    return cache.migrate(key, to)
+    before = {"key": key, "to": to}
+    with intervention(
+        Action.MIGRATE_CACHE_KEY,
+        object="cache",
+        name=alias,
+        actor=actor,
+        reason=reason,
+        before=before,
+    ) as record:
+        require_actor(actor)
+        require_reason(reason)
+        _validate_key(key)
+        cache = _get_write_migrate_cache(alias)
+        data = {"key": key, "to": to, "reason": reason.strip()}
+        log_action("cache.migrated", alias, actor=actor, data=data)
+        has_value = cache.migrate(key, to)
+        record.after = {"has_value": has_value}
+        return has_value
 
 
 def drain(alias: str, node: str, *, actor: str, reason: str) -> None:
@@ -156,11 +185,21 @@ def drain(alias: str, node: str, *, actor: str, reason: str) -> None:
     write-migrate, the node is not live, or the actor or reason is missing. Raises OutcomeUnknown if
     the node does not respond in time. Can raise StoreUnavailable.
     """
-    require_actor(actor)
-    require_reason(reason)
-    cache = _get_write_migrate_cache(alias)
-    log_action("cache.drained", alias, actor=actor, data={"node": node, "reason": reason.strip()})
-    cache.drain(node)
+    with intervention(
+        Action.DRAIN_CACHE_NODE,
+        object="cache",
+        name=alias,
+        actor=actor,
+        reason=reason,
+        before={"node": node},
+    ):
+        require_actor(actor)
+        require_reason(reason)
+        cache = _get_write_migrate_cache(alias)
+        log_action(
+            "cache.drained", alias, actor=actor, data={"node": node, "reason": reason.strip()}
+        )
+        cache.drain(node)
 
 
 def find(alias: str, key: str, *, within_s: float = QUERY_TIMEOUT_S) -> KeyLocations:

@@ -24,6 +24,8 @@ admission can be repeated.
 import secrets
 from collections.abc import Callable
 
+from coordination.audit.actions import Action
+from coordination.audit.api import intervention, system_user
 from coordination.consensus.core.reserved_names import VIEW_PREFIX
 from coordination.consensus.core.types import (
     KEEP_FOREVER,
@@ -46,7 +48,9 @@ from coordination.exceptions import (
 from coordination.runtime import clock
 
 
-def retire(registers: PaxosRegisters, alias: str, *, deadline_ms: int) -> QuorumView:
+def retire(
+    registers: PaxosRegisters, alias: str, *, deadline_ms: int, reason: str = ""
+) -> QuorumView:
     """Remove an acceptor's vote, for example before it is restored from a backup.
 
     Raises:
@@ -54,18 +58,30 @@ def retire(registers: PaxosRegisters, alias: str, *, deadline_ms: int) -> Quorum
         ConflictError: Too few acceptors would remain, or another change came first.
         StoreUnavailable, OutcomeUnknown: The call is safe to retry.
     """
-    _find_acceptor(registers, alias)
-    view = _latest_view(registers, deadline_ms)
-    if not view.incarnation(alias):
+    with intervention(
+        Action.RETIRE_ACCEPTOR, object="acceptor", name=alias, actor=system_user(), reason=reason
+    ) as record:
+        _find_acceptor(registers, alias)
+        view = _latest_view(registers, deadline_ms)
+        record.before = _audited_state(view)
+        if not view.incarnation(alias):
+            record.after = record.before
+            return view
+        if sum(bool(each.incarnation) for each in view.members) - 1 < view.majority:
+            raise ConflictError(
+                f"Retiring the Paxos acceptor {alias!r} would leave too few acceptors for a "
+                "majority. First restore the acceptors that cannot vote, with `manage.py concord "
+                "acceptors --admit STORE`.",
+                store=alias,
+            )
+        view = _change_view(registers, view.with_member(alias, ""), deadline_ms)
+        record.after = _audited_state(view)
         return view
-    if sum(bool(each.incarnation) for each in view.members) - 1 < view.majority:
-        raise ConflictError(
-            f"Retiring the Paxos acceptor {alias!r} would leave too few acceptors for a "
-            "majority. First restore the acceptors that cannot vote, with `manage.py concord "
-            "acceptors --admit STORE`.",
-            store=alias,
-        )
-    return _change_view(registers, view.with_member(alias, ""), deadline_ms)
+
+
+def _audited_state(view: QuorumView) -> dict[str, object]:
+    voters = [each.alias for each in view.members if each.incarnation]
+    return {"view": view.version, "voters": voters}
 
 
 def new_incarnation() -> str:
@@ -73,38 +89,42 @@ def new_incarnation() -> str:
     return secrets.token_hex(8)
 
 
-def bootstrap(registers: PaxosRegisters, *, deadline_ms: int) -> QuorumView:
+def bootstrap(registers: PaxosRegisters, *, deadline_ms: int, reason: str = "") -> QuorumView:
     """Initialize the quorum. Every acceptor must respond. An existing quorum is left unchanged.
 
     Raises:
         ConflictError: The quorum already exists, and one of its acceptors has lost its data.
         StoreUnavailable, OutcomeUnknown: The call is safe to retry.
     """
-    acceptors = sorted(registers.acceptors, key=lambda each: each.alias)
-    until = clock.monotonic() + deadline_ms / 1000
+    with intervention(
+        Action.BOOTSTRAP_ACCEPTORS, object="acceptor", name="", actor=system_user(), reason=reason
+    ) as record:
+        acceptors = sorted(registers.acceptors, key=lambda each: each.alias)
+        until = clock.monotonic() + deadline_ms / 1000
 
-    def left_ms() -> int:
-        return max(1, int((until - clock.monotonic()) * 1000))
+        def left_ms() -> int:
+            return max(1, int((until - clock.monotonic()) * 1000))
 
-    infos = _read_infos(acceptors, left_ms())
-    if any(info.view is not None and info.view.version for info in infos.values()):
-        # A concurrent bootstrap may have initialized an acceptor just after it was read, which
-        # would look like lost data. Every acceptor is initialized before a view is installed.
         infos = _read_infos(acceptors, left_ms())
-    view = _installed_view(infos)
-    if view is None:
-        placeholder = QuorumView(0, tuple(QuorumMember(each.alias, "") for each in acceptors))
+        if any(info.view is not None and info.view.version for info in infos.values()):
+            # A concurrent bootstrap may have initialized an acceptor just after it was read, which
+            # would look like lost data. Every acceptor is initialized before a view is installed.
+            infos = _read_infos(acceptors, left_ms())
+        view = _installed_view(infos)
+        if view is None:
+            placeholder = QuorumView(0, tuple(QuorumMember(each.alias, "") for each in acceptors))
+            for each in acceptors:
+                # Returns False if an earlier attempt already initialized the acceptor.
+                each.initialize(new_incarnation(), placeholder, deadline_ms=left_ms())
+            infos = _read_infos(acceptors, left_ms())
+            members = tuple(QuorumMember(alias, info.incarnation) for alias, info in infos.items())
+            view = _installed_view(infos) or QuorumView(1, members)
         for each in acceptors:
-            # Returns False if an earlier attempt already initialized the acceptor.
-            each.initialize(new_incarnation(), placeholder, deadline_ms=left_ms())
-        infos = _read_infos(acceptors, left_ms())
-        members = tuple(QuorumMember(alias, info.incarnation) for alias, info in infos.items())
-        view = _installed_view(infos) or QuorumView(1, members)
-    for each in acceptors:
-        each.install_view(view.incarnation(each.alias), view, deadline_ms=left_ms())
-    _check_members(view, _read_infos(acceptors, left_ms()))
-    registers.views.remember(view)
-    return view
+            each.install_view(view.incarnation(each.alias), view, deadline_ms=left_ms())
+        _check_members(view, _read_infos(acceptors, left_ms()))
+        registers.views.remember(view)
+        record.after = _audited_state(view)
+        return view
 
 
 def _installed_view(infos: dict[str, AcceptorInfo]) -> QuorumView | None:
@@ -148,6 +168,7 @@ def admit(
     *,
     deadline_ms: int,
     on_progress: Callable[[int], object] = lambda _: None,
+    reason: str = "",
 ) -> QuorumView:
     """Wipe an acceptor that cannot vote, add it back to the quorum, and return the new membership.
 
@@ -155,30 +176,35 @@ def admit(
     acceptors. `on_progress` is called with the number of registers read so far. Raises the same
     errors as `retire`, and InvalidArgument if the acceptor can already vote.
     """
-    acceptor = _find_acceptor(registers, alias)
-    view = _latest_view(registers, deadline_ms)
-    info = acceptor.read_info(deadline_ms=deadline_ms)
-    if info.incarnation and info.incarnation == view.incarnation(alias) and not info.error:
-        raise InvalidArgument(
-            f"The Paxos acceptor {alias!r} need not be admitted: it has its data and can already "
-            "vote. If it was restored from a backup, retire it first.",
-            store=alias,
-        )
-    view = retire(registers, alias, deadline_ms=deadline_ms)
-    # An earlier run may have chosen this membership without installing it on every acceptor.
-    _install_view(registers, view, deadline_ms)
-    _copy_registers(registers, view, deadline_ms, on_progress)
-    admitted = view.with_member(alias, new_incarnation())
-    _choose_view(registers, admitted, deadline_ms)
-    acceptor.wipe(deadline_ms=deadline_ms)
-    if not acceptor.initialize(admitted.incarnation(alias), admitted, deadline_ms=deadline_ms):
-        raise ConflictError(
-            f"Another process initialized acceptor {alias!r} concurrently. Check its status with "
-            "`manage.py concord acceptors`.",
-            store=alias,
-        )
-    _install_view(registers, admitted, deadline_ms)
-    return admitted
+    with intervention(
+        Action.ADMIT_ACCEPTOR, object="acceptor", name=alias, actor=system_user(), reason=reason
+    ) as record:
+        acceptor = _find_acceptor(registers, alias)
+        view = _latest_view(registers, deadline_ms)
+        record.before = _audited_state(view)
+        info = acceptor.read_info(deadline_ms=deadline_ms)
+        if info.incarnation and info.incarnation == view.incarnation(alias) and not info.error:
+            raise InvalidArgument(
+                f"The Paxos acceptor {alias!r} need not be admitted: it has its data and can "
+                "already vote. If it was restored from a backup, retire it first.",
+                store=alias,
+            )
+        view = retire(registers, alias, deadline_ms=deadline_ms)
+        # An earlier run may have chosen this membership without installing it on every acceptor.
+        _install_view(registers, view, deadline_ms)
+        _copy_registers(registers, view, deadline_ms, on_progress)
+        admitted = view.with_member(alias, new_incarnation())
+        _choose_view(registers, admitted, deadline_ms)
+        acceptor.wipe(deadline_ms=deadline_ms)
+        if not acceptor.initialize(admitted.incarnation(alias), admitted, deadline_ms=deadline_ms):
+            raise ConflictError(
+                f"Another process initialized acceptor {alias!r} concurrently. Check its status "
+                "with `manage.py concord acceptors`.",
+                store=alias,
+            )
+        _install_view(registers, admitted, deadline_ms)
+        record.after = _audited_state(admitted)
+        return admitted
 
 
 def acceptor_statuses(

@@ -6,6 +6,8 @@ from functools import partial
 
 from coordination import registry
 from coordination.admin_base.reasons import require_actor, require_reason
+from coordination.audit.actions import Action
+from coordination.audit.api import intervention
 from coordination.counters.client.aio import in_thread
 from coordination.counters.client.rate_limits import RateLimit, Window, make_rate_limit, make_window
 from coordination.counters.client.validation import (
@@ -131,9 +133,20 @@ class Counter:
 
         Raises InvalidArgument if either is missing.
         """
-        manual = _actor_and_reason(actor, reason)
-        validate_integer(amount, what="amount", name=self.name)
-        return self._change(CounterOperation.ADD, amount, op_id, manual=manual).value
+        before = {"store": self.store, "amount": amount, "op_id": op_id}
+        with intervention(
+            Action.ADJUST_COUNTER,
+            object="counter",
+            name=self.name,
+            actor=actor,
+            reason=reason,
+            before=before,
+        ) as record:
+            manual = _actor_and_reason(actor, reason)
+            validate_integer(amount, what="amount", name=self.name)
+            value = self._change(CounterOperation.ADD, amount, op_id, manual=manual).value
+            record.before["value"], record.after = value - amount, {"value": value}
+            return value
 
     def reset_from(
         self, expected: int | None, *, actor: str, reason: str, op_id: Name | None = None
@@ -144,14 +157,25 @@ class Counter:
         Return whether the counter was reset. `expected=None` matches any value, and is the only
         choice for a sharded counter. The counter's history records `actor` and `reason`.
         """
-        manual = _actor_and_reason(actor, reason)
-        if expected is not None:
-            self._require_unsharded("reset_from()")
-            validate_integer(expected, what="expected", name=self.name)
-        result = self._change(
-            CounterOperation.RESET, self._rules.initial, op_id, expected, manual=manual
-        )
-        return result.status is ChangeStatus.DONE
+        before = {"store": self.store, "value": expected, "op_id": op_id}
+        with intervention(
+            Action.RESET_COUNTER,
+            object="counter",
+            name=self.name,
+            actor=actor,
+            reason=reason,
+            before=before,
+        ) as record:
+            manual = _actor_and_reason(actor, reason)
+            if expected is not None:
+                self._require_unsharded("reset_from()")
+                validate_integer(expected, what="expected", name=self.name)
+            result = self._change(
+                CounterOperation.RESET, self._rules.initial, op_id, expected, manual=manual
+            )
+            was_reset = result.status is ChangeStatus.DONE
+            record.after = {"value": result.value, "changed": was_reset}
+            return was_reset
 
     def history(self, limit: int = 100) -> Sequence[CounterHistoryEntry]:
         """Return the counter's latest changes that the store still has, newest first."""

@@ -13,6 +13,8 @@ from django.utils.translation import gettext as _
 
 from coordination.admin_base.error_messages import NOTHING_DONE
 from coordination.admin_base.reasons import require_actor, require_reason
+from coordination.audit.actions import Action
+from coordination.audit.api import intervention
 from coordination.counters.api import Counter, counter
 from coordination.exceptions import ConflictError, InvalidArgument
 
@@ -57,16 +59,30 @@ def adjust(displayed: DisplayedCounter, amount: int, *, actor: str, reason: str,
     `op_id` to find out), and InvalidArgument for an amount of 0 or a reason shorter than ten
     characters.
     """
-    require_actor(actor)
-    require_reason(reason)
-    if amount == 0:
-        message = _("The amount must not be 0.")
-        raise InvalidArgument(f"{message} {NOTHING_DONE}", name=displayed.name)
-    value = displayed.counter.adjust(amount, actor=actor, reason=reason, op_id=op_id)
-    logger.info(
-        "counter %s: added %s, new value %s (adjusted by %s)", displayed.name, amount, value, actor
-    )
-    return value
+    before = {"store": displayed.store, "value": displayed.value, "amount": amount, "op_id": op_id}
+    with intervention(
+        Action.ADJUST_COUNTER,
+        object="counter",
+        name=displayed.name,
+        actor=actor,
+        reason=reason,
+        before=before,
+    ) as record:
+        require_actor(actor)
+        require_reason(reason)
+        if amount == 0:
+            message = _("The amount must not be 0.")
+            raise InvalidArgument(f"{message} {NOTHING_DONE}", name=displayed.name)
+        value = displayed.counter.adjust(amount, actor=actor, reason=reason, op_id=op_id)
+        record.before["value"], record.after = value - amount, {"value": value}
+        logger.info(
+            "counter %s: added %s, new value %s (adjusted by %s)",
+            displayed.name,
+            amount,
+            value,
+            actor,
+        )
+        return value
 
 
 def reset(displayed: DisplayedCounter, *, actor: str, reason: str, op_id: str) -> int:
@@ -75,16 +91,28 @@ def reset(displayed: DisplayedCounter, *, actor: str, reason: str, op_id: str) -
     Raises ConflictError if the value is no longer the displayed one, and the errors of `adjust`.
     The value of a sharded counter is not compared.
     """
-    require_actor(actor)
-    require_reason(reason)
-    expected = displayed.value if displayed.shards == 1 else None
-    target = displayed.counter
-    if not target.reset_from(expected, actor=actor, reason=reason, op_id=op_id):
-        message = _("The counter has changed since the page was loaded: it is no longer {value}.")
-        raise ConflictError(
-            f"{message.format(value=f'{displayed.value:,}')} {NOTHING_DONE}",
-            name=displayed.name,
-            store=displayed.store,
-        )
-    logger.info("counter %s reset from %s by %s", displayed.name, displayed.value, actor)
-    return displayed.initial
+    before = {"store": displayed.store, "value": displayed.value, "op_id": op_id}
+    with intervention(
+        Action.RESET_COUNTER,
+        object="counter",
+        name=displayed.name,
+        actor=actor,
+        reason=reason,
+        before=before,
+    ) as record:
+        require_actor(actor)
+        require_reason(reason)
+        expected = displayed.value if displayed.shards == 1 else None
+        target = displayed.counter
+        if not target.reset_from(expected, actor=actor, reason=reason, op_id=op_id):
+            message = _(
+                "The counter has changed since the page was loaded: it is no longer {value}."
+            )
+            raise ConflictError(
+                f"{message.format(value=f'{displayed.value:,}')} {NOTHING_DONE}",
+                name=displayed.name,
+                store=displayed.store,
+            )
+        record.after = {"value": displayed.initial}
+        logger.info("counter %s reset from %s by %s", displayed.name, displayed.value, actor)
+        return displayed.initial

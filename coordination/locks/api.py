@@ -2,9 +2,13 @@
 
 import secrets
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Any, Never
 
 from coordination import registry
+from coordination.audit.actions import Action
+from coordination.audit.api import intervention
+from coordination.exceptions import CoordinationError
 from coordination.kernel import durations
 from coordination.kernel.names import Name
 from coordination.kernel.text_sanitizer import note_text
@@ -92,17 +96,29 @@ class LockFunction:
 
         The former holders may keep working until they notice the loss, so the data that the lock
         protects must check fencing tokens to reject their writes. `actor` and `reason` are recorded
-        in the lock's history. `kind` is "lock", "semaphore", "election" or "barrier".
+        in the lock's history and the audit log. `kind` is "lock", "semaphore", "election" or
+        "barrier".
         """
-        details = {
-            "actor": validate_note(actor, what="actor"),
-            "reason": validate_note(reason, what="reason"),
-        }
-        resource = validate_resource(validate_kind(kind), name)
-        call = secrets.token_hex(8)
-        return _store_for(resource, using).force_release(
-            resource, call=call, result_ttl_ms=RESULT_TTL_MS, **details
-        )
+        before = _audited_target(kind, name, using)
+        with intervention(
+            Action.FORCE_RELEASE_LOCK,
+            object="lock",
+            name=name,
+            actor=actor,
+            reason=reason,
+            before=before,
+        ) as record:
+            details = {
+                "actor": validate_note(actor, what="actor"),
+                "reason": validate_note(reason, what="reason"),
+            }
+            resource = validate_resource(validate_kind(kind), name)
+            call = secrets.token_hex(8)
+            tokens = _store_for(resource, using).force_release(
+                resource, call=call, result_ttl_ms=RESULT_TTL_MS, **details
+            )
+            record.after = {"released_tokens": tokens}
+            return tokens
 
     def request_revoke(
         self,
@@ -119,16 +135,33 @@ class LockFunction:
         After `grace` seconds their leases can no longer be renewed. A holder sees the request in
         `Grant.revoked_at` after its next renewal.
         """
-        details = {
-            "actor": note_text(actor or identity(), what="actor"),
-            "reason": note_text(reason or "", what="reason"),
-        }
-        grace_ms = durations.to_ms(grace, what="grace", zero=True)
-        resource = validate_resource(validate_kind(kind), name)
-        return _store_for(resource, using).request_revoke(resource, grace_ms=grace_ms, **details)
+        actor = actor or identity()
+        before = _audited_target(kind, name, using)
+        with intervention(
+            Action.REVOKE_LOCK, object="lock", name=name, actor=actor, reason=reason, before=before
+        ) as record:
+            details = {
+                "actor": note_text(actor, what="actor"),
+                "reason": note_text(reason or "", what="reason"),
+            }
+            grace_ms = durations.to_ms(grace, what="grace", zero=True)
+            resource = validate_resource(validate_kind(kind), name)
+            count = _store_for(resource, using).request_revoke(
+                resource, grace_ms=grace_ms, **details
+            )
+            record.after = {"holders_asked": count}
+            return count
 
 
 lock = LockFunction()
+
+
+def _audited_target(kind: str, name: Name, using: str | None) -> dict[str, Any]:
+    """Return the lock's store and kind for the audit log, which records invalid requests too."""
+    with suppress(CoordinationError):
+        resource = validate_resource(validate_kind(kind), name)
+        using = registry.route(resource.kind, resource.name, using=using)
+    return {"store": using, "kind": kind}
 
 
 def _store_for(resource: Resource, using: str | None) -> LockStore:

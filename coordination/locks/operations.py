@@ -14,6 +14,8 @@ from django.utils.translation import gettext as _
 from coordination import registry
 from coordination.admin_base.error_messages import NOTHING_DONE
 from coordination.admin_base.reasons import require_actor, require_reason
+from coordination.audit.actions import Action
+from coordination.audit.api import intervention, system_user
 from coordination.exceptions import InvalidArgument, NotOwner, OutcomeUnknown, StoreUnavailable
 from coordination.kernel.reprs import short_repr
 from coordination.locks.api import lock
@@ -53,25 +55,35 @@ def request_revoke(expected: ExpectedLockState, *, actor: str, reason: str) -> i
     StoreUnavailable if they could not be checked (nothing was done), OutcomeUnknown if the request
     got no response, and InvalidArgument if the reason is shorter than ten characters.
     """
-    require_actor(actor)
-    require_reason(reason)
-    _require_unchanged(expected)
-    count = lock.request_revoke(
-        expected.name,
-        using=expected.store,
-        grace=GRACE_S,
-        reason=reason,
+    before = {"store": expected.store, "kind": expected.kind, "tokens": sorted(expected.tokens)}
+    with intervention(
+        Action.REVOKE_LOCK,
+        object="lock",
+        name=expected.name,
         actor=actor,
-        kind=expected.kind,
-    )
-    logger.info(
-        "%s %s: %s holder(s) were asked to release it (requested by %s)",
-        expected.kind,
-        expected.name,
-        count,
-        actor,
-    )
-    return count
+        reason=reason,
+        before=before,
+    ) as record:
+        require_actor(actor)
+        require_reason(reason)
+        _require_unchanged(expected)
+        count = lock.request_revoke(
+            expected.name,
+            using=expected.store,
+            grace=GRACE_S,
+            reason=reason,
+            actor=actor,
+            kind=expected.kind,
+        )
+        record.after = {"holders_asked": count}
+        logger.info(
+            "%s %s: %s holder(s) were asked to release it (requested by %s)",
+            expected.kind,
+            expected.name,
+            count,
+            actor,
+        )
+        return count
 
 
 def force_release(expected: ExpectedLockState, *, actor: str, reason: str) -> list[int]:
@@ -81,16 +93,30 @@ def force_release(expected: ExpectedLockState, *, actor: str, reason: str) -> li
     (nothing was done), OutcomeUnknown if the release got no response, and InvalidArgument if the
     reason is shorter than ten characters.
     """
-    require_actor(actor)
-    require_reason(reason)
-    _require_unchanged(expected)
-    tokens = lock.force_release(
-        expected.name, using=expected.store, reason=reason, actor=actor, kind=expected.kind
-    )
-    logger.info(
-        "%s %s: tokens %s were force-released by %s", expected.kind, expected.name, tokens, actor
-    )
-    return tokens
+    before = {"store": expected.store, "kind": expected.kind, "tokens": sorted(expected.tokens)}
+    with intervention(
+        Action.FORCE_RELEASE_LOCK,
+        object="lock",
+        name=expected.name,
+        actor=actor,
+        reason=reason,
+        before=before,
+    ) as record:
+        require_actor(actor)
+        require_reason(reason)
+        _require_unchanged(expected)
+        tokens = lock.force_release(
+            expected.name, using=expected.store, reason=reason, actor=actor, kind=expected.kind
+        )
+        record.after = {"released_tokens": tokens}
+        logger.info(
+            "%s %s: tokens %s were force-released by %s",
+            expected.kind,
+            expected.name,
+            tokens,
+            actor,
+        )
+        return tokens
 
 
 def _require_unchanged(expected: ExpectedLockState) -> None:
@@ -152,7 +178,7 @@ class RaisedTokenFloor:
     sources: tuple[str, ...]
 
 
-def raise_floor(to: str, *, sources: tuple[str, ...] = ()) -> RaisedTokenFloor:
+def raise_floor(to: str, *, sources: tuple[str, ...] = (), reason: str = "") -> RaisedTokenFloor:
     """Prepare to move locks to the store `to` without their fencing tokens decreasing.
 
     Every future token of `to` will be greater than any token that `sources` issue within a day.
@@ -160,20 +186,30 @@ def raise_floor(to: str, *, sources: tuple[str, ...] = ()) -> RaisedTokenFloor:
     Args:
         to: The alias of the store that will serve the locks.
         sources: The aliases that served them so far. Defaults to those in ROUTES and DEFAULT.
+        reason: The reason to record in the audit log.
 
     Raises InvalidArgument or NotSupportedByStore for a bad alias, and StoreUnavailable if a store
     cannot be reached, because its tokens are then unknown.
     """
-    source_aliases = sources or tuple(sorted(aliases_in_use() - {to}))
-    if to in source_aliases:
-        raise InvalidArgument(
-            f"Store {to!r} cannot be both the source and the target of a move.", store=to
-        )
-    if not source_aliases:
-        raise InvalidArgument(
-            f"No store other than {to!r} is in use. Name the source store with --from."
-        )
-    target = lock_store(to)
-    floor = max(lock_store(each).highest_token() for each in source_aliases) + MOVE_MARGIN_US
-    target.raise_tokens(floor)
-    return RaisedTokenFloor(store=to, floor=floor, sources=source_aliases)
+    with intervention(
+        Action.MOVE_LOCKS,
+        object="lock",
+        name=to,
+        actor=system_user(),
+        reason=reason,
+        before={"sources": sources},
+    ) as record:
+        source_aliases = sources or tuple(sorted(aliases_in_use() - {to}))
+        if to in source_aliases:
+            raise InvalidArgument(
+                f"Store {to!r} cannot be both the source and the target of a move.", store=to
+            )
+        if not source_aliases:
+            raise InvalidArgument(
+                f"No store other than {to!r} is in use. Name the source store with --from."
+            )
+        target = lock_store(to)
+        floor = max(lock_store(each).highest_token() for each in source_aliases) + MOVE_MARGIN_US
+        target.raise_tokens(floor)
+        record.before["sources"], record.after = source_aliases, {"floor": floor}
+        return RaisedTokenFloor(store=to, floor=floor, sources=source_aliases)

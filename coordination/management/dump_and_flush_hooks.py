@@ -6,15 +6,19 @@ without migrations.
 
 import pkgutil
 from collections.abc import Iterator
+from contextlib import suppress
 from importlib import import_module
 from typing import Any
 
 from django.apps import AppConfig, apps
+from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, migrations
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.state import ProjectState
 from django.db.models.signals import post_migrate
 
+from coordination import conf
+from coordination.audit.importer import import_earlier_actions
 from coordination.connections.django_db import patches, tenants
 from coordination.routers import vendor_supports
 
@@ -25,6 +29,7 @@ def install(app_config: AppConfig) -> None:
     """Register the hooks of this module. Call it when the app is ready."""
     patches.restrict_allow_migrate(_may_have_table)
     post_migrate.connect(_create_functions, sender=app_config)
+    post_migrate.connect(_fill_audit_log, sender=app_config)
 
 
 def _may_have_table(db: str, app_label: str, **hints: Any) -> bool:
@@ -54,6 +59,15 @@ def _create_functions(*, using: str, **kwargs: Any) -> None:
     with connection.schema_editor() as editor:
         for operation in _sql_operations():
             operation.database_forwards(LABEL, editor, state, state)
+
+
+def _fill_audit_log(*, using: str, **kwargs: Any) -> None:
+    """Copy earlier interventions into the audit log, once `migrate` has committed its tables."""
+    if not kwargs.get("plan") or connections[using].in_atomic_block:
+        return
+    with suppress(ImproperlyConfigured):  # `migrate --skip-checks` works with invalid settings
+        if using == conf.current().transactions.using:
+            import_earlier_actions(using)
 
 
 def _sql_operations() -> Iterator[migrations.RunPython | migrations.RunSQL]:

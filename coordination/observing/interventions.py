@@ -1,6 +1,7 @@
-"""The audit log of operators' manual actions, such as the forced release of a lock.
+"""The read model of operators' manual actions, such as the forced release of a lock.
 
-Each action emits an event, from which `concord observe` writes one row.
+Each action emits an event, from which `concord observe` writes one row. The rows can be rebuilt and
+edited; the tamper-evident record is `coordination.audit`.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ DELETE FROM concord_intervention i USING concord_event e WHERE i.object = %s AND
 def intervention(
     projected: ProjectedEvent, *, actor: str, action: str, name: str, reason: str
 ) -> dict[str, Any]:
-    """Return the audit log row for an action of `actor` on the object `name`, as JSON values."""
+    """Return the intervention row for an action of `actor` on the object `name`, as JSON values."""
     return {
         "event_id": projected.event_id,
         "at": projected.event.at.isoformat(),
@@ -41,7 +42,7 @@ def intervention(
 
 
 def save(rows: Sequence[Mapping[str, Any]]) -> list[Statement]:
-    """Return the statement that inserts these audit log rows, or an empty list if there are none.
+    """Return the statement that inserts these rows, or an empty list if there are none.
 
     Rows that already exist are left unchanged.
     """
@@ -49,7 +50,7 @@ def save(rows: Sequence[Mapping[str, Any]]) -> list[Statement]:
 
 
 def clear(object_type: str) -> Statement:
-    """Return SQL that deletes one object type's audit log rows before the read models are rebuilt.
+    """Return SQL that deletes one object type's rows before the read models are rebuilt.
 
     Only the rows that the rebuild recreates from events are deleted.
     """

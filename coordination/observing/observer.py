@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from coordination import failpoints
+from coordination.audit.importer import import_earlier_actions
 from coordination.connections.django_db.database import ConnectionLost
 from coordination.observing import metric_totals
 from coordination.observing.event_log import BATCH_EVENTS_MAX, EventLog, FeedPosition
@@ -24,7 +25,10 @@ from coordination.observing.projections import (
     Projection,
     ProjectionDispatcher,
 )
+from coordination.runtime import clock
 
+AUDIT_IMPORT_EVERY_S = 10.0
+AUDIT_IMPORT_ROWS_MAX = 100
 LIST_ITEMS_MAX = 10_000
 """Limits a batch of events by the total length of the lists in the events' data.
 
@@ -53,6 +57,7 @@ class Observer:
             FeedPublisher(feed, event_log, self._projections) if feed is not None else None
         )
         self._after_id = 0
+        self._audit_import_due = clock.monotonic()
 
     def step(self) -> int:
         """Number one batch of new events, apply it and publish it. Return the number of events.
@@ -80,11 +85,15 @@ class Observer:
     def maintain(self) -> None:
         """Record that this observer is alive, and copy any missing events to the Redis feed.
 
-        Call this about once a second.
+        Also copy interventions from before the audit log into it, because their events may be
+        processed only after `migrate`. Call this about once a second.
         """
         self._event_log.heartbeat()
         if self._publisher is not None:
             self._publisher.repair()
+        if clock.monotonic() >= self._audit_import_due:
+            import_earlier_actions(self._event_log.using, limit=AUDIT_IMPORT_ROWS_MAX)
+            self._audit_import_due = clock.monotonic() + AUDIT_IMPORT_EVERY_S
 
     def _sequence(
         self, position: FeedPosition, pending: Sequence[PendingEvent]

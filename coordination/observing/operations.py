@@ -8,6 +8,8 @@ from django.db.models.functions import Now
 
 from coordination import conf
 from coordination.admin_base.reasons import require_actor, require_reason
+from coordination.audit.actions import Action
+from coordination.audit.api import intervention
 from coordination.connections.django_db.orm_isolation import read_committed
 from coordination.kernel.text_sanitizer import note_text
 from coordination.observing.records import Violation
@@ -20,12 +22,19 @@ def acknowledge(violations: Sequence[int], *, actor: str, reason: str) -> int:
     VIOLATED. Raises InvalidArgument without an actor, or without a reason of at least ten
     characters.
     """
-    require_actor(actor)
-    require_reason(reason)
-    actor, reason = note_text(actor, what="actor"), note_text(reason, what="reason")
-    using = conf.current().transactions.using
-    selected = Violation.objects.using(using).filter(id__in=violations)
-    with read_committed(using):
-        return selected.filter(acknowledged_at__isnull=True).update(
-            acknowledged_at=Now(), acknowledged_by=actor, acknowledged_reason=reason
-        )
+    violations = list(violations)
+    name = ", ".join(map(str, violations))
+    with intervention(
+        Action.ACKNOWLEDGE_VIOLATION, object="violation", name=name, actor=actor, reason=reason
+    ) as record:
+        require_actor(actor)
+        require_reason(reason)
+        actor, reason = note_text(actor, what="actor"), note_text(reason, what="reason")
+        using = conf.current().transactions.using
+        selected = Violation.objects.using(using).filter(id__in=violations)
+        with read_committed(using):
+            count = selected.filter(acknowledged_at__isnull=True).update(
+                acknowledged_at=Now(), acknowledged_by=actor, acknowledged_reason=reason
+            )
+        record.after = {"acknowledged": count}
+        return count

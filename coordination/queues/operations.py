@@ -13,11 +13,14 @@ from typing import Any, Final
 
 from coordination import conf
 from coordination.admin_base.reasons import require_actor, require_reason
+from coordination.audit.actions import Action
+from coordination.audit.api import RunningIntervention, intervention
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.text_sanitizer import note_text
 from coordination.queues.api import Queue, queue
 from coordination.queues.bulk import runner
+from coordination.queues.bulk.auditing import queue_intervention
 from coordination.queues.bulk.tables import BulkAction, BulkState, QueueSweep
 from coordination.queues.client.options import check_count
 from coordination.queues.core.types import (
@@ -34,6 +37,11 @@ INLINE_RUN_S: Final = 1.5
 """The seconds for which a redrive, move or purge runs in the caller's process before the sweeper
 takes over.
 """
+BULK_ACTIONS: Final = {
+    BulkAction.PURGE: Action.PURGE_QUEUE,
+    BulkAction.REDRIVE: Action.REDRIVE_QUEUE,
+    BulkAction.MOVE: Action.MOVE_QUEUE,
+}
 _OP_PATTERN: Final = re.compile(r"^[A-Za-z0-9]{8,64}$")
 
 
@@ -113,27 +121,51 @@ def pause(ref: QueueRef, *, publishing: bool, consuming: bool, actor: str, reaso
     Raises InvalidArgument without a reason, NotSupportedByStore, StoreUnavailable (nothing was
     changed) or OutcomeUnknown.
     """
-    if not publishing and not consuming:
-        raise InvalidArgument("Nothing to pause: choose publishing, consuming or both.")
-    return _set_paused(ref, publishing=publishing, consuming=consuming, actor=actor, reason=reason)
+    with queue_intervention(
+        Action.PAUSE_QUEUE, ref.store, ref.name, actor=actor, reason=reason
+    ) as record:
+        if not publishing and not consuming:
+            raise InvalidArgument("Nothing to pause: choose publishing, consuming or both.")
+        return _set_paused(
+            ref, record, publishing=publishing, consuming=consuming, actor=actor, reason=reason
+        )
 
 
 def resume(ref: QueueRef, *, actor: str, reason: str) -> bool:
     """Resume publishing and consuming. Return False if neither was paused. Raises the same errors
     as `pause`.
     """
-    return _set_paused(ref, publishing=False, consuming=False, actor=actor, reason=reason)
+    with queue_intervention(
+        Action.RESUME_QUEUE, ref.store, ref.name, actor=actor, reason=reason
+    ) as record:
+        return _set_paused(
+            ref, record, publishing=False, consuming=False, actor=actor, reason=reason
+        )
 
 
 def _set_paused(
-    ref: QueueRef, *, publishing: bool, consuming: bool, actor: str, reason: str
+    ref: QueueRef,
+    record: RunningIntervention,
+    *,
+    publishing: bool,
+    consuming: bool,
+    actor: str,
+    reason: str,
 ) -> bool:
     require_actor(actor)
     require_reason(reason)
     current = _stats_before_change(ref)
-    if (current.publishing_paused, current.consuming_paused) == (publishing, consuming):
+    before = {
+        "publishing_paused": current.publishing_paused,
+        "consuming_paused": current.consuming_paused,
+    }
+    after = {"publishing_paused": publishing, "consuming_paused": consuming}
+    record.before |= before
+    if before == after:
+        record.after = after
         return False
     ref.queue.pause(publishing=publishing, consuming=consuming, actor=actor, reason=reason)
+    record.after = after
     action = "paused" if publishing or consuming else "resumed"
     logger.info("queue %s on %s %s by %s", ref.name, ref.store, action, actor)
     return True
@@ -163,6 +195,16 @@ def start_bulk(
     StoreUnavailable if nothing was changed, and OutcomeUnknown if the first step may have been
     applied.
     """
+    ref, details = request.place, {"op": request.op, "at_most": request.at_most, "to": request.to}
+    with queue_intervention(
+        BULK_ACTIONS[request.verb], ref.store, ref.name, actor=actor, reason=reason, **details
+    ) as record:
+        row = _start_bulk(request, actor=actor, reason=reason, within_s=within_s)
+        record.after = _progress(row)
+        return row
+
+
+def _start_bulk(request: BulkRequest, *, actor: str, reason: str, within_s: float) -> QueueSweep:
     require_actor(actor)
     require_reason(reason)
     _check_request(request)
@@ -200,23 +242,33 @@ def resume_bulk(op: str, *, actor: str, within_s: float = INLINE_RUN_S) -> Queue
     """Continue a bulk operation that was stopped or is waiting for a retry. Raises the same errors
     as `start_bulk` and `get_bulk`.
     """
-    require_actor(actor)
-    row = get_bulk(op)
-    if runner.resume(op):
-        logger.info("%s of queue %s resumed by %s", row.verb, row.queue, actor)
-    error = runner.advance(op, within_s=within_s)
-    if error is not None:
-        raise error
-    return get_bulk(op)
+    with intervention(
+        Action.RESUME_BULK, object="queue", name=op, actor=actor, reason=""
+    ) as record:
+        require_actor(actor)
+        row = get_bulk(op)
+        record.before = {"store": row.store, "queue": row.queue, **_progress(row)}
+        if runner.resume(op):
+            logger.info("%s of queue %s resumed by %s", row.verb, row.queue, actor)
+        error = runner.advance(op, within_s=within_s)
+        if error is not None:
+            raise error
+        row = get_bulk(op)
+        record.after = _progress(row)
+        return row
 
 
 def stop_bulk(op: str, *, actor: str) -> QueueSweep:
     """Stop a bulk operation without undoing its completed steps. Raises InvalidArgument."""
-    require_actor(actor)
-    row = get_bulk(op)
-    if runner.stop(op, actor=actor):
-        logger.info("%s of queue %s stopped by %s", row.verb, row.queue, actor)
-    return get_bulk(op)
+    with intervention(Action.STOP_BULK, object="queue", name=op, actor=actor, reason="") as record:
+        require_actor(actor)
+        row = get_bulk(op)
+        record.before = {"store": row.store, "queue": row.queue, **_progress(row)}
+        if runner.stop(op, actor=actor):
+            logger.info("%s of queue %s stopped by %s", row.verb, row.queue, actor)
+        row = get_bulk(op)
+        record.after = _progress(row)
+        return row
 
 
 def get_bulk(op: str) -> QueueSweep:
@@ -226,6 +278,10 @@ def get_bulk(op: str) -> QueueSweep:
     if row is None:
         raise InvalidArgument(f"There is no bulk operation with the id {short_repr(op)}.")
     return row
+
+
+def _progress(row: QueueSweep) -> dict[str, Any]:
+    return {"state": row.state, "messages": row.done}
 
 
 def _check_request(request: BulkRequest) -> None:
@@ -259,27 +315,39 @@ def discard(ref: QueueRef, message: str, *, actor: str, reason: str) -> bool:
     Raises InvalidArgument without a reason, NotSupportedByStore, StoreUnavailable (nothing was
     changed) or OutcomeUnknown.
     """
-    _require_metadata(actor, reason)
-    done = ref.queue.purge(only=message, actor=actor, reason=reason)
-    return _log_if_done("deleted", ref, message, done, actor)
+    with queue_intervention(
+        Action.DISCARD_MESSAGE, ref.store, ref.name, actor=actor, reason=reason, message=message
+    ) as record:
+        _require_metadata(actor, reason)
+        done = ref.queue.purge(only=message, actor=actor, reason=reason)
+        record.after = {"messages": done}
+        return _log_if_done("deleted", ref, message, done, actor)
 
 
 def requeue(ref: QueueRef, message: str, *, actor: str, reason: str) -> bool:
     """Move one dead letter back into this queue. Return False if it is gone or in flight. Raises
     the same errors as `discard`.
     """
-    _require_metadata(actor, reason)
-    done = ref.queue.redrive(only=message, actor=actor, reason=reason)
-    return _log_if_done("redriven", ref, message, done, actor)
+    with queue_intervention(
+        Action.REQUEUE_MESSAGE, ref.store, ref.name, actor=actor, reason=reason, message=message
+    ) as record:
+        _require_metadata(actor, reason)
+        done = ref.queue.redrive(only=message, actor=actor, reason=reason)
+        record.after = {"messages": done}
+        return _log_if_done("redriven", ref, message, done, actor)
 
 
 def move(ref: QueueRef, message: str, *, to: str, actor: str, reason: str) -> bool:
     """Move one message to another queue of the same store. Return False if it is gone or in flight.
     Raises QueueFull, and the same errors as `discard`.
     """
-    _require_metadata(actor, reason)
-    done = ref.queue.move(to, only=message, actor=actor, reason=reason)
-    return _log_if_done(f"moved to {to}", ref, message, done, actor)
+    with queue_intervention(
+        Action.MOVE_MESSAGE, ref.store, ref.name, actor=actor, reason=reason, message=message, to=to
+    ) as record:
+        _require_metadata(actor, reason)
+        done = ref.queue.move(to, only=message, actor=actor, reason=reason)
+        record.after = {"messages": done}
+        return _log_if_done(f"moved to {to}", ref, message, done, actor)
 
 
 def _require_metadata(actor: str, reason: Any) -> None:

@@ -18,6 +18,7 @@ from django.core import signing
 from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.queues import operations
+from coordination.queues.bulk.auditing import queue_intervention
 from coordination.queues.bulk.tables import BulkAction, BulkState, QueueSweep
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
 from coordination.queues.core.types import (
@@ -27,7 +28,7 @@ from coordination.queues.core.types import (
     PeekedMessage,
     ScannedMessage,
 )
-from coordination.queues.operations import BulkRequest, QueueRef
+from coordination.queues.operations import BULK_ACTIONS, BulkRequest, QueueRef
 from coordination.queues.stores.declaration_cache import get_declaration
 
 SCAN_MAX: Final = 20_000
@@ -204,12 +205,35 @@ def apply(
     `operations.start_bulk`. Otherwise the messages are handled one by one, until the first error.
     Raises InvalidArgument if the selection now includes a message that the preview did not count.
     """
+    ref = selection.queue
+    request = BulkRequest(
+        op=op, verb=verb, place=ref, at_most=at_most, to=to, last_seq=selection.last_seq
+    )
+    details = {
+        "op": op,
+        "at_most": at_most,
+        "to": to,
+        "source": selection.source,
+        "ids": selection.ids,
+    }
+    with queue_intervention(
+        BULK_ACTIONS[verb], ref.store, ref.name, actor=actor, reason=reason, **details
+    ) as record:
+        result = _apply(selection, request, actor=actor, reason=reason)
+        record.after = {"messages": result.done}
+        if result.bulk:
+            record.after |= {"bulk_operations": {each.op: each.state for each in result.bulk}}
+        record.error = result.error
+        return result
+
+
+def _apply(
+    selection: Selection, request: BulkRequest, *, actor: str, reason: str
+) -> SelectionResult:
     require_actor(actor)
     require_reason(reason)
+    verb, at_most = request.verb, request.at_most
     _require_support(selection, verb)
-    request = BulkRequest(
-        op=op, verb=verb, place=selection.queue, at_most=at_most, to=to, last_seq=selection.last_seq
-    )
     if selection.ids:
         return _pick_each(selection, request, actor=actor, reason=reason)
     survey = None

@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from coordination.admin_base.reasons import require_actor, require_reason
+from coordination.audit.actions import Action
+from coordination.audit.api import intervention
 from coordination.connections.django_db import atomic_blocks, database
 from coordination.connections.django_db.database import Statement
 from coordination.exceptions import CoordinationError, InvalidArgument, StoreUnavailable
@@ -72,17 +74,23 @@ def retry_now(gids: Sequence[str], *, actor: str, reason: str) -> int:
     Return how many of the transactions were unfinished. Raises InvalidArgument unless `reason` has
     at least ten characters.
     """
-    require_reason(reason)
-    with atomic_blocks.outside_transaction(store().using):
-        unfinished = [snapshot for snapshot in store().snapshots(gids) if not snapshot.ended]
-        for snapshot in unfinished:
-            database.run(store().using, Statement(MAKE_DUE, (snapshot.gid,)))
-            _record_action(snapshot.gid, "retry", actor=actor, reason=reason)
-            try:
-                action_runner.advance(snapshot.gid, resend=True)
-            except InDoubt as error:  # its register is unreachable; continue with the others
-                logger.warning("Could not advance transaction %s: %s", snapshot.gid, error)
-    return len(unfinished)
+    gids = list(gids)
+    name = ", ".join(map(str, gids))
+    with intervention(
+        Action.RETRY_TRANSACTION, object="transaction", name=name, actor=actor, reason=reason
+    ) as record:
+        require_reason(reason)
+        with atomic_blocks.outside_transaction(store().using):
+            unfinished = [snapshot for snapshot in store().snapshots(gids) if not snapshot.ended]
+            for snapshot in unfinished:
+                database.run(store().using, Statement(MAKE_DUE, (snapshot.gid,)))
+                _record_action(snapshot.gid, "retry", actor=actor, reason=reason)
+                try:
+                    action_runner.advance(snapshot.gid, resend=True)
+                except InDoubt as error:  # its register is unreachable; continue with the others
+                    logger.warning("Could not advance transaction %s: %s", snapshot.gid, error)
+        record.after = {"retried": len(unfinished)}
+        return len(unfinished)
 
 
 def retry_all_now(*, actor: str, reason: str) -> int:
@@ -90,13 +98,16 @@ def retry_all_now(*, actor: str, reason: str) -> int:
 
     Return the number of unfinished transactions. Raises the same errors as `retry_now`.
     """
-    require_reason(reason)
-    breakers.reset_all(store().using)
-    done, after = 0, ""
-    while gids := store().unfinished(after=after, limit=RETRY_BATCH_SIZE):
-        done += retry_now(gids, actor=actor, reason=reason)
-        after = gids[-1]
-    return done
+    with intervention(
+        Action.RETRY_ALL_TRANSACTIONS, object="transaction", name="", actor=actor, reason=reason
+    ) as record:
+        require_reason(reason)
+        breakers.reset_all(store().using)
+        done, after = 0, ""
+        while gids := store().unfinished(after=after, limit=RETRY_BATCH_SIZE):
+            done += retry_now(gids, actor=actor, reason=reason)
+            after, record.after = gids[-1], {"retried": done}
+        return done
 
 
 def resolve(gid: str, *, outcome: str, actor: str, reason: str) -> Resolution:
@@ -108,11 +119,22 @@ def resolve(gid: str, *, outcome: str, actor: str, reason: str) -> Resolution:
     Raises InvalidArgument for an unknown transaction or outcome, a missing reason, or a commit with
     missing votes.
     """
-    require_reason(reason)
-    requested = _parse_outcome(outcome)
-    # Branches are finished on this decision, so a request that fails later must not roll it back.
-    with atomic_blocks.outside_transaction(store().using):
-        return _resolve(gid, requested, actor=actor, reason=reason)
+    with intervention(
+        Action.RESOLVE_TRANSACTION,
+        object="transaction",
+        name=gid,
+        actor=actor,
+        reason=reason,
+        before={"requested": outcome},
+    ) as record:
+        require_reason(reason)
+        requested = _parse_outcome(outcome)
+        # Branches are finished on this decision, so a later failure must not roll it back.
+        with atomic_blocks.outside_transaction(store().using):
+            resolution = _resolve(gid, requested, actor=actor, reason=reason)
+        record.before["outcome"] = None if resolution.changed else resolution.outcome
+        record.after = {"outcome": resolution.outcome, "changed": resolution.changed}
+        return resolution
 
 
 def _resolve(gid: str, requested: Outcome, *, actor: str, reason: str) -> Resolution:
@@ -148,28 +170,32 @@ def acknowledge(gid: str, *, actor: str, reason: str) -> int:
     Raises InvalidArgument if `reason` is missing, or if the transaction is unknown, has not ended
     or has nothing to acknowledge.
     """
-    require_actor(actor)
-    require_reason(reason)
-    status = store().status(gid) if is_gid(gid) else None
-    if status is None or not status.ended:
-        raise InvalidArgument(
-            f"{short_repr(gid)} cannot be acknowledged: the transaction is unknown or has not "
-            "ended."
+    with intervention(
+        Action.ACKNOWLEDGE_TRANSACTION, object="transaction", name=gid, actor=actor, reason=reason
+    ) as record:
+        require_actor(actor)
+        require_reason(reason)
+        status = store().status(gid) if is_gid(gid) else None
+        if status is None or not status.ended:
+            raise InvalidArgument(
+                f"{short_repr(gid)} cannot be acknowledged: the transaction is unknown or has not "
+                "ended."
+            )
+        branches, others = database.run(
+            store().using,
+            Statement(ACKNOWLEDGE_BRANCHES, (actor, reason, gid)),
+            Statement(ACKNOWLEDGE_OTHERS, (actor, reason, gid)),
         )
-    branches, others = database.run(
-        store().using,
-        Statement(ACKNOWLEDGE_BRANCHES, (actor, reason, gid)),
-        Statement(ACKNOWLEDGE_OTHERS, (actor, reason, gid)),
-    )
-    open_before = len(branches.rows) + len(others.rows)
-    if not open_before:
-        raise InvalidArgument(
-            f"transaction {gid} has no unacknowledged violation of atomicity, so there is nothing "
-            "to acknowledge.",
-            name=gid,
-        )
-    _record_action(gid, "acknowledge", actor=actor, reason=reason)
-    return open_before
+        open_before = len(branches.rows) + len(others.rows)
+        if not open_before:
+            raise InvalidArgument(
+                f"transaction {gid} has no unacknowledged violation of atomicity, so there is "
+                "nothing to acknowledge.",
+                name=gid,
+            )
+        _record_action(gid, "acknowledge", actor=actor, reason=reason)
+        record.after = {"acknowledged": open_before}
+        return open_before
 
 
 def resolve_orphan(gid: str, *, outcome: str, actor: str, reason: str) -> int:
@@ -182,15 +208,25 @@ def resolve_orphan(gid: str, *, outcome: str, actor: str, reason: str) -> int:
     Raises InvalidArgument if the transaction still has a row, if `reason` is missing, or for a
     commit of a transaction that has holds.
     """
-    require_reason(reason)
-    requested = _parse_outcome(outcome)
-    if store().status(gid) is not None:
-        raise InvalidArgument(
-            f"transaction {gid} still has its row in the coordinator's database, so it is not an "
-            "orphan; use resolve(), or leave out --orphan.",
-            name=gid,
-        )
-    return _finish_orphan(gid, requested, _list_open_work(), actor=actor, reason=reason)
+    with intervention(
+        Action.RESOLVE_ORPHAN,
+        object="transaction",
+        name=gid,
+        actor=actor,
+        reason=reason,
+        before={"requested": outcome},
+    ) as record:
+        require_reason(reason)
+        requested = _parse_outcome(outcome)
+        if store().status(gid) is not None:
+            raise InvalidArgument(
+                f"transaction {gid} still has its row in the coordinator's database, so it is "
+                "not an orphan; use resolve(), or leave out --orphan.",
+                name=gid,
+            )
+        ended = _finish_orphan(gid, requested, _list_open_work(), actor=actor, reason=reason)
+        record.after = {"outcome": requested, "ended": ended}
+        return ended
 
 
 class _OpenWork(NamedTuple):
@@ -290,25 +326,38 @@ def resolve_orphans(*, actor: str, reason: str) -> list[OrphanResolution]:
     Raises InvalidArgument without a reason, and StoreUnavailable if the coordinator's database is a
     standby, which may be missing rows.
     """
-    require_reason(reason)
-    ((is_standby,),) = database.run(store().using, Statement("SELECT pg_is_in_recovery()"))[0].rows
-    if is_standby:
-        raise StoreUnavailable(
-            f"database {store().using!r} is a standby and may be missing rows; connect to the "
-            "primary.",
-            store=store().using,
-        )
-    open_work = _list_open_work()
-    branch_by_gid = {hold.gid: hold.branch for hold in open_work.holds}
-    old = [branch for branch in open_work.branches if branch.age_s >= orphans.MIN_AGE_S]
-    branch_by_gid |= {branch.gid: branch.branch_gid for branch in old}
-    return [
-        _finish_from_evidence(
-            gid, lost_transactions.gather_evidence(branch), open_work, actor=actor, reason=reason
-        )
-        for gid, branch in sorted(branch_by_gid.items())
-        if store().status(gid) is None
-    ]
+    with intervention(
+        Action.RESOLVE_ORPHAN, object="transaction", name="", actor=actor, reason=reason
+    ) as record:
+        require_reason(reason)
+        ((is_standby,),) = database.run(store().using, Statement("SELECT pg_is_in_recovery()"))[
+            0
+        ].rows
+        if is_standby:
+            raise StoreUnavailable(
+                f"database {store().using!r} is a standby and may be missing rows; connect to the "
+                "primary.",
+                store=store().using,
+            )
+        open_work = _list_open_work()
+        branch_by_gid = {hold.gid: hold.branch for hold in open_work.holds}
+        old = [branch for branch in open_work.branches if branch.age_s >= orphans.MIN_AGE_S]
+        branch_by_gid |= {branch.gid: branch.branch_gid for branch in old}
+        resolved = [
+            _finish_from_evidence(
+                gid,
+                lost_transactions.gather_evidence(branch),
+                open_work,
+                actor=actor,
+                reason=reason,
+            )
+            for gid, branch in sorted(branch_by_gid.items())
+            if store().status(gid) is None
+        ]
+        record.after = {
+            each.gid: {"outcome": each.outcome, "ended": each.ended} for each in resolved
+        }
+        return resolved
 
 
 def _finish_from_evidence(

@@ -6,10 +6,14 @@ from argparse import ArgumentParser
 from collections.abc import Mapping
 from typing import Any
 
+from coordination.audit.actions import Action
+from coordination.audit.api import intervention, system_user
 from coordination.consensus import api, operations
 from coordination.consensus.core.reserved_names import PAXOS
 from coordination.consensus.operations import bootstrap
 from coordination.consensus.stores.backends import quorum
+from coordination.consensus.stores.paxos.store import PaxosRegisters
+from coordination.management.command_origin import command_origin
 
 DEADLINE_MS = 10_000
 
@@ -41,6 +45,7 @@ def add_arguments(parser: ArgumentParser) -> None:
         help="Delete the registers of all periods below PERIOD. Everything that they decided "
         "must have finished.",
     )
+    parser.add_argument("--reason", default="", help="Reason to record in the audit log.")
     parser.add_argument("--json", action="store_true", help="Print one JSON document.")
 
 
@@ -50,14 +55,8 @@ def handle(options: Mapping[str, Any]) -> int:
     Return 1 if fewer than a majority of the acceptors can vote.
     """
     registers = quorum()
-    if options["found"]:
-        bootstrap(registers, deadline_ms=DEADLINE_MS)
-    elif alias := options["retire"]:
-        operations.retire(registers, alias, deadline_ms=DEADLINE_MS)
-    elif alias := options["admit"]:
-        operations.admit(registers, alias, deadline_ms=DEADLINE_MS)
-    elif (period := options["forget_before"]) is not None:
-        api.forget_before(period, using=PAXOS)
+    with command_origin():
+        _run_action(registers, options)
     statuses = operations.acceptor_statuses(registers, deadline_ms=DEADLINE_MS)
     voters = sum(can_vote for _, can_vote, _ in statuses)
     if options["json"]:
@@ -70,3 +69,23 @@ def handle(options: Mapping[str, Any]) -> int:
         for alias, can_vote, detail in statuses:
             sys.stdout.write(f"{'good' if can_vote else 'BAD '}  {alias}  {detail}\n")
     return 0 if voters > len(statuses) // 2 else 1
+
+
+def _run_action(registers: PaxosRegisters, options: Mapping[str, Any]) -> None:
+    reason = options["reason"]
+    if options["found"]:
+        bootstrap(registers, deadline_ms=DEADLINE_MS, reason=reason)
+    elif alias := options["retire"]:
+        operations.retire(registers, alias, deadline_ms=DEADLINE_MS, reason=reason)
+    elif alias := options["admit"]:
+        operations.admit(registers, alias, deadline_ms=DEADLINE_MS, reason=reason)
+    elif (period := options["forget_before"]) is not None:
+        with intervention(
+            Action.FORGET_REGISTERS,
+            object="acceptor",
+            name=PAXOS,
+            actor=system_user(),
+            reason=reason,
+            before={"period": period},
+        ):
+            api.forget_before(period, using=PAXOS)

@@ -13,11 +13,14 @@ from django.core.management.base import CommandError
 from django.db import Error as DatabaseError
 from django.db import connections
 
+from coordination.audit.actions import Action
+from coordination.audit.api import intervention, system_user
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.balance import balance
 from coordination.caches.client.write_back.flusher import ROWS_MIN, Flusher
 from coordination.exceptions import CoordinationError
 from coordination.kernel.suggestions import unknown_message
+from coordination.management.command_origin import command_origin
 from coordination.observing.polling_loop import PollIntervals, run_loop
 from coordination.runtime.shutdown import stop_on_signal
 from coordination.workers.heartbeat import send_heartbeats_until
@@ -39,6 +42,9 @@ def add_arguments(parser: ArgumentParser) -> None:
     )
     parser.add_argument("--once", action="store_true", help="Flush the pending changes, then exit.")
     parser.add_argument(
+        "--reason", default="", help="With --once, the reason to record in the audit log."
+    )
+    parser.add_argument(
         "--json", action="store_true", help="Print each cache's write counts as JSON."
     )
 
@@ -50,7 +56,19 @@ def handle(options: Mapping[str, Any]) -> int:
     """
     selected = _select_caches(options["caches"])
     if options["once"]:
-        return _flush_remaining(selected, as_json=options["json"])
+        with (
+            command_origin(),
+            intervention(
+                Action.FLUSH_CACHE,
+                object="cache",
+                name=", ".join(selected),
+                actor=system_user(),
+                reason=options["reason"],
+            ) as record,
+        ):
+            status = _flush_remaining(selected, as_json=options["json"])
+            record.after = {"is_complete": status == 0}
+        return status
     with stop_on_signal() as stop:
         _run_until(stop, selected)
         return _flush_remaining(selected, as_json=options["json"])

@@ -8,6 +8,7 @@ from typing import Any
 
 from coordination.locks import operations
 from coordination.locks.core.types import ResourceKind
+from coordination.management.command_origin import command_origin
 
 INSTRUCTIONS = """\
 Store {store!r} now issues only fencing tokens greater than {floor}. That is above every token
@@ -39,6 +40,7 @@ def add_arguments(parser: ArgumentParser) -> None:
         help="Store that holds the names now. Can be repeated (default: every store in ROUTES "
         "and DEFAULT).",
     )
+    parser.add_argument("--reason", default="", help="Reason to record in the audit log.")
     parser.add_argument("--json", action="store_true", help="Print one JSON document.")
 
 
@@ -48,7 +50,10 @@ def handle(options: Mapping[str, Any]) -> None:
     Then print the ROUTES entry that the operator must deploy. Raises CoordinationError if a store
     is unreachable.
     """
-    raised = operations.raise_floor(options["to"], sources=tuple(options["sources"]))
+    with command_origin():
+        raised = operations.raise_floor(
+            options["to"], sources=tuple(options["sources"]), reason=options["reason"]
+        )
     report = {
         "primitive": options["primitive"],
         "pattern": options["pattern"],

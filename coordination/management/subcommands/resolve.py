@@ -1,6 +1,5 @@
 """List the in-doubt branches, or commit, abort, retry or explain a transaction."""
 
-import getpass
 import json
 import sys
 from argparse import ArgumentParser
@@ -11,7 +10,10 @@ from typing import Any
 from django.core.management.base import CommandError
 
 from coordination.admin_base.reasons import require_reason
+from coordination.audit.actions import Action
+from coordination.audit.api import record_refusal, system_user
 from coordination.exceptions import InvalidArgument
+from coordination.management.command_origin import command_origin
 from coordination.transactions import operations
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.diagnostics import stuck_transactions
@@ -73,15 +75,18 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 def handle(options: Mapping[str, Any]) -> None:
     """Run the requested action and print its result. Raises CommandError or CoordinationError."""
-    result = _run_action(options)
+    with command_origin():
+        result = _run_action(options)
     sys.stdout.write(json.dumps(result, indent=2) if options["json"] else _as_text(result))
     sys.stdout.write("\n")
 
 
 def _run_action(options: Mapping[str, Any]) -> dict[str, Any]:
-    gid, actor = options["gid"], getpass.getuser()
+    gid, actor = options["gid"], system_user()
     if options["retry_all"]:
-        count = operations.retry_all_now(actor=actor, reason=_reason(options))
+        count = operations.retry_all_now(
+            actor=actor, reason=_reason(options, Action.RETRY_ALL_TRANSACTIONS)
+        )
         return {"retried": count}
     has_action = (
         options["outcome"] or options["retry"] or options["explain"] or options["acknowledge"]
@@ -91,13 +96,17 @@ def _run_action(options: Mapping[str, Any]) -> dict[str, Any]:
             "The requested action needs a transaction. Pass its id (gid) as an argument."
         )
     if gid is None and options["orphan"]:
-        resolved = operations.resolve_orphans(actor=actor, reason=_reason(options))
+        resolved = operations.resolve_orphans(
+            actor=actor, reason=_reason(options, Action.RESOLVE_ORPHAN)
+        )
         return {"orphans": [asdict(each) for each in resolved]}
     if gid is None:
         held, unreachable = open_holds.list_holds()
         return {"in_doubt": in_doubt(), "held": holds(held), "unseen": [*map(list, unreachable)]}
     if options["retry"]:
-        count = operations.retry_now([gid], actor=actor, reason=_reason(options))
+        count = operations.retry_now(
+            [gid], actor=actor, reason=_reason(options, Action.RETRY_TRANSACTION)
+        )
         return {"gid": gid, "retried": count}
     if options["explain"]:
         explanation = stuck_transactions.explain_transaction(gid)
@@ -107,28 +116,44 @@ def _run_action(options: Mapping[str, Any]) -> dict[str, Any]:
             "holds_up": [r.sentence for r in explanation.radius],
         }
     if options["acknowledge"]:
-        count = operations.acknowledge(gid, actor=actor, reason=_reason(options))
+        count = operations.acknowledge(
+            gid, actor=actor, reason=_reason(options, Action.ACKNOWLEDGE_TRANSACTION)
+        )
         return {"gid": gid, "acknowledged": count}
     if options["outcome"] is None:
         choices = "--commit, --abort, --retry, --acknowledge or --explain"
         raise CommandError(f"Specify an action for the transaction: {choices}.")
     if options["orphan"]:
         finished = operations.resolve_orphan(
-            gid, outcome=options["outcome"], actor=actor, reason=_reason(options)
+            gid,
+            outcome=options["outcome"],
+            actor=actor,
+            reason=_reason(options, Action.RESOLVE_ORPHAN),
         )
         return {"gid": gid, "outcome": options["outcome"], "ended": finished}
     resolution = operations.resolve(
-        gid, outcome=options["outcome"], actor=actor, reason=_reason(options)
+        gid,
+        outcome=options["outcome"],
+        actor=actor,
+        reason=_reason(options, Action.RESOLVE_TRANSACTION),
     )
     return {"gid": gid, "outcome": resolution.outcome, "changed": resolution.changed}
 
 
-def _reason(options: Mapping[str, Any]) -> str:
+def _reason(options: Mapping[str, Any], action: Action) -> str:
     """Return the value of `--reason`. Raises CommandError if it is missing or too short."""
     reason: str = options["reason"]
     try:
         require_reason(reason)
     except InvalidArgument as error:
+        record_refusal(
+            action,
+            object="transaction",
+            name=options["gid"],
+            actor=system_user(),
+            reason=reason,
+            cause=error,
+        )
         raise CommandError(f"This action needs --reason '...': {error}") from error
     return reason
 

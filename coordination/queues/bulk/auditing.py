@@ -1,0 +1,53 @@
+"""Records operators' actions on queues in the audit log."""
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from functools import wraps
+from typing import Any, Final, TypeVar, cast
+
+from coordination.audit.actions import Action
+from coordination.audit.api import RunningIntervention, intervention
+
+Method = TypeVar("Method", bound=Callable[..., Any])
+
+_RECORDED_OPTIONS: Final = ("to", "only", "limit", "publishing", "consuming")
+
+
+def queue_intervention(
+    action: Action, store: str, name: str, *, actor: str, reason: str, **details: Any
+) -> AbstractContextManager[RunningIntervention]:
+    """Return `intervention` for a queue. The details that are not empty go into `before`."""
+    given = {key: value for key, value in details.items() if value not in ("", ())}
+    before = {"store": store, **given}
+    return intervention(
+        action, object="queue", name=name, actor=actor, reason=reason, before=before
+    )
+
+
+def audited_with_actor(action: Action) -> Callable[[Method], Method]:
+    """Make a method of `Queue` an intervention whenever its caller passes an `actor`.
+
+    A call without one is the application's own work, which must not depend on the audit log.
+    """
+
+    def decorate(method: Method) -> Method:
+        @wraps(method)
+        def audited(self: Any, *args: Any, **options: Any) -> Any:
+            if not options.get("actor"):
+                return method(self, *args, **options)
+            given = dict(zip(("to",), args, strict=False)) | options
+            with queue_intervention(
+                action,
+                self.store.alias,
+                self.name,
+                actor=options["actor"],
+                reason=options.get("reason", ""),
+                **{key: given[key] for key in _RECORDED_OPTIONS if key in given},
+            ) as record:
+                count = method(self, *args, **options)
+                record.after = {} if count is None else {"messages": count}
+                return count
+
+        return cast("Method", audited)
+
+    return decorate

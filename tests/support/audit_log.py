@@ -1,0 +1,28 @@
+"""Writes, reads and tampers with the audit log."""
+
+from django.db import connection, transaction
+
+from coordination.audit.actions import Action
+from coordination.audit.api import intervention
+from coordination.audit.tables import AuditEntry
+
+WHO = {"actor": "alice", "reason": "the holder is stuck"}
+
+
+def pausing(name="mail", **options):
+    """Return an intervention that does nothing itself."""
+    return intervention(Action.PAUSE_QUEUE, object="queue", name=name, **WHO | options)
+
+
+def outcomes():
+    """Return the latest entry of each intervention, in order."""
+    first_entries = AuditEntry.objects.filter(intent=None).order_by("number")
+    return [getattr(entry, "result", entry) for entry in first_entries]
+
+
+def tamper(sql):
+    """Run SQL as the tables' owner can: with the triggers turned off."""
+    with transaction.atomic(), connection.cursor() as cursor:
+        cursor.execute("ALTER TABLE concord_audit_entry DISABLE TRIGGER USER")
+        cursor.execute(sql)
+        cursor.execute("ALTER TABLE concord_audit_entry ENABLE TRIGGER USER")

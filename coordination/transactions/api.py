@@ -19,6 +19,7 @@ from coordination.kernel.durations import Seconds
 from coordination.kernel.names import Name
 from coordination.kernel.text_sanitizer import note_text
 from coordination.runtime import clock
+from coordination.security import encryption
 from coordination.transactions import spans
 from coordination.transactions.branches.nested_enlistment import BRANCHES_MAX
 from coordination.transactions.client import group_commit, submission
@@ -341,7 +342,7 @@ class DistributedTransaction:
         new, result = begin.new, begin.wait()
         self._open, self._waiter.notified_by_mailbox = False, result.created
         if not result.created:
-            if result.digest != new.digest:
+            if not self._is_same_work(new, result.digest):
                 raise InvalidArgument(
                     f"key {self._key!r} of transaction {self.name!r} was used with other "
                     "branches or arguments; use a different key for different work.",
@@ -349,6 +350,18 @@ class DistributedTransaction:
                 )
             self._waiter.status = TransactionStatus(outcome=result.outcome, reason=result.reason)
         return result.created
+
+    def _is_same_work(self, new: NewTransaction, stored_digest: str) -> bool:
+        """Compare `new` with the stored transaction that has its key. Raises DecryptionFailed."""
+        if stored_digest != self._digest(with_arguments=False):
+            return stored_digest == self._digest(with_arguments=True)
+        stored = store().arguments(new.gid, [branch.seq for branch in new.branches])
+        return all(args == new.branches[seq - 1].args for seq, args in stored.items())
+
+    def _digest(self, *, with_arguments: bool) -> str:
+        return branch_plan.digest(
+            self._protocol, self._enlistments, self._ranks, with_arguments=with_arguments
+        )
 
     def _new(self) -> NewTransaction:
         using = conf.current().transactions.using
@@ -368,7 +381,7 @@ class DistributedTransaction:
             key=self._key,
             digest=""
             if self._key is None
-            else branch_plan.digest(protocol, self._enlistments, self._ranks),
+            else self._digest(with_arguments=encryption.current_key_id() is None),
             deadline_ms=self._deadline_ms,
             resend_after_ms=conf.current().transactions.resend_after_ms,
             mailbox="" if inline_only else process_mailbox().address,

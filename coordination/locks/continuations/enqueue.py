@@ -21,10 +21,11 @@ from coordination.kernel.reprs import short_repr
 from coordination.locks.client.options import LockOptions
 from coordination.locks.continuations import dispatch, repository
 from coordination.locks.continuations.runner import RUN_TASK_NAME
-from coordination.locks.continuations.tables import Continuation
+from coordination.locks.continuations.tables import Continuation, encryption_context
 from coordination.locks.continuations.types import ContinuationForm, ContinuationState
 from coordination.locks.core.types import Granted
 from coordination.locks.stores.backends import lock_store
+from coordination.security import encryption
 
 logger = logging.getLogger(__name__)
 
@@ -64,20 +65,28 @@ def enqueue(
         "owner": options.owner or f"{context:.100}",
         "context": context,
         "metadata": options.metadata,
+    }
+    signatures = {
         "signature": _to_json(signature),
         "on_timeout": None if on_timeout is None else _to_json(on_timeout),
+    }
+    encrypted = {
+        field: encryption.encrypt_json(value, encryption_context(id_, field))
+        for field, value in signatures.items()
+        if value is not None
     }
     with translate_connection_errors(conf.current().transactions.using):
         row, created = repository.all_rows().get_or_create(
             id=id_,
             defaults={
                 **values,
+                **encrypted,
                 "state": ContinuationState.WAITING,
                 "deadline_at": None if wait is None else Now() + wait,
             },
         )
         if not created:
-            _check_same_arguments(row, values)
+            _check_same_arguments(row, values, signatures)
             return row
         row.refresh_from_db(using=row._state.db)
         _request_lock(row)
@@ -117,13 +126,22 @@ def _request_lock(row: Continuation) -> None:
             )
 
 
-def _check_same_arguments(row: Continuation, values: dict[str, Any]) -> None:
+def _check_same_arguments(
+    row: Continuation, values: dict[str, Any], signatures: dict[str, Any]
+) -> None:
     for field, value in values.items():
         if getattr(row, field) != value:
             raise InvalidArgument(
                 "This op_id was already used to schedule a task under a lock with a different "
                 f"{field}: {short_repr(getattr(row, field))}, not {short_repr(value)}. Use a new "
                 "op_id."
+            )
+    for field, value in signatures.items():
+        if encryption.decrypt_json(getattr(row, field), encryption_context(row.id, field)) != value:
+            # The error may be logged, so it does not show the task's arguments.
+            raise InvalidArgument(
+                "This op_id was already used to schedule a task under a lock with a different "
+                f"{field}. Use a new op_id."
             )
 
 

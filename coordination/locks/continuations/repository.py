@@ -77,8 +77,17 @@ def requeue(row: Continuation, reason: str) -> bool:
     """
     if row.attempt >= ATTEMPTS_MAX:
         return transition(row, ContinuationState.FAILED, error=reason)
+    return _wait_again(row, reason)
+
+
+def postpone(row: Continuation, reason: str) -> bool:
+    """Like `requeue`, but wait `RESEND_S` seconds first, and never mark the continuation FAILED."""
+    return _wait_again(row, reason, keeper="", keeper_until=Now() + timedelta(seconds=RESEND_S))
+
+
+def _wait_again(row: Continuation, reason: str, **changes: Any) -> bool:
     # The lock was granted in time once, so the retry has no deadline.
-    changes = {"attempt": row.attempt + 1, "token": None, "deadline_at": None, "error": reason}
+    changes |= {"attempt": row.attempt + 1, "token": None, "deadline_at": None, "error": reason}
     return transition(row, ContinuationState.WAITING, **changes)
 
 

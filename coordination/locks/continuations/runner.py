@@ -5,6 +5,7 @@ The task runs once, and the lock is then released.
 
 import logging
 import time
+from contextlib import suppress
 from typing import Any
 
 from celery import Signature, current_app, shared_task
@@ -14,8 +15,12 @@ from coordination import conf
 from coordination.celery_support import routing
 from coordination.celery_support.json_tasks import DURABLE_TASK_OPTIONS
 from coordination.connections.django_db.deadlines import translate_connection_errors
-from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
-from coordination.kernel import typed_values
+from coordination.exceptions import (
+    CoordinationError,
+    DecryptionFailed,
+    OutcomeUnknown,
+    StoreUnavailable,
+)
 from coordination.locks.client.grant import Grant
 from coordination.locks.client.lease_renewal import lease_renewer
 from coordination.locks.client.release import release_grant
@@ -63,7 +68,11 @@ def run(id_: str, attempt: int) -> str:
     if row is None:
         return "begun before"
     try:
+        payload = row.decrypted("signature")
         grant = _renew_grant(row)
+    except DecryptionFailed as error:
+        _postpone(row, error)
+        return "later"
     except CoordinationError as error:
         logger.warning(
             "Could not start continuation %s (a task that waited for a lock); will retry: %s",
@@ -79,8 +88,17 @@ def run(id_: str, attempt: int) -> str:
         lease_renewer.stop_renewing(grant)
         return "begun before"
     if row.form == ContinuationForm.THEN:
-        return _send_then_task(row, grant)
-    return _run_here(row, grant)
+        return _send_then_task(row, payload, grant)
+    return _run_here(row, payload, grant)
+
+
+def _postpone(row: Continuation, error: DecryptionFailed) -> None:
+    """Keep an unreadable continuation for a later attempt, and let others have its lock."""
+    logger.warning("Could not start continuation %s; will retry: %s", row.id, error)
+    request = row.request()
+    if repository.postpone(row, f"DecryptionFailed: {error}"):
+        with suppress(CoordinationError):  # the lease expires instead
+            lock_store(row.store).release(request)
 
 
 def _renew_grant(row: Continuation) -> Grant | None:
@@ -107,16 +125,16 @@ def _renew_grant(row: Continuation) -> Grant | None:
     return grant
 
 
-def _send_then_task(row: Continuation, grant: Grant) -> str:
+def _send_then_task(row: Continuation, payload: dict[str, Any], grant: Grant) -> str:
     lease_renewer.stop_renewing(grant)
     headers: Any = {TOKEN_HEADER: grant.token, "concord_grant": grant.request.id}
-    routing.send_signature(typed_values.unwrap(row.signature), task_id=row.id, headers=headers)
+    routing.send_signature(payload, task_id=row.id, headers=headers)
     _record_result(row, ContinuationState.DONE, told=True)
     return "sent"
 
 
-def _run_here(row: Continuation, grant: Grant) -> str:
-    signature = Signature.from_dict(typed_values.unwrap(row.signature))
+def _run_here(row: Continuation, payload: dict[str, Any], grant: Grant) -> str:
+    signature = Signature.from_dict(payload)
     try:
         _call(signature, row, grant)
     except BaseException as error:

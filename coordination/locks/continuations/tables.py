@@ -6,9 +6,12 @@ any process.
 
 from __future__ import annotations
 
+from typing import Any
+
 from django.db import models
 from django.db.models import Func, Q
 
+from coordination.kernel import typed_values
 from coordination.locks.continuations.types import ContinuationForm, ContinuationState
 from coordination.locks.core.types import (
     RESULT_TTL_MS,
@@ -17,11 +20,19 @@ from coordination.locks.core.types import (
     Resource,
     ResourceKind,
 )
+from coordination.security import encryption
+
+ENCRYPTED_FIELDS = ("signature", "on_timeout")
 
 _NOW = Func(function="clock_timestamp", output_field=models.DateTimeField())
 _OPEN = Q(
     state__in=[ContinuationState.WAITING, ContinuationState.GRANTED, ContinuationState.RUNNING]
 )
+
+
+def encryption_context(id_: str, field: str) -> str:
+    """Return the context to which one of a continuation's `ENCRYPTED_FIELDS` is bound."""
+    return f"continuation:{id_}:{field}"
 
 
 class Continuation(models.Model):
@@ -64,6 +75,11 @@ class Continuation(models.Model):
 
     def __str__(self) -> str:
         return f"{self.id} {self.state}"
+
+    def decrypted(self, field: str) -> Any:
+        """Return the Celery signature in one of the `ENCRYPTED_FIELDS`. Raises DecryptionFailed."""
+        context = encryption_context(self.id, field)
+        return typed_values.unwrap(encryption.decrypt_json(getattr(self, field), context))
 
     def request(self) -> LockRequest:
         """Return the lock request of the current attempt. Each attempt has its own request id."""

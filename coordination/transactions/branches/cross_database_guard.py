@@ -43,7 +43,7 @@ def run(participant: Participant, work: BranchWork, context: Context) -> None:
     participant with `external_store`. The function's own exceptions propagate.
     """
     if participant.external_store:
-        context.call(participant.body, work.args)
+        context.call(participant.body, work.require_args())
         return
     # A step after the pivot cannot vote no; rejecting its write would retry it forever.
     writable = list(connections) if work.form is Form.FORWARD else participant.autonomous
@@ -56,7 +56,13 @@ def run(participant: Participant, work: BranchWork, context: Context) -> None:
             if other.alias not in writable:
                 guard.install(substitute)
             used.append((other, substitute))
-        call(context, participant.body, work.args, own, *(substitute for _, substitute in used))
+        call(
+            context,
+            participant.body,
+            work.require_args(),
+            own,
+            *(substitute for _, substitute in used),
+        )
     finally:
         guard.finished = True  # set this first, because a signal may interrupt the rest
         for other, substitute in used:

@@ -45,6 +45,9 @@ def prepare(work: BranchWork) -> BranchBallot:
         # An earlier call may have prepared the branch, so it still has to be cancelled.
         reason = "the deadline had passed before the service could be called"
         return BranchBallot(seq=work.seq, vote=Vote.NO, reason=reason)
+    if work.decryption_error:
+        reason = f"DecryptionFailed: {work.decryption_error}"
+        return BranchBallot(seq=work.seq, vote=Vote.NO, reason=reason)
     hit("branch.prepare.before")
     response = http_client.call(
         work.participant, request_body(work, PREPARE), remaining_ms=work.remaining_ms
@@ -124,7 +127,7 @@ def request_body(work: BranchWork, phase: str) -> dict[str, object]:
         "gid": work.gid,
         "branch": branch_gid(work.gid, work.seq),
         "participant": work.participant,
-        "args": typed_values.without_types(work.args),
+        "args": typed_values.without_types(work.require_args()),
         "remaining_ms": work.remaining_ms if phase == PREPARE else None,
         "attempt": work.attempt,
     }

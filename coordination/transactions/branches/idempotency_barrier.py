@@ -133,8 +133,8 @@ class BarrierRows:
             raise MustRollBack("the participant ended the database transaction by itself")
 
 
-def after_commit(using: str, gid: str) -> list[dict[str, Any]]:
-    """Return the Celery signatures that the branch registered with `ctx.after_commit()`.
+def after_commit(using: str, gid: str) -> Any:
+    """Return the branch's `ctx.after_commit()` signatures, which may be encrypted.
 
     Raises InDoubt if the database does not respond.
     """

@@ -12,7 +12,6 @@ Source: the sub-transaction barrier of dtm (Ye Dongfu, 2021). Here the row is ch
 participant's code runs.
 """
 
-import json
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -125,7 +124,7 @@ def reserve(
         enlist(work, context)
         rows.check_will_commit(TRY)
         if context.signatures:
-            rows.save_signatures(json.dumps(context.signatures))
+            rows.save_signatures(context.stored_signatures())
     return True
 
 
@@ -209,7 +208,7 @@ def run_finish_step(work: BranchWork, participant: Participant, step: FinishStep
         if actual is ActualOutcome.COMMITTED and participant.on_finished is not None:
             hit("branch.ended.before")
             # Call the hook before the result is recorded, so that a retry calls it after a crash.
-            participant.on_finished(context, **work.args)
+            participant.on_finished(context, **work.require_args())
     except BranchBusy:
         raise
     except OutcomeContradicted as error:
@@ -220,7 +219,7 @@ def run_finish_step(work: BranchWork, participant: Participant, step: FinishStep
 
 
 def _call(work: BranchWork, context: Context, method: Callable[..., Any]) -> None:
-    cross_database_guard.call(context, method, work.args, connections[work.using])
+    cross_database_guard.call(context, method, work.require_args(), connections[work.using])
 
 
 def retryable_error(using: str, error: Exception, reason: str) -> InDoubt:

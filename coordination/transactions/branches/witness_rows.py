@@ -35,8 +35,8 @@ def read(using: str, branch_gid: str) -> str | None:
     return rows[0][0] if rows else None
 
 
-def after_commit(using: str, branch_gid: str) -> list[dict[str, Any]]:
-    """Return the Celery signatures that a committed branch registered with `ctx.after_commit()`."""
+def after_commit(using: str, branch_gid: str) -> Any:
+    """Return a committed branch's `ctx.after_commit()` signatures, which may be encrypted."""
     rows = database.run(using, Statement(READ, (branch_gid,)))[0].rows
     stored = rows[0][1] if rows else None
     return database.load_json(stored) or []

@@ -10,7 +10,6 @@ the session is still in the original transaction, and inserts the witness row, w
 that the branch committed.
 """
 
-import json
 import secrets
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
@@ -391,7 +390,7 @@ class XaAttempt:
             )
 
     def _seal_statement(self, *, require_writes: bool) -> Statement:
-        signatures = json.dumps(self.context.signatures) if self.context.signatures else None
+        signatures = self.context.stored_signatures() if self.context.signatures else None
         return Statement(SEAL, (self.branch_gid, self._attempt_id, signatures, require_writes))
 
     def _wrote_nothing(self) -> list[database.StatementResult]:

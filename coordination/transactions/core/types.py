@@ -4,6 +4,7 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any
 
+from coordination.exceptions import DecryptionFailed
 from coordination.kernel.transaction_ids import QuorumSpec
 from coordination.kernel.transaction_ids import branch_gid as gid_of_branch
 
@@ -168,7 +169,7 @@ class NewBranch:
     mode: Mode
     form: Form
     inline: bool
-    args: dict[str, Any]
+    args: dict[str, Any] = field(repr=False)
     after: tuple[int, ...] = ()
     """In a saga, the numbers of the branches that this one comes after."""
 
@@ -189,7 +190,7 @@ class NewTransaction:
     deadline_ms: int
     resend_after_ms: int
     mailbox: str
-    then_signature: dict[str, Any] | None
+    then_signature: dict[str, Any] | None = field(repr=False)
     branches: tuple[NewBranch, ...]
     by: str
     register: str = ROW_REGISTER
@@ -356,7 +357,9 @@ class BranchWork:
     using: str
     mode: Mode
     form: Form
-    args: dict[str, Any] = field(default_factory=dict)
+    args: dict[str, Any] = field(default_factory=dict, repr=False)
+    decryption_error: str = ""
+    """Why the stored arguments cannot be decrypted. `args` is then empty."""
     remaining_ms: int = 0
     attempt: int = 1
     protocol: Protocol = Protocol.TWO_PHASE
@@ -369,6 +372,15 @@ class BranchWork:
     @property
     def branch_gid(self) -> str:
         return gid_of_branch(self.gid, self.seq, self.quorum)
+
+    def require_args(self) -> dict[str, Any]:
+        """Return the participant's arguments. Raises DecryptionFailed if they are unreadable.
+
+        Only the steps that need the arguments fail, so a prepared XA branch can still be finished.
+        """
+        if self.decryption_error:
+            raise DecryptionFailed(self.decryption_error)
+        return self.args
 
     def after_ms(self, elapsed_ms: int) -> "BranchWork":
         """Return a copy with `elapsed_ms` less time until the deadline."""

@@ -12,7 +12,7 @@ from django.utils import translation
 from coordination import conf
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import UNREACHABLE, Statement, StatementError
-from coordination.exceptions import InvalidArgument
+from coordination.exceptions import DecryptionFailed, InvalidArgument
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.transaction_ids import QuorumSpec, branch_gid, is_gid
 from coordination.transactions.core.types import Form, Mode, Outcome, Vote
@@ -123,6 +123,12 @@ def _explain(progress: TransactionProgress, language: str | None = None) -> Expl
         explanation = explain(
             progress, stuck_ms=settings.stuck_ms, resend_after_ms=settings.resend_after_ms
         )
+    if progress.continuation_pending:
+        try:
+            store().then_signature(progress.gid)
+        except DecryptionFailed as error:
+            blocks = (*explanation.blocks, f"then: DecryptionFailed: {error}")
+            explanation = replace(explanation, blocks=blocks)
     # Inspect locks only for stuck transactions, to spare busy databases the query.
     return (
         explanation

@@ -18,7 +18,12 @@ from coordination import conf
 from coordination.connections import tracing
 from coordination.connections.django_db import atomic_blocks, database
 from coordination.connections.django_db.database import StatementError
-from coordination.exceptions import CoordinationError, StoreUnavailable, UnknownParticipant
+from coordination.exceptions import (
+    CoordinationError,
+    DecryptionFailed,
+    StoreUnavailable,
+    UnknownParticipant,
+)
 from coordination.failpoints import hit
 from coordination.kernel.transaction_ids import QuorumSpec
 from coordination.transactions import spans
@@ -438,7 +443,13 @@ def abandon_branch(work: BranchWork, participant: Participant, *, reason: str) -
 
 def start_continuation(gid: str) -> None:
     """Send a decided transaction's `then` Celery task, and record that it was sent."""
-    payload, status = store().then_signature(gid), store().status(gid)
+    try:
+        payload, status = store().then_signature(gid), store().status(gid)
+    except DecryptionFailed as error:
+        logger.warning(
+            "Could not send the `then` task of %s; the sweeper will retry: %s", gid, error
+        )
+        return
     if payload is None or status is None or status.outcome is None:
         return
     argument = dispatch.continuation_argument(gid, status.outcome, status.reason)

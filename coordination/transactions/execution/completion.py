@@ -12,10 +12,11 @@ from django.db import connections
 
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import StatementBatch
-from coordination.exceptions import UnknownParticipant
+from coordination.exceptions import DecryptionFailed, UnknownParticipant
 from coordination.failpoints import hit
 from coordination.kernel.backoff import backoff_ms
 from coordination.runtime import clock
+from coordination.security import encryption
 from coordination.transactions import spans
 from coordination.transactions.branches import (
     http,
@@ -39,6 +40,7 @@ from coordination.transactions.messaging import dispatch
 from coordination.transactions.participants import breakers
 from coordination.transactions.participants.registry import Participant, find, lookup
 from coordination.transactions.stores.backends import identity, store
+from coordination.transactions.stores.encrypted_values import after_commit_context
 
 logger = logging.getLogger(__name__)
 
@@ -111,8 +113,12 @@ def _finish_services(
 def _can_try(work: BranchWork) -> bool:
     """Return whether the branch's database is configured and its circuit breaker allows a call.
 
-    If not, record the reason and when the branch will be retried.
+    An HTTP branch also needs readable arguments. If the branch cannot be tried, record the reason
+    and when it will be retried.
     """
+    if work.mode is Mode.HTTP and work.decryption_error:
+        record_delay(work, Phase.FINISH, DecryptionFailed(work.decryption_error))
+        return False
     if work.using and work.using not in connections:
         reason = f"database {work.using!r} is not configured in this process"
         record_delay(work, Phase.FINISH, InDoubt(reason))
@@ -203,11 +209,16 @@ def send_after_commit(work: BranchWork) -> None:
     """Send the Celery tasks that the branch registered with `ctx.after_commit()`.
 
     They are sent before the branch's result is recorded, so each is sent at least once. Raises
-    StepFailed if the broker rejects one, so that the branch is finished again.
+    StepFailed if they cannot be decrypted or the broker rejects one, so that the branch is finished
+    again.
     """
     gid = work.branch_gid
     read = witness_rows.after_commit if work.mode is Mode.XA else idempotency_barrier.after_commit
-    for index, payload in enumerate(read(work.using, gid)):
+    try:
+        payloads = encryption.decrypt_json(read(work.using, gid), after_commit_context(gid))
+    except DecryptionFailed as error:
+        raise StepFailed(f"DecryptionFailed: {error}") from error
+    for index, payload in enumerate(payloads):
         if not dispatch.send_signature(payload, task_id=f"{gid}-{index}"):
             raise StepFailed("the broker did not accept an after_commit task")
 

@@ -4,10 +4,12 @@ A node listed in `PEERS` is another project and cannot read the coordinator's ta
 carry a signed *brief*: everything that its worker needs to run any phase of the branches.
 """
 
+import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, TypeVar
 
 from coordination import conf
+from coordination.exceptions import DecryptionFailed
 from coordination.kernel.transaction_ids import QuorumSpec
 from coordination.transactions.core.batching import pack_messages
 from coordination.transactions.core.types import (
@@ -20,6 +22,8 @@ from coordination.transactions.core.types import (
 from coordination.transactions.messaging import dispatch, peer_signatures
 from coordination.transactions.messaging.backpressure import worker_backlog
 from coordination.transactions.stores.backends import identity, store
+
+logger = logging.getLogger(__name__)
 
 AnyBranch = TypeVar("AnyBranch", NewBranch, BranchSnapshot)
 Args = Mapping[int, Mapping[str, Any]]
@@ -62,17 +66,26 @@ def send(
 
     With `resend`, each request is recorded in the history, and queues with a backlog are skipped.
     """
+    args: dict[int, dict[str, Any]] = {}
+    requests = []
+    for phase, branch in wanted:
+        try:
+            if peer_signatures.is_peer(branch.node):
+                args |= store().arguments(snapshot.gid, [branch.seq])
+        except DecryptionFailed as error:
+            _record_unreadable(snapshot.gid, branch.seq, phase, error)
+        else:
+            requests.append((phase, snapshot.gid, branch))
 
-    def brief(gid: str, branches: Sequence[BranchSnapshot]) -> dict[str, Any]:
+    def brief(_gid: str, branches: Sequence[BranchSnapshot]) -> dict[str, Any]:
         return _brief(
             branches,
-            store().arguments(gid, [branch.seq for branch in branches]),
+            args,
             remaining_ms=snapshot.remaining_ms,
             outcome=snapshot.outcome,
             quorum=snapshot.quorum,
         )
 
-    requests = [(phase, snapshot.gid, branch) for phase, branch in wanted]
     for phase, node, message in _messages(requests):
         if resend and worker_backlog.is_long(dispatch.queue_of(phase, node)):
             continue
@@ -82,6 +95,14 @@ def send(
                 store().append_event(
                     snapshot.gid, "branch.sent", seq=branch.seq, data=data, by=identity()
                 )
+
+
+def _record_unreadable(gid: str, seq: int, phase: Phase, error: DecryptionFailed) -> None:
+    """Record why a peer's branch was not requested. The sweeper requests it again."""
+    reason = f"DecryptionFailed: {error}"
+    logger.warning("Branch %s:%s could not %s and will be retried: %s", gid, seq, phase, reason)
+    data = {"seq": seq, "phase": phase, "error": reason}
+    store().append_event(gid, "branch.delayed", seq=seq, data=data, by=identity(), error=reason)
 
 
 def _messages(

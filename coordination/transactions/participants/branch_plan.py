@@ -258,14 +258,20 @@ def build_branches(
 
 
 def digest(
-    protocol: Protocol, enlistments: Sequence[Enlistment], ranks: Sequence[Rank] | None
+    protocol: Protocol,
+    enlistments: Sequence[Enlistment],
+    ranks: Sequence[Rank] | None,
+    *,
+    with_arguments: bool = True,
 ) -> str:
     """Return a hash of a transaction's protocol, participants, arguments and saga order.
 
     When an idempotency key is reused, the hash shows whether the work is the same as before.
+    Encrypted arguments must be left out, because their hash would let a reader confirm a guess.
     """
     fields = [protocol.value]
-    fields += [f"{each.participant}\0{each.args_json}" for each in enlistments]
+    for each in enlistments:
+        fields += [each.participant, each.args_json if with_arguments else ""]
     fields += map(repr, ranks or ())
     return hashlib.sha256("\0".join(fields).encode()).hexdigest()
 

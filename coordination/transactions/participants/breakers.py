@@ -273,7 +273,7 @@ def _name(work: BranchWork) -> str:
 def _store_breaker_name(work: BranchWork) -> str | None:
     """Return the breaker name of a counter's or queue's store, or None for other participants."""
     known = find(work.participant)
-    if known is None or known.route is None:
+    if known is None or known.route is None or work.decryption_error:
         return None
     # An XA branch can be finished without its arguments, so use its database.
     return f"database {work.using}" if work.mode is Mode.XA else f"store {work.args['store']}"

@@ -1,6 +1,7 @@
 """The `Context` object that every step of a participant receives as `ctx`."""
 
 import asyncio
+import json
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -13,7 +14,9 @@ from coordination.exceptions import InvalidArgument
 from coordination.kernel import typed_values
 from coordination.kernel.callables import require_eager_result
 from coordination.runtime import clock
+from coordination.security import encryption
 from coordination.transactions.participants import tenancy
+from coordination.transactions.stores.encrypted_values import after_commit_context
 
 if TYPE_CHECKING:
     from coordination.transactions.participants.branch_plan import Enlistment
@@ -98,6 +101,11 @@ class Context:
             )
         payload = signatures.to_payload(signature, what="the after_commit signature")
         self.signatures.append(typed_values.wrap(payload))
+
+    def stored_signatures(self) -> str:
+        """Return the `after_commit` signatures as the JSON to store with the branch's work."""
+        context = after_commit_context(self.branch)
+        return json.dumps(encryption.encrypt_json(self.signatures, context))
 
 
 _current: ContextVar[Context | None] = ContextVar("concord_participant", default=None)

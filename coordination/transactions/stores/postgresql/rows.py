@@ -3,7 +3,9 @@
 from typing import Any
 
 from coordination.connections.django_db import database
+from coordination.exceptions import DecryptionFailed
 from coordination.kernel.transaction_ids import QuorumSpec
+from coordination.security import encryption
 from coordination.transactions.core.types import (
     ActualOutcome,
     BeginResult,
@@ -17,6 +19,7 @@ from coordination.transactions.core.types import (
     TransactionStatus,
     Vote,
 )
+from coordination.transactions.stores.encrypted_values import arguments_context
 
 
 def status_of(rows: list[tuple[Any, ...]]) -> TransactionStatus | None:
@@ -59,9 +62,21 @@ def begin_result_of(rows: list[tuple[Any, ...]]) -> BeginResult:
     )
 
 
+def arguments_of(gid: str, participant: str, column: Any) -> dict[str, Any]:
+    """Return the clear value of a branch's `args` column. Raises DecryptionFailed."""
+    args: dict[str, Any] = encryption.decrypt_json(
+        database.load_json(column), arguments_context(gid, participant)
+    )
+    return args
+
+
 def work_of(gid: str, row: tuple[Any, ...]) -> BranchWork:
     seq, participant, using, mode, form, args, vote, actual, after_commit, *rest = row
     attempt, outcome, remaining_ms, voters, period, _ = rest
+    try:
+        args, decryption_error = arguments_of(gid, participant, args), ""
+    except DecryptionFailed as error:
+        args, decryption_error = {}, str(error)
     return BranchWork(
         gid=gid,
         seq=seq,
@@ -69,7 +84,8 @@ def work_of(gid: str, row: tuple[Any, ...]) -> BranchWork:
         using=using,
         mode=Mode(mode),
         form=Form(form),
-        args=database.load_json(args),
+        args=args,
+        decryption_error=decryption_error,
         remaining_ms=remaining_ms,
         attempt=attempt,
         protocol=Protocol(row[-1]),

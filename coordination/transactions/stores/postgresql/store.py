@@ -19,6 +19,7 @@ from coordination.connections.django_db.database import (
 )
 from coordination.exceptions import StoreUnavailable
 from coordination.kernel import text_sanitizer
+from coordination.security import encryption
 from coordination.transactions import spans
 from coordination.transactions.core.types import (
     BeginResult,
@@ -30,7 +31,9 @@ from coordination.transactions.core.types import (
     TransactionSnapshot,
     TransactionStatus,
 )
+from coordination.transactions.stores.encrypted_values import arguments_context, then_context
 from coordination.transactions.stores.postgresql.rows import (
+    arguments_of,
     begin_result_of,
     snapshots_of,
     status_of,
@@ -49,7 +52,11 @@ FINISH = "SELECT * FROM concord_finish(%s,%s::jsonb,%s)"
 NOTE = "SELECT concord_note(%s,%s,%s,%s::jsonb,%s,%s,%s)"
 CLAIM = "SELECT * FROM concord_claim(%s,%s::int[])"
 ENLIST = "SELECT * FROM concord_enlist(%s,%s,%s::jsonb,%s,%s)"
-ARGUMENTS = "SELECT seq, args FROM concord_branch WHERE transaction_id = %s AND seq = ANY(%s)"
+ARGUMENTS = """
+SELECT seq, participant, args FROM concord_branch WHERE transaction_id = %s AND seq = ANY(%s)"""
+NESTED = """
+SELECT participant, node, "using", mode, args FROM concord_branch
+WHERE transaction_id = %s AND parent = %s ORDER BY seq"""
 STATUS = """
 SELECT outcome, reason, false, mailbox, pending, unfinished, ended_at IS NOT NULL, register, period,
     concord_electorate(t), NULL
@@ -161,7 +168,7 @@ class CoordinatorStore:
                 "using": branch.using,
                 "mode": branch.mode,
                 "form": branch.form,
-                "args": branch.args,
+                "args": _encrypt_arguments(new.gid, branch.participant, branch.args),
                 "after": branch.after,
             }
             for branch in new.branches
@@ -169,7 +176,9 @@ class CoordinatorStore:
         if traceparent := spans.traceparent_of(new.gid):
             # stored in the begin event; read by `traceparent`
             branches[0]["traceparent"] = traceparent
-        then = json.dumps(new.then_signature) if new.then_signature is not None else None
+        then = None
+        if new.then_signature is not None:
+            then = json.dumps(encryption.encrypt_json(new.then_signature, then_context(new.gid)))
         identity = (new.gid, new.name, new.protocol, new.node, new.key, new.digest)
         times = (new.deadline_ms, new.resend_after_ms)
         rest = (new.mailbox, then, json.dumps(branches), new.by, new.register, new.period)
@@ -339,17 +348,39 @@ class CoordinatorStore:
         success. It is "differs" if an earlier attempt added other branches, "late" if `parent` has
         voted or the transaction is decided, and "full" if there would be more than `max_branches`.
         """
-        rows = self._query(ENLIST, gid, parent, json.dumps(branches), max_branches, _storable(by))
-        return (rows[0][0], rows[0][1] or []) if rows else None
+        stored = [
+            {**branch, "args": _encrypt_arguments(gid, branch["participant"], branch["args"])}
+            for branch in branches
+        ]
+        rows = self._query(ENLIST, gid, parent, json.dumps(stored), max_branches, _storable(by))
+        if not rows:
+            return None
+        status, seqs = rows[0]
+        # SQL cannot recognize an earlier attempt's arguments, because no two ciphertexts are equal.
+        if status != "enlisted" and seqs and self._nested_branches(gid, parent) == list(branches):
+            status = "enlisted"
+        return status, seqs or []
+
+    def _nested_branches(self, gid: str, parent: int) -> list[dict[str, Any]]:
+        return [
+            {
+                "participant": participant,
+                "node": node,
+                "using": using,
+                "mode": mode,
+                "args": arguments_of(gid, participant, args),
+            }
+            for participant, node, using, mode, args in self._query(NESTED, gid, parent)
+        ]
 
     def arguments(self, gid: str, seqs: Sequence[int]) -> dict[int, dict[str, Any]]:
         """Return the participant arguments of the branches `seqs`, keyed by branch number.
 
         They are needed for messages to another project, which cannot read the coordinator's tables.
+        Raises DecryptionFailed.
         """
-        return {
-            seq: database.load_json(args) for seq, args in self._query(ARGUMENTS, gid, list(seqs))
-        }
+        rows = self._query(ARGUMENTS, gid, list(seqs))
+        return {seq: arguments_of(gid, participant, args) for seq, participant, args in rows}
 
     def status(self, gid: str) -> TransactionStatus | None:
         """Return the transaction's current outcome and counts, or None if it does not exist."""
@@ -391,9 +422,14 @@ class CoordinatorStore:
         return [row[0] for row in self._query(UNFINISHED, after, limit)]
 
     def then_signature(self, gid: str) -> dict[str, Any] | None:
-        """Return the Celery signature to send after the transaction's decision, or None."""
+        """Return the Celery signature to send after the transaction's decision, or None.
+
+        Raises DecryptionFailed.
+        """
         rows = self._query(THEN_SIGNATURE, gid)
-        return database.load_json(rows[0][0]) if rows else None
+        stored = database.load_json(rows[0][0]) if rows else None
+        signature: dict[str, Any] | None = encryption.decrypt_json(stored, then_context(gid))
+        return signature
 
     def traceparent(self, gid: str) -> str:
         """Return the traceparent of the span that began a transaction, or ""."""
@@ -433,6 +469,10 @@ class CoordinatorStore:
                 raise
             replies = database.run(self.using, *statements)
         return [reply.rows for reply in replies]
+
+
+def _encrypt_arguments(gid: str, participant: str, args: Mapping[str, Any]) -> Any:
+    return encryption.encrypt_json(args, arguments_context(gid, participant))
 
 
 def _results_json(results: Sequence[BranchResult]) -> str:

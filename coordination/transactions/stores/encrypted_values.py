@@ -1,0 +1,44 @@
+"""Names the contexts to which a transaction's encrypted values are bound, and shows such values.
+
+The values are participant arguments, the `then` signature and `ctx.after_commit()` signatures.
+"""
+
+from typing import Any
+
+from coordination.exceptions import DecryptionFailed
+from coordination.security import encryption
+
+
+def arguments_context(gid: str, participant: str) -> str:
+    """Return the context of a branch's arguments.
+
+    It names the participant because a nested branch has no number until it is stored.
+    """
+    return f"transaction:{gid}:{participant}"
+
+
+def then_context(gid: str) -> str:
+    """Return the context of a transaction's `then` signature."""
+    return f"then:{gid}"
+
+
+def after_commit_context(branch_gid: str) -> str:
+    """Return the context of the signatures that a branch passed to `ctx.after_commit()`."""
+    return f"after_commit:{branch_gid}"
+
+
+def display_arguments(gid: str, participant: str, stored: Any) -> Any:
+    """Return a branch's arguments, or a text that says why they cannot be decrypted."""
+    return _display(stored, arguments_context(gid, participant))
+
+
+def display_then(gid: str, stored: Any) -> Any:
+    """Return a transaction's `then` signature, or a text that says why it cannot be decrypted."""
+    return _display(stored, then_context(gid))
+
+
+def _display(stored: Any, context: str) -> Any:
+    try:
+        return encryption.decrypt_json(stored, context)
+    except DecryptionFailed as error:
+        return str(error)

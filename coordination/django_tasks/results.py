@@ -29,10 +29,16 @@ from coordination.django_tasks.framework import (
     TaskResultStatus,
 )
 from coordination.django_tasks.message_body import TaskCall, task_of
+from coordination.django_tasks.row_encryption import (
+    clear_or_placeholder,
+    converted,
+    with_current_key,
+)
 from coordination.django_tasks.tables import TaskRow
 from coordination.kernel.text_sanitizer import storable
 from coordination.runtime.datetimes import for_database, for_orm, seconds_until
 from coordination.runtime.process_identity import identity
+from coordination.security.encryption import decrypt_json
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -69,6 +75,7 @@ def new_row(id_: str, call: TaskCall) -> TaskRow:
 
 def insert(row: TaskRow, *, using: str) -> TaskRow:
     """Insert a READY row, unless a concurrent process has already inserted the same one."""
+    row.call = converted(row, "call", with_current_key)
     # Inside the enqueuing transaction no worker has the task yet, so this cannot break the
     # transaction.
     with suppress(IntegrityError):
@@ -87,6 +94,8 @@ def start_attempt(
         )
         if row.status == SUCCESSFUL:
             return None
+        # Take the arguments from the message, so that the task runs even if the row's key is gone.
+        row.call = {**row.call, "args": call["args"], "kwargs": call["kwargs"]}
         if _mark_running(row, rows, receipt=receipt, is_last=is_last):
             return row
 
@@ -118,7 +127,8 @@ def fail(row: TaskRow, error: BaseException, *, is_final: bool, using: str) -> b
 def find(id_: str, *, using: str) -> TaskResult[..., Any]:
     """Return a task's result.
 
-    Raises TaskResultDoesNotExist for an unknown id, and InvalidTask if the task cannot be imported.
+    Raises TaskResultDoesNotExist for an unknown id, InvalidTask if the task cannot be imported,
+    and DecryptionFailed if its arguments or return value cannot be decrypted.
     """
     row = TaskRow.objects.using(using).filter(pk=storable(str(id_))).first()
     if row is None:
@@ -128,7 +138,8 @@ def find(id_: str, *, using: str) -> TaskResult[..., Any]:
 
 
 def to_task_result(row: TaskRow, task: Task[P, T]) -> TaskResult[P, T]:
-    """Convert a row to Django's `TaskResult`."""
+    """Convert a row to Django's `TaskResult`. Raises DecryptionFailed."""
+    call, value = (converted(row, field, decrypt_json) for field in ("call", "value"))
     result: TaskResult[P, T] = TaskResult(
         task=task,
         id=row.id,
@@ -137,14 +148,14 @@ def to_task_result(row: TaskRow, task: Task[P, T]) -> TaskResult[P, T]:
         started_at=row.started_at,
         finished_at=row.finished_at,
         last_attempted_at=row.last_attempted_at,
-        args=value_encoding.decode(row.call["args"]),
-        kwargs=value_encoding.decode(row.call["kwargs"]),
+        args=value_encoding.decode(call["args"]),
+        kwargs=value_encoding.decode(call["kwargs"]),
         backend=row.call["backend"],
-        errors=[TaskError(**error) for error in row.errors],
+        errors=[TaskError(**error) for error in converted(row, "errors", clear_or_placeholder)],
         worker_ids=list(row.workers),
     )
     # Django's own backends set it in the same way.
-    object.__setattr__(result, "_return_value", value_encoding.decode(row.value))
+    object.__setattr__(result, "_return_value", value_encoding.decode(value))
     return result
 
 
@@ -220,7 +231,7 @@ def _save_fields(row: TaskRow, rows: QuerySet[TaskRow], *fields: str) -> bool:
 
     Return False, and save nothing, if the task has meanwhile succeeded or its row was deleted.
     """
-    changes = {field: getattr(row, field) for field in fields}
+    changes = {field: converted(row, field, with_current_key) for field in fields}
     unfinished = rows.exclude(status=SUCCESSFUL)
     return retry_during_outage(lambda: unfinished.update(**changes), using=rows.db) == 1
 

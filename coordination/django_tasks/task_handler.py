@@ -28,6 +28,7 @@ from coordination.queues.api import Delivery
 from coordination.queues.client.consumer import release
 from coordination.queues.client.handler_call import call_handler
 from coordination.queues.core.retry_rules import is_last_attempt
+from coordination.security import encryption
 
 logger = logging.getLogger(__name__)
 
@@ -113,7 +114,14 @@ class TaskHandler:
         except DATABASE_OUTAGES as outage:
             logger.warning("Could not record the failure of task %s: %s", row.pk, outage)
             return
-        if recorded and is_final and task is not None:
+        if not recorded or not is_final or task is None:
+            return
+        if (logged := encryption.for_logging(error)) is error:
+            _send_finished(row, task)
+            return
+        try:
+            raise logged
+        except RuntimeError:  # Django's receiver logs the exception that is being handled
             _send_finished(row, task)
 
 

@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from coordination.kernel.json_values import DEPTH_MAX, INTEGER_MAX
 from coordination.kernel.text_sanitizer import unstorable_reason
+from coordination.security.encryption import JSON_MARKER
 
 MARKER: Final = "concord:encoded"
 FLOAT_MAX: Final = 1e16
@@ -33,7 +34,9 @@ def is_plain(value: Any, *, large_integers: bool = False, depth: int = 2) -> boo
     if isinstance(value, int):
         return large_integers or abs(value) <= INTEGER_MAX
     if isinstance(value, dict):
-        if MARKER in value or not all(isinstance(key, str) for key in value):
+        if MARKER in value or JSON_MARKER in value:
+            return False
+        if not all(isinstance(key, str) for key in value):
             return False
         value = [*value, *value.values()]
     return value is None or all(

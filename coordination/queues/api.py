@@ -180,6 +180,9 @@ class Queue:
         nacked or rejected in that time. Repeating the call with the same `op_id` returns the same
         messages and renews their leases. If another consumer has meanwhile reserved one of the
         messages, its `Delivery.lost` is True.
+
+        A message that cannot be decrypted is nacked and left out. Raises DecryptionFailed if that
+        leaves no message.
         """
         wait_s = options.to_wait_s(wait)
         if wait_s != 0:
@@ -189,6 +192,7 @@ class Queue:
     def _reserve(self, count: int, wait_s: float | None, op_id: Name | None) -> list[Delivery]:
         op = self._op_id("reserve", op_id)
         reserved = reserve(self.store, self.declared, op=op, count=count, wait_s=wait_s)
+        reserved.raise_if_unreadable()
         return self._deliveries(reserved, repeated=op_id is not None)
 
     def _deliveries(self, reserved: ReservedBatch, *, repeated: bool = False) -> list[Delivery]:
@@ -273,7 +277,8 @@ class Queue:
     def peek(self, limit: int = 10, *, state: str = MessageState.READY) -> list[PeekedMessage]:
         """Return the first `limit` messages in `state`, without reserving them.
 
-        `state` is "ready", "delayed" or "in_flight".
+        `state` is "ready", "delayed" or "in_flight". If a message cannot be decrypted, its body is
+        a text that says why.
         """
         self.require(Capability.PEEK)
         options.check_count(limit, what="limit", maximum=BATCH_MAX)
@@ -480,6 +485,7 @@ class Queue:
         op = self._op_id("reserve", op_id)
         declared = await aio.in_thread(lambda: self.declared, store=self.store)
         reserved = await aio.reserve(self.store, declared, op=op, count=count, wait_s=wait_s)
+        reserved.raise_if_unreadable()
         if op_id is None:
             return self._deliveries(reserved)
         return await aio.in_thread(

@@ -27,6 +27,7 @@ from coordination.queues.core.types import BATCH_MAX, RESULT_TTL_MS, Declaration
 from coordination.queues.stores import declaration_cache as declarations
 from coordination.queues.stores import defaults, published_in_tests
 from coordination.queues.stores.backends import queue_holds, queue_store
+from coordination.queues.stores.message_encryption import encrypt_batch
 from coordination.queues.stores.postgresql.store import PostgreSQLQueues
 from coordination.queues.stores.protocol import QueueHolds
 from coordination.transactions.core.types import Mode
@@ -115,9 +116,8 @@ def confirm(
 ) -> None:
     """After the transaction commits, publish the messages that `reserve` reserved capacity for."""
     batch = _decode_batch(ctx, queue, store, messages)
-    state = _holds(store).apply(
-        _declaration(store, queue), with_trace_context(batch), branch=ctx.branch
-    )
+    stored = encrypt_batch(with_trace_context(batch), queue)
+    state = _holds(store).apply(_declaration(store, queue), stored, branch=ctx.branch)
     hit("effect.applied")
     require_applied(state, what=f"queue {queue!r} on {store!r}")
     published_in_tests.record(store, queue, batch)
@@ -217,7 +217,7 @@ def _publish_in_branch(
         published_in_tests.publish(
             queue_store(store),
             declaration,
-            with_trace_context(batch),
+            encrypt_batch(with_trace_context(batch), declaration.name),
             op=batch[0].id,
             result_ttl_ms=RESULT_TTL_MS,
         )

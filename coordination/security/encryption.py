@@ -59,22 +59,33 @@ def encrypt_json(value: Any, context: str) -> Any:
     """Return a JSON object that holds the JSON value `value`, encrypted and bound to `context`."""
     if (key_id := current_key_id()) is None:
         return value
-    return {JSON_MARKER: _encrypt_text(key_id, json.dumps(value, separators=(",", ":")), context)}
+    return {JSON_MARKER: encrypt_text(key_id, json.dumps(value, separators=(",", ":")), context)}
 
 
 def encrypt_json_text(text: str, context: str) -> str:
     """Like `encrypt_json`, but take and return serialized JSON."""
     if (key_id := current_key_id()) is None:
         return text
-    return f'{{"{JSON_MARKER}":"{_encrypt_text(key_id, text, context)}"}}'
+    return f'{{"{JSON_MARKER}":"{encrypt_text(key_id, text, context)}"}}'
 
 
 def decrypt_json(stored: Any, context: str) -> Any:
     """Reverse `encrypt_json`. Raises DecryptionFailed for a missing key or a damaged value."""
     if not _is_encrypted_json(stored):
         return stored
+    return json.loads(decrypt_text(str(stored[JSON_MARKER]), context))
+
+
+def encrypt_text(key_id: str, text: str, context: str) -> str:
+    """Return `text` encrypted with a configured key, for callers with their own stored format."""
+    encrypted = _encrypt(key_id, text.encode(errors="surrogatepass"), context)
+    return f"{_VERSION}:{key_id}:{b64encode(encrypted).decode()}"
+
+
+def decrypt_text(stored: str, context: str) -> str:
+    """Reverse `encrypt_text`. Raises DecryptionFailed for a missing key or any other input."""
     try:
-        version, key_id, encoded = str(stored[JSON_MARKER]).split(":")
+        version, key_id, encoded = stored.split(":", 2)
         encrypted = b64decode(encoded, validate=True)
     except ValueError:
         raise _damaged(context) from None
@@ -83,7 +94,7 @@ def decrypt_json(stored: Any, context: str) -> Any:
             f"A value of {short_repr(context)} has encryption format {short_repr(version, 20)}, "
             f"but this release of Concord reads only format {_VERSION}. Upgrade this process."
         )
-    return json.loads(_decrypt(key_id, encrypted, context))
+    return _decrypt(key_id, encrypted, context).decode(errors="surrogatepass")
 
 
 def key_id_of(stored: Any) -> str | None:
@@ -91,17 +102,35 @@ def key_id_of(stored: Any) -> str | None:
     if isinstance(stored, bytes) and stored.startswith(BYTES_PREFIX):
         return stored[len(BYTES_PREFIX) :].partition(b":")[0][:32].decode(errors="replace")
     if _is_encrypted_json(stored):
-        return str(stored[JSON_MARKER]).partition(":")[2].partition(":")[0][:32]
+        return key_id_of_text(str(stored[JSON_MARKER]))
     return None
+
+
+def key_id_of_text(stored: str) -> str:
+    """Return the id of the key in a result of `encrypt_text`."""
+    return stored.partition(":")[2].partition(":")[0][:32]
+
+
+def placeholder(error: DecryptionFailed) -> str:
+    """Return the text to show in place of a value that cannot be decrypted."""
+    return f"[encrypted] {error}"
+
+
+def for_logging(error: BaseException) -> BaseException:
+    """Return an exception of user code in the form to log.
+
+    Its message and its causes may quote a decrypted value. While encryption is on, the result
+    therefore has only the name of its class and its traceback.
+    """
+    if current_key_id() is None:
+        return error
+    hidden = RuntimeError(f"{type(error).__qualname__} (message hidden, because encryption is on)")
+    hidden.__suppress_context__ = True
+    return hidden.with_traceback(error.__traceback__)
 
 
 def _is_encrypted_json(stored: Any) -> bool:
     return isinstance(stored, dict) and len(stored) == 1 and JSON_MARKER in stored
-
-
-def _encrypt_text(key_id: str, text: str, context: str) -> str:
-    encrypted = _encrypt(key_id, text.encode(errors="surrogatepass"), context)
-    return f"{_VERSION}:{key_id}:{b64encode(encrypted).decode()}"
 
 
 def _encrypt(key_id: str, data: bytes, context: str) -> bytes:

@@ -16,10 +16,12 @@ from coordination.kernel.callables import require_eager_result, require_sync_fun
 from coordination.kernel.reprs import short_repr
 from coordination.queues.api import Delivery, Queue
 from coordination.queues.api import queue as queue_named
+from coordination.queues.core.encrypted_formats import parse_body
 from coordination.queues.core.types import OutgoingMessage
 from coordination.queues.outbox import relay
 from coordination.queues.outbox.relay import has_outbox
 from coordination.queues.stores import published_in_tests
+from coordination.queues.stores.message_encryption import decrypt_message
 from coordination.queues.stores.tables import QueueAnswer
 from coordination.testing.isolation import isolated_databases, isolated_servers
 
@@ -147,10 +149,13 @@ def _relay_outboxes() -> None:
 
 
 def _decode(message: OutgoingMessage) -> PublishedMessage:
+    headers, body = message.headers, message.body
+    if (stored := parse_body(body)) is not None:
+        headers, body = decrypt_message(message.id, stored)
     return PublishedMessage(
         id=message.id,
-        body=typed_values.unwrap(json.loads(message.body)),
-        headers=typed_values.unwrap(json.loads(message.headers)),
+        body=typed_values.unwrap(json.loads(body)),
+        headers=typed_values.unwrap(json.loads(headers)),
         priority=message.priority,
         group=message.group or None,
         delay=message.delay_ms / 1000,

@@ -9,7 +9,7 @@ from random import random
 from typing import Any
 
 from coordination import conf
-from coordination.exceptions import InvalidArgument, StaleReceipt
+from coordination.exceptions import DecryptionFailed, InvalidArgument, StaleReceipt
 from coordination.kernel.reprs import short_repr
 from coordination.queues.client import op_ids
 from coordination.queues.client.message import to_delay_ms
@@ -21,6 +21,7 @@ from coordination.queues.core.types import (
     SettleAction,
     Settlement,
 )
+from coordination.queues.stores.message_encryption import binding, encrypt_error
 from coordination.queues.stores.protocol import QueueStore
 from coordination.runtime.retry import retry_if_unknown
 
@@ -54,7 +55,7 @@ def for_nack(
     """
     settings = conf.current().queues
     delay_ms = None if delay is None else to_delay_ms(delay)
-    return [
+    failures = [
         retry_rules.after_failure(
             declared,
             receipt,
@@ -66,6 +67,7 @@ def for_nack(
         )
         for receipt in receipts
     ]
+    return _with_encrypted_errors(declared, failures, error)
 
 
 def for_reject(
@@ -76,10 +78,11 @@ def for_reject(
     If the queue has no dead-letter queue, the messages are retried after the maximum backoff.
     """
     cap_ms = conf.current().queues.backoff_max_ms
-    return [
+    rejections = [
         retry_rules.after_rejection(declared, receipt, error=_error_text(error), cap_ms=cap_ms)
         for receipt in receipts
     ]
+    return _with_encrypted_errors(declared, rejections, error)
 
 
 def settle(
@@ -160,6 +163,17 @@ def stale_receipt_error(
         store=store.alias,
         receipts=stale,
     )
+
+
+def _with_encrypted_errors(
+    declared: Declaration, failures: list[Settlement], error: object
+) -> list[Settlement]:
+    """Encrypt the text that all `failures` share, because it may quote the message."""
+    if not failures or isinstance(error, DecryptionFailed):  # operators need that one in clear
+        return failures
+    exception = type(error).__name__ if isinstance(error, BaseException) else ""
+    stored = encrypt_error(failures[0].error, exception=exception, queues=binding(declared.name))
+    return [each._replace(error=stored) for each in failures]
 
 
 def _error_text(error: object) -> str:

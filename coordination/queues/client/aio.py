@@ -86,11 +86,11 @@ async def reserve(
     pending = _AsyncReservation(store, declared, op=op, count=count)
     try:
         batch, poll_after_s = await pending.call_once(keep_waiting=wait_s != 0)
-        if batch.messages or wait_s == 0:
+        if not batch.is_empty or wait_s == 0:
             return batch
         until = math.inf if wait_s is None else clock.monotonic() + wait_s
         with store.wakeup(declared, op) as wakeup:
-            while not batch.messages and (left_s := until - clock.monotonic()) > 0:
+            while batch.is_empty and (left_s := until - clock.monotonic()) > 0:
                 await wakeup.wait_async(min(left_s, poll_after_s, POLL_INTERVAL_S))
                 batch, poll_after_s = await pending.call_once(
                     keep_waiting=clock.monotonic() < until

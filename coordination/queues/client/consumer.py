@@ -47,6 +47,7 @@ from coordination.queues.core.types import SettleAction, Settlement
 from coordination.queues.stores import declaration_cache
 from coordination.runtime import clock
 from coordination.runtime.shutdown import stop_on_signal
+from coordination.security import encryption
 
 M = TypeVar("M", bound=LeasedMessage)
 
@@ -224,7 +225,7 @@ class QueueConsumer(Generic[M]):
         except BaseException as error:
             # Catch SystemExit too: in a thread it would not end the process, and would go
             # unreported.
-            logger.warning("%r failed", delivery, exc_info=True)
+            logger.warning("%r failed", delivery, exc_info=encryption.for_logging(error))
             if delivery.settled:
                 return None
             queue = self._queue.declared
@@ -319,7 +320,7 @@ def consume(
                 count=count,
                 wait_s=min(left_s, declaration_cache.MAX_AGE_S),
             )
-            if not batch.messages:
+            if batch.is_empty:
                 if left_s <= declaration_cache.MAX_AGE_S:
                     return
                 continue

@@ -13,6 +13,7 @@ from coordination.queues.client.tracing import with_trace_context
 from coordination.queues.core.types import Declaration, OutgoingMessage
 from coordination.queues.outbox.writer import write
 from coordination.queues.stores import published_in_tests
+from coordination.queues.stores.message_encryption import encrypt_batch
 from coordination.queues.stores.protocol import QueueStore, StaleSnapshot
 from coordination.queues.stores.publish_retry import publish_with_retry
 
@@ -40,7 +41,7 @@ def publish(  # noqa: PLR0913
     so writing them works even while the store is down.
     """
     check_batch_bytes(batch)
-    using, batch = _joined_database(within, store), with_trace_context(batch)
+    using, batch = _joined_database(within, store), encrypt_batch(with_trace_context(batch), name)
     if using is not None and using != store.database:
         return write(name, given, batch, op=op, digest=digest, store=store, using=using)
     if using is not None:

@@ -7,7 +7,13 @@ import math
 from contextlib import suppress
 from typing import NamedTuple
 
-from coordination.exceptions import CoordinationError
+from coordination.exceptions import (
+    CoordinationError,
+    DecryptionFailed,
+    OutcomeUnknown,
+    StoreUnavailable,
+)
+from coordination.queues.client.decryption import decrypt_or_nack
 from coordination.queues.core.types import Declaration, ReservedMessage, ReserveResult
 from coordination.queues.stores.protocol import QueueStore
 from coordination.runtime import clock
@@ -26,6 +32,18 @@ class ReservedBatch(NamedTuple):
 
     messages: list[ReservedMessage]
     trusted_until: float
+    failure: DecryptionFailed | None = None
+    """The error of a message that was reserved too, but was nacked because it is unreadable."""
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the store returned no message at all."""
+        return not self.messages and self.failure is None
+
+    def raise_if_unreadable(self) -> None:
+        """Raise DecryptionFailed if the store returned only unreadable messages."""
+        if self.failure is not None and not self.messages:
+            raise self.failure
 
 
 def reserve(
@@ -39,11 +57,11 @@ def reserve(
     batch, poll_after_s = reserve_once(
         store, declared, op=op, count=count, keep_waiting=wait_s != 0
     )
-    if batch.messages or wait_s == 0:
+    if not batch.is_empty or wait_s == 0:
         return batch
     until = math.inf if wait_s is None else clock.monotonic() + wait_s
     with store.wakeup(declared, op) as wakeup:
-        while not batch.messages and (left_s := until - clock.monotonic()) > 0:
+        while batch.is_empty and (left_s := until - clock.monotonic()) > 0:
             wakeup.wait(min(left_s, poll_after_s, POLL_INTERVAL_S))
             # The final poll also removes the waiter from the store.
             keep_waiting = clock.monotonic() < until
@@ -88,5 +106,18 @@ def reserve_once(
         trusted_until = clock.monotonic() + declared.visibility_ms / 1000
         result = retry_if_unknown(call_store, deadline_ms=left_ms)
         left_ms = int((until - clock.monotonic()) * 1000)
-        if result.messages or result.poll_after_ms or left_ms <= 0:
-            return ReservedBatch(result.messages, trusted_until), result.poll_after_ms / 1000
+        if result.messages:
+            return _decrypted(store, declared, result.messages, trusted_until), 0
+        if result.poll_after_ms or left_ms <= 0:
+            return ReservedBatch([], trusted_until), result.poll_after_ms / 1000
+
+
+def _decrypted(
+    store: QueueStore, declared: Declaration, messages: list[ReservedMessage], trusted_until: float
+) -> ReservedBatch:
+    try:
+        readable, failure = decrypt_or_nack(store, declared, messages)
+    except StoreUnavailable as error:
+        # Only the read of the move permits failed. The messages are leased to this op id.
+        raise OutcomeUnknown(str(error), name=declared.name, store=store.alias) from error
+    return ReservedBatch(readable, trusted_until, failure)

@@ -19,6 +19,7 @@ from coordination.exceptions import (
 )
 from coordination.queues.core.declarations import to_fields
 from coordination.queues.core.types import Declaration
+from coordination.queues.stores import move_permits
 from coordination.queues.stores.protocol import QueueStore
 from coordination.runtime import clock
 
@@ -85,6 +86,7 @@ def redeclare(store: QueueStore, name: str, given: Mapping[str, Any]) -> Declara
 
 def _put(store: QueueStore, declaration: Declaration) -> Declaration:
     """Cache a queue's options in this process, and return them."""
+    move_permits.permit_dead_letters(store, declaration)
     before = _cache.get((store.alias, declaration.name))
     _cache[store.alias, declaration.name] = _CachedDeclaration(
         declaration, matched=before.matched if before else set()
@@ -105,7 +107,9 @@ def _refresh(store: QueueStore, entry: _CachedDeclaration) -> None:
     """
     entry.fetched_at, name = clock.monotonic(), entry.declaration.name
     try:
-        entry.declaration = _fetch(store, entry.declaration)
+        declaration = _fetch(store, entry.declaration)
+        move_permits.permit_dead_letters(store, declaration)
+        entry.declaration = declaration
     except CoordinationError as error:
         logger.info(
             "could not refresh the declaration of queue %s on %s; using the cached one: %s",

@@ -25,6 +25,7 @@ from coordination.queues.core.types import (
     ScanPage,
     Settlement,
 )
+from coordination.queues.stores.move_permits import PermitStore
 from coordination.runtime.wakeup import Wakeup
 
 
@@ -34,7 +35,7 @@ class StaleSnapshot(NotSupportedByStore):
     """
 
 
-class QueueStore(Protocol):
+class QueueStore(PermitStore, Protocol):
     """The queue operations that every store backend implements, for one store alias.
 
     A method that fails raises StoreUnavailable (nothing was changed) or OutcomeUnknown within the
@@ -147,7 +148,7 @@ class QueueStore(Protocol):
         """
 
     def peek(self, queue: Declaration, *, state: MessageState, limit: int) -> list[PeekedMessage]:
-        """Return the first messages in `state`, in delivery order."""
+        """Return the first messages in `state`, decrypted and in delivery order."""
 
     def last_seq(self, queue: Declaration) -> int:
         """Return a sequence number that separates the queue's current messages from later ones.
@@ -241,6 +242,9 @@ class QueueStore(Protocol):
 
     def names(self) -> list[str]:
         """Return the sorted names of the store's queues."""
+
+    def permit_targets(self) -> list[str]:
+        """Return the names of the queues that may have permits."""
 
 
 class QueueHolds(Protocol):

@@ -22,12 +22,19 @@ from coordination.queues.core.types import (
     SettleAction,
     Settlement,
 )
+from coordination.queues.stores.message_encryption import decode_for_peek
 from coordination.queues.stores.result_codes import decode_error, encode_error
 from coordination.queues.stores.tables import MessageStage
 
 SEQ_DIGITS_MAX = 18
 LINES_PER_MESSAGE = 12
 """The number of lines that `concord_queue_reserve` returns for each message."""
+PERMIT_UNTIL_US = 2**63 - 1
+"""The expiry of a move permit, which is stored as a saved result that never expires.
+
+Its op id is `PERMIT_OP` plus the source queue's name. No call's op id contains a space.
+"""
+PERMIT_OP = "permit "
 
 STATE_CONDITIONS = {
     # A single range, so that the primary key returns the rows in order.
@@ -209,7 +216,7 @@ def decode_peeked(row: Sequence[Any], state: MessageState) -> PeekedMessage:
     return PeekedMessage(
         id=id_,
         state=state,
-        body=typed_values.unwrap(json.loads(body)),
+        body=decode_for_peek(body),
         headers=typed_values.unwrap(json.loads(headers)),
         attempts=int(attempts),
         priority=int(priority),

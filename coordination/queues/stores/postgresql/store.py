@@ -47,7 +47,8 @@ from coordination.queues.core.types import (
     ScanPage,
     Settlement,
 )
-from coordination.queues.stores import defaults, result_codes, sql_codec
+from coordination.queues.stores import defaults, move_permits, result_codes, sql_codec
+from coordination.queues.stores.message_encryption import MessageDecryptor
 from coordination.queues.stores.protocol import StaleSnapshot
 from coordination.runtime.retry import retry_if_unknown
 from coordination.runtime.wakeup import Wakeup, WakeupRegistry
@@ -63,6 +64,13 @@ Each cleanup deletes more rows than the calls in between create.
 """
 
 NAMES = "SELECT name FROM concord_queue ORDER BY name"
+PERMITS = """
+SELECT a.op, a.said FROM concord_queue_answer a JOIN concord_queue q ON q.id = a.queue_id + 0
+WHERE q.name = $1 AND a.until_us = $2"""
+SAVE_PERMIT = """
+INSERT INTO concord_queue_answer (queue_id, op, said, until_us)
+SELECT id, $2::text, $3::text, $4::bigint FROM concord_queue WHERE name = $1
+ON CONFLICT (queue_id, op) DO UPDATE SET said = excluded.said"""
 FIRST_USE = "SELECT set_config('concord.first_use', %s, true)"
 """SQL that marks an op id as new, so that `publish` does not look up a saved result for it.
 
@@ -265,7 +273,8 @@ class PostgreSQLQueues:
     def peek(self, queue: Declaration, *, state: MessageState, limit: int) -> list[PeekedMessage]:
         """Return up to `limit` messages that are in `state`, without reserving them."""
         rows = self._run(PEEK.format(sql_codec.STATE_CONDITIONS[state]), queue.name, limit)
-        return [sql_codec.decode_peeked(row, state) for row in rows]
+        peeked = [sql_codec.decode_peeked(row, state) for row in rows]
+        return MessageDecryptor(self, queue.name).peeked(peeked)
 
     def last_seq(self, queue: Declaration) -> int:
         """Return the highest sequence number in the queue."""
@@ -280,7 +289,7 @@ class PostgreSQLQueues:
         """
         sql = SCAN.format(sql_codec.scan_columns(bodies=bodies))
         rows = self._run(sql, queue.name, int(cursor or 0), last_seq, SCAN_PAGE_SIZE)
-        return sql_codec.decode_scanned(rows)
+        return MessageDecryptor(self, queue.name).scanned(sql_codec.decode_scanned(rows))
 
     def first_cursor(self, last_seq: int) -> str:
         """Return the cursor for the first step of a bulk move or purge.
@@ -304,6 +313,8 @@ class PostgreSQLQueues:
         """Move up to `limit` messages from `source` to `to`, as one step of a bulk move or
         redrive.
         """
+        if dead_letters_of is None:
+            move_permits.permit_move(self, source.name, to.name)
         args = (
             RESULT_TTL_MS,
             limit,
@@ -366,6 +377,8 @@ class PostgreSQLQueues:
 
         Return False if the message is missing or in flight.
         """
+        if to is not None and dead_letters_of is None:
+            move_permits.permit_move(self, queue.name, to.name)
         args = (
             RESULT_TTL_MS,
             message,
@@ -399,6 +412,20 @@ class PostgreSQLQueues:
     def names(self) -> list[str]:
         """Return the sorted names of the store's queues."""
         return sorted(str(name) for (name,) in self._run(NAMES))
+
+    def permit_targets(self) -> list[str]:
+        """Return the names of the queues that may have permits."""
+        return self.names()
+
+    def permits(self, queue: str) -> dict[str, str]:
+        """Return the permits for moves into `queue`, by the name of the source queue."""
+        rows = self._run(PERMITS, queue, sql_codec.PERMIT_UNTIL_US)
+        return {str(op).removeprefix(sql_codec.PERMIT_OP): str(permit) for op, permit in rows}
+
+    def save_permit(self, queue: str, source: str, permit: str) -> None:
+        """Save or replace the permit for moves from `source` into `queue`."""
+        op = sql_codec.PERMIT_OP + source
+        self._run(SAVE_PERMIT, queue, op, permit, sql_codec.PERMIT_UNTIL_US)
 
     # Calling the SQL functions
 

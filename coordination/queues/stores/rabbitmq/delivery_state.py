@@ -17,6 +17,7 @@ from typing import NamedTuple, Protocol
 from coordination.exceptions import InvalidArgument
 from coordination.queues.core import retry_rules
 from coordination.queues.core.types import Declaration, SettleAction, Settlement
+from coordination.queues.stores.move_permits import PermitStore
 from coordination.queues.stores.rabbitmq import topology
 
 ATTEMPTS_TTL_MS = 14 * 86_400_000
@@ -134,7 +135,7 @@ def outcome_of(settlement: Settlement) -> AttemptOutcome:
     return AttemptOutcome(id_, number, reserved_by, settlement.action, settlement.error, delay_ms)
 
 
-class DeliveryState(Protocol):
+class DeliveryState(PermitStore, Protocol):
     """Storage for the per-message state that RabbitMQ cannot keep: attempts, lease, last error and
     completion.
 
@@ -151,6 +152,9 @@ class DeliveryState(Protocol):
 
     def names(self) -> list[str]:
         """Return the sorted names of the declared queues."""
+
+    def count_leased(self, queue: str) -> int:
+        """Return the number of messages that any process has leased. This scans the store."""
 
     def first_digest(
         self, queue: str, op: str, content: str, result_ttl_ms: int, *, deadline_ms: int | None

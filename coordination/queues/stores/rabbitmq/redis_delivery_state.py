@@ -4,11 +4,13 @@ Each message has one small Redis hash, and each operation is one Lua script.
 """
 
 import json
+import re
 from collections.abc import Sequence
 from functools import cache
 from pathlib import Path
 
 from coordination import conf
+from coordination.connections.redis.hash_scan import field_pairs
 from coordination.connections.redis.store import RedisStore
 from coordination.queues.core import declarations
 from coordination.queues.core.types import Declaration
@@ -166,6 +168,24 @@ class RedisDeliveryState:
     def count_delayed(self, queue: str) -> int:
         """Return the number of messages that are waiting for a retry."""
         return int(self._scripts["count_delayed"]([self._key(queue, "delayed")], [_GRACE_MS]))
+
+    def count_leased(self, queue: str) -> int:
+        """Return the number of messages that any process has leased. This scans the store."""
+        pattern = re.sub(r"[?\[\]]", r"\\\g<0>", record_key(self._alias, queue, "")) + "*"
+        leased = 0
+        for page in self._store.keys(pattern):
+            if records := [key for key in page if not key.endswith(pin_key("").encode())]:
+                leased += sum(self._scripts["in_flight"](records, ()))
+        return leased
+
+    def permits(self, queue: str) -> dict[str, str]:
+        """Return the permits for moves into `queue`, by the name of the source queue."""
+        pairs = field_pairs(self._store.call("HGETALL", self._key(queue, "permits")))
+        return {source.decode(): permit.decode() for source, permit in pairs}
+
+    def save_permit(self, queue: str, source: str, permit: str) -> None:
+        """Save or replace the permit for moves from `source` into `queue`."""
+        self._store.call("HSET", self._key(queue, "permits"), source, permit)
 
     def _key(self, queue: str, suffix: str) -> str:
         return f"concord:{{rabbitmq:{self._alias}:{queue}}}:{suffix}"

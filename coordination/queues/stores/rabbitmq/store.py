@@ -22,7 +22,7 @@ from typing import Any
 
 from coordination import runtime
 from coordination.connections import per_test_namespace
-from coordination.connections.rabbitmq.store import RabbitMQStore
+from coordination.connections.rabbitmq.store import RabbitMQConnection, RabbitMQStore, Steps
 from coordination.exceptions import (
     OutcomeUnknown,
     StoreUnavailable,
@@ -41,7 +41,7 @@ from coordination.queues.core.types import (
     Settlement,
 )
 from coordination.queues.stores import defaults
-from coordination.queues.stores.rabbitmq import messages
+from coordination.queues.stores.rabbitmq import messages, topology
 from coordination.queues.stores.rabbitmq.bulk_operations import RabbitMQBulkOperations
 from coordination.queues.stores.rabbitmq.delivered_messages import Inbox
 from coordination.queues.stores.rabbitmq.delivery_state import (
@@ -320,6 +320,47 @@ class RabbitMQQueues(UnsupportedOperations):
     def names(self) -> list[str]:
         """Return the sorted names of the store's queues."""
         return self._state.names()
+
+    def permit_targets(self) -> list[str]:
+        """Return the names of the queues that may have permits."""
+        return [queue.name for queue in self._all_queues()]
+
+    def permits(self, queue: str) -> dict[str, str]:
+        """Return the permits for moves into `queue`, by the name of the source queue."""
+        return self._state.permits(queue)
+
+    def save_permit(self, queue: str, source: str, permit: str) -> None:
+        """Save or replace the permit for moves from `source` into `queue`."""
+        self._state.save_permit(queue, source, permit)
+
+    def count_possible_messages(self) -> int:
+        """Return 0 if the store holds no message, and otherwise an estimate of their number.
+
+        The broker does not report the messages that it has sent ahead to other processes, so each
+        connected consumer counts as one message.
+        """
+        total = 0
+        for queue in self._all_queues():
+            total += self._state.count_delayed(queue.name) + self._count_consumers(queue)
+            total += sum(self._count(queue))
+        return total or sum(self._state.count_leased(each.name) for each in self._all_queues())
+
+    def _all_queues(self) -> list[Declaration]:
+        """Return the declared queues, and the dead-letter queues that no process has opened."""
+        queues = {name: self.declare(name, {}) for name in self.names()}
+        for queue in list(queues.values()):
+            if queue.dead_letter is not None:
+                queues.setdefault(queue.dead_letter, declarations.for_dead_letters(queue))
+        return list(queues.values())
+
+    def _count_consumers(self, queue: Declaration) -> int:
+        def steps(connection: RabbitMQConnection) -> Steps[int]:
+            yield from topology.declare(connection, queue, store=self.alias)
+            channel = yield from connection.browse_channel()
+            _, _, consumers = yield channel.declare_passive(topology.queue_name(queue.name))
+            return int(consumers)
+
+        return topology.run_on_consumer(self._store, queue, steps, needs_queue=True)
 
     def _start_attempts(
         self,

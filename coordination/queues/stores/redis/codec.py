@@ -22,6 +22,7 @@ from coordination.queues.core.types import (
     SettleAction,
     Settlement,
 )
+from coordination.queues.stores.message_encryption import decode_for_peek
 from coordination.queues.stores.result_codes import decode_error, encode_error
 
 _FIELDS = 10
@@ -174,7 +175,7 @@ def decode_peeked(reply: Sequence[bytes], state: MessageState) -> Iterator[Peeke
         yield PeekedMessage(
             id=id_.decode(),
             state=state,
-            body=typed_values.unwrap(json.loads(body)),
+            body=decode_for_peek(body),
             headers=typed_values.unwrap(json.loads(headers)),
             attempts=int(attempts),
             priority=int(priority),

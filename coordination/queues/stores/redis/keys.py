@@ -48,6 +48,11 @@ def dedup_key(name: str, dedup: str) -> str:
     return f"{shard_prefix(shard_of(name))}dedup:{len(name)}:{name}:{dedup}"
 
 
+def key_of(name: str, kind: str) -> str:
+    """Return one of a queue's Redis keys, such as "messages" or "permits"."""
+    return f"{shard_prefix(shard_of(name))}{kind}:{name}"
+
+
 @lru_cache(maxsize=4096)
 def keys_of(name: str) -> tuple[str, ...]:
     """Return a queue's Redis keys, in the order that the Lua scripts (`prelude.lua`) expect.

@@ -11,6 +11,7 @@ from contextlib import AbstractContextManager
 from typing import Any
 
 from coordination import conf
+from coordination.connections.redis.hash_scan import field_pairs
 from coordination.connections.redis.notifier import RedisNotifier
 from coordination.connections.redis.store import Command, RedisStore
 from coordination.exceptions import NotSupportedByStore
@@ -33,12 +34,14 @@ from coordination.queues.core.types import (
     SettleAction,
     Settlement,
 )
-from coordination.queues.stores import defaults, result_codes
+from coordination.queues.stores import defaults, move_permits, result_codes
+from coordination.queues.stores.message_encryption import MessageDecryptor
 from coordination.queues.stores.redis import codec
 from coordination.queues.stores.redis.keys import (
     RESULT_KEY_INDEX,
     SHARDS,
     dedup_key,
+    key_of,
     keys_of,
     names_key,
 )
@@ -195,7 +198,8 @@ class RedisQueues:
 
     def peek(self, queue: Declaration, *, state: MessageState, limit: int) -> list[PeekedMessage]:
         """Return up to `limit` messages that are in `state`, without reserving them."""
-        return list(codec.decode_peeked(self._run("peek", queue, "", state, limit), state))
+        peeked = codec.decode_peeked(self._run("peek", queue, "", state, limit), state)
+        return MessageDecryptor(self, queue.name).peeked(peeked)
 
     def last_seq(self, queue: Declaration) -> int:
         """Return the sequence number of the last message that arrived in the queue."""
@@ -209,7 +213,8 @@ class RedisQueues:
         Only messages with a sequence number up to `last_seq` are included.
         """
         args = (last_seq, cursor or "", SCAN_PAGE_SIZE, int(bodies))
-        return codec.decode_scanned(self._run("scan", queue, "", *args))
+        page = codec.decode_scanned(self._run("scan", queue, "", *args))
+        return MessageDecryptor(self, queue.name).scanned(page)
 
     def first_cursor(self, last_seq: int) -> str:
         """Return the cursor for the first step of a bulk move or purge.
@@ -234,6 +239,8 @@ class RedisQueues:
         """Move up to `limit` messages from `source` to `to`, as one step of a bulk move or
         redrive.
         """
+        if dead_letters_of is None:
+            move_permits.permit_move(self, source.name, to.name)
         max_length = "" if to.max_length is None else to.max_length
         args = (
             RESULT_TTL_MS,
@@ -282,6 +289,8 @@ class RedisQueues:
 
         Return False if the message is missing or in flight.
         """
+        if to is not None and dead_letters_of is None:
+            move_permits.permit_move(self, queue.name, to.name)
         max_length = "" if to is None or to.max_length is None else to.max_length
         where = ("", "") if to is None else (to.name, max_length)
         reply = self._run(
@@ -319,6 +328,19 @@ class RedisQueues:
         """Return the sorted names of the store's queues."""
         replies = self._store.pipeline([("SMEMBERS", names_key(each)) for each in range(SHARDS)])
         return sorted(name.decode() for names in replies for name in names)
+
+    def permit_targets(self) -> list[str]:
+        """Return the names of the queues that may have permits."""
+        return self.names()
+
+    def permits(self, queue: str) -> dict[str, str]:
+        """Return the permits for moves into `queue`, by the name of the source queue."""
+        pairs = field_pairs(self._store.call("HGETALL", key_of(queue, "permits")))
+        return {source.decode(): permit.decode() for source, permit in pairs}
+
+    def save_permit(self, queue: str, source: str, permit: str) -> None:
+        """Save or replace the permit for moves from `source` into `queue`."""
+        self._store.call("HSET", key_of(queue, "permits"), source, permit)
 
     def _notifier(self, queue: Declaration) -> RedisNotifier:
         """Return the pub/sub listener that wakes this process's waiting consumers.

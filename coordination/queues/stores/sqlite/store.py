@@ -40,7 +40,8 @@ from coordination.queues.core.types import (
     ScanPage,
     Settlement,
 )
-from coordination.queues.stores import defaults, result_codes, sql_codec
+from coordination.queues.stores import defaults, move_permits, result_codes, sql_codec
+from coordination.queues.stores.message_encryption import MessageDecryptor
 from coordination.queues.stores.sqlite import bulk_operations, operations
 from coordination.queues.stores.sqlite.transaction import QueueTransaction
 from coordination.runtime.wakeup import Wakeup, WakeupRegistry
@@ -56,6 +57,14 @@ CLEANUP_SHARE = 0.01
 TAKE_WRITE_LOCK = "UPDATE concord_queue SET name = name WHERE name = ?"
 FIND_QUEUE = "SELECT id, declaration FROM concord_queue WHERE name = ?"
 NAMES = "SELECT name FROM concord_queue ORDER BY name"
+PERMITS = """
+SELECT a.op, a.said FROM concord_queue_answer a JOIN concord_queue q ON q.id = a.queue_id + 0
+WHERE q.name = ? AND a.until_us = ?
+"""
+SAVE_PERMIT = """
+INSERT OR REPLACE INTO concord_queue_answer (queue_id, op, said, until_us)
+SELECT id, ?, ?, ? FROM concord_queue WHERE name = ?
+"""
 PEEK = (
     f"SELECT {sql_codec.PEEK_COLUMNS} FROM concord_queue_message m WHERE m.queue_id = ? AND {{}} "  # noqa: S608
     "ORDER BY m.stage, m.sort, m.seq LIMIT ?"
@@ -228,7 +237,8 @@ class SqliteQueues:
             rows = tx.db.execute(
                 PEEK.format(sql_codec.STATE_CONDITIONS[state]), (tx.id, limit)
             ).fetchall()
-        return [sql_codec.decode_peeked(row, state) for row in rows]
+        peeked = [sql_codec.decode_peeked(row, state) for row in rows]
+        return MessageDecryptor(self, queue.name).peeked(peeked)
 
     def last_seq(self, queue: Declaration) -> int:
         """Return the sequence number of the last message that arrived in the queue."""
@@ -246,7 +256,7 @@ class SqliteQueues:
         with self._transaction(queue) as tx:
             params = (tx.id, int(cursor or 0), last_seq, SCAN_PAGE_SIZE)
             rows = tx.db.execute(sql, params).fetchall()
-        return sql_codec.decode_scanned(rows)
+        return MessageDecryptor(self, queue.name).scanned(sql_codec.decode_scanned(rows))
 
     def first_cursor(self, last_seq: int) -> str:
         """Return the cursor for the first step of a bulk move or purge.
@@ -270,6 +280,8 @@ class SqliteQueues:
         """Move up to `limit` messages from `source` to `to`, as one step of a bulk move or
         redrive.
         """
+        if dead_letters_of is None:
+            move_permits.permit_move(self, source.name, to.name)
         with self._transaction(source, op, deadline_ms) as tx:
             other = tx.for_queue(self._queue_id(tx.db, to), to.name)
             result = bulk_operations.run_step(
@@ -316,6 +328,8 @@ class SqliteQueues:
 
         Return False if the message is missing or in flight.
         """
+        if to is not None and dead_letters_of is None:
+            move_permits.permit_move(self, queue.name, to.name)
         with self._transaction(queue, op, deadline_ms) as tx:
             other = None if to is None else tx.for_queue(self._queue_id(tx.db, to), to.name)
             result = bulk_operations.pick(
@@ -347,6 +361,22 @@ class SqliteQueues:
         """Return the sorted names of the store's queues."""
         with self._file.transaction(self.deadline_ms) as db:
             return [name for (name,) in db.execute(NAMES)]
+
+    def permit_targets(self) -> list[str]:
+        """Return the names of the queues that may have permits."""
+        return self.names()
+
+    def permits(self, queue: str) -> dict[str, str]:
+        """Return the permits for moves into `queue`, by the name of the source queue."""
+        with self._file.transaction(self.deadline_ms) as db:
+            rows = db.execute(PERMITS, (queue, sql_codec.PERMIT_UNTIL_US)).fetchall()
+        return {op.removeprefix(sql_codec.PERMIT_OP): permit for op, permit in rows}
+
+    def save_permit(self, queue: str, source: str, permit: str) -> None:
+        """Save or replace the permit for moves from `source` into `queue`."""
+        op = sql_codec.PERMIT_OP + source
+        with self._file.transaction(self.deadline_ms) as db:
+            db.execute(SAVE_PERMIT, (op, permit, sql_codec.PERMIT_UNTIL_US, queue))
 
     # Transactions
 

@@ -1,0 +1,54 @@
+"""Encrypts the arguments, return value and tracebacks in a task's row, bound to the task's id.
+
+The task's name, its queue and the classes of its errors stay readable, for the dashboard's lists.
+"""
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final
+
+from coordination.django_tasks.tables import TaskRow
+from coordination.exceptions import DecryptionFailed
+from coordination.security import encryption
+
+FIELDS: Final = ("call", "value", "errors")
+"""The fields of `TaskRow` that hold encrypted values."""
+
+Converter = Callable[[Any, str], Any]
+"""A function that takes a stored value and its encryption context, and returns a new value."""
+
+
+def converted(row: TaskRow, field: str, convert: Converter) -> Any:
+    """Return a field's content with `convert` applied to each value that is stored encrypted."""
+    content, context = getattr(row, field), f"task:{row.pk}"
+    if field == "call":
+        names = [name for name in ("args", "kwargs") if name in content]
+        return {**content, **{name: convert(content[name], f"{context}:{name}") for name in names}}
+    if field == "errors":
+        context += ":traceback"
+        return [each | {"traceback": convert(each["traceback"], context)} for each in content]
+    if field == "value" and content is not None:
+        return convert(content, f"{context}:value")
+    return content
+
+
+def with_current_key(stored: Any, context: str) -> Any:
+    """Return a clear or encrypted value in the form to store. An unreadable one is unchanged."""
+    if encryption.key_id_of(stored) != encryption.current_key_id():
+        with suppress(DecryptionFailed):
+            return encryption.encrypt_json(encryption.decrypt_json(stored, context), context)
+    return stored
+
+
+def clear_or_placeholder(stored: Any, context: str) -> Any:
+    """Return a stored value in clear, or a text that says why it cannot be decrypted."""
+    try:
+        return encryption.decrypt_json(stored, context)
+    except DecryptionFailed as error:
+        return encryption.placeholder(error)
+
+
+def decrypt_for_display(row: TaskRow) -> None:
+    """Replace the row's encrypted values with clear ones or placeholders. Never save it after."""
+    for field in FIELDS:
+        setattr(row, field, converted(row, field, clear_or_placeholder))

@@ -2,17 +2,25 @@
 
 import json
 import secrets
+from functools import partial
 from typing import Any
 
 from coordination import conf, registry
 from coordination.exceptions import ConflictError, InvalidArgument, StaleToken
-from coordination.fencing.client.read_tracker import ReadTracker
+from coordination.fencing.client.read_tracker import ReadTracker, digest_of
 from coordination.fencing.client.stale_write_reports import report_stale_writes
-from coordination.fencing.core.types import FencedReading, FencedWriteId, FencedWriteResult
+from coordination.fencing.core.types import (
+    FencedReading,
+    FencedWriteId,
+    FencedWriteResult,
+    fenced_context,
+)
 from coordination.fencing.stores.backends import value_store
 from coordination.fencing.tokens import UNFENCED, Token, validate_token
 from coordination.kernel import names
 from coordination.kernel.json_values import json_value
+from coordination.security.encryption import encrypt_json_text
+from coordination.security.value_visits import clear_json_text
 
 VALUE_BYTES_MAX = 256 * 1024
 RETRY_TTL_MS = 20_000
@@ -33,13 +41,17 @@ class FencedValue:
         self._reads = ReadTracker(store, name)
 
     def get(self) -> Any:
-        """Return the value, or None if there is none. Raises StoreUnavailable or OutcomeUnknown."""
+        """Return the value, or None if there is none. Raises the same errors as `read`."""
         return self.read().value
 
     def read(self) -> FencedReading:
-        """Return the value and its token. Raises StoreUnavailable or OutcomeUnknown."""
-        text, token = self._values.read(self.name)
-        self._reads.record_read(text)
+        """Return the value and its token.
+
+        Raises StoreUnavailable, OutcomeUnknown or DecryptionFailed.
+        """
+        stored, token = self._values.read(self.name)
+        text = stored and clear_json_text(stored, fenced_context(self.name))
+        self._reads.record_read(digest_of(stored, text))
         return FencedReading(value=None if text is None else json.loads(text), token=token)
 
     def claim(self, token: Token) -> Any:
@@ -85,12 +97,29 @@ class FencedValue:
         op = None if op_id is None else names.validate_name_keeping_type(op_id, what="op_id")
         fence = validate_token(token, what=f"{method} of fenced value {self.name!r}")
         number = None if fence is UNFENCED else fence
-        expected = None if number is None else self._reads.expected(number)
-        result = self._values.write(
-            self.name, text, fence=number, call=_call(op), expected=expected
-        )
+        stored = text and encrypt_json_text(text, fenced_context(self.name))
+        result = self._write_if_unchanged(stored, number, _call(op))
         self._raise_if_refused(result, token, number)
-        self._reads.record_write(text, number)
+        self._reads.record_write(digest_of(stored, text), number)
+
+    def _write_if_unchanged(
+        self, stored: str | None, fence: int | None, call: FencedWriteId
+    ) -> FencedWriteResult:
+        """Write the value, unless it has changed since the caller read it.
+
+        Encrypting an equal value again gives another text. If Redis finds another text, this
+        process compares the clear values and repeats the write.
+        """
+        write = partial(self._values.write, self.name, stored, fence=fence, call=call)
+        if fence is None or (read := self._reads.expected(fence)) is None:
+            return write()
+        may_be_equal = bool(conf.current().encryption.keys)
+        result = write(expected=read.stored, return_differing=may_be_equal)
+        while (other := result.differing) is not None:
+            found = digest_of(other, clear_json_text(other, fenced_context(self.name)))
+            is_equal = found.clear == read.clear
+            result = write(expected=(found if is_equal else read).stored, return_differing=is_equal)
+        return result
 
     def _raise_if_refused(
         self, result: FencedWriteResult, token: Token | None, number: int | None

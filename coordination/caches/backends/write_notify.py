@@ -187,7 +187,7 @@ class WriteNotifyCache(CoherentCache):
         (stored,) = self.tiers.values.read([name])
         if stored is None:
             raise ValueError(f"Key {key!r} not found")
-        value = self.tiers.codec.value(stored.payload)
+        value = self.tiers.codec.value(stored.payload, name)
         self.tiers.write(
             self._name(key, version + delta), value, ttl_ms=stored.ttl_ms, display_key=key
         )

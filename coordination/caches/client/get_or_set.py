@@ -20,12 +20,14 @@ from contextlib import suppress
 from threading import Event
 from typing import Any, NamedTuple
 
+from django.core.exceptions import ImproperlyConfigured
+
 from coordination.caches.client.delete_on_commit import has_pending_deletion
 from coordination.caches.client.tiers import InFlightComputation, Tiers, uncancellable_future
 from coordination.caches.core.types import LocalCopy
 from coordination.caches.stores.redis.compute_leases import ComputeLease, LeaseStatus
 from coordination.caches.stores.redis.store import ABSENT
-from coordination.exceptions import CoordinationError, InvalidArgument
+from coordination.exceptions import CoordinationError, DecryptionFailed, InvalidArgument
 from coordination.runtime import clock, timeouts
 
 logger = logging.getLogger(__name__)
@@ -101,16 +103,17 @@ class GetOrSet:
     def _find(self, name: bytes) -> LocalCopy | None:
         """Return the cached value, or None on a miss.
 
-        A value that cannot be deserialized is deleted and counts as a miss. A write-back cache
-        raises the error instead, because deleting the value would lose data.
+        A value that cannot be decrypted or deserialized is deleted and counts as a miss. A
+        write-back cache raises the error instead, because deleting the value would lose data.
         """
         try:
             return self._tiers.find(name)
-        except CoordinationError:
-            raise
         # a serializer can raise anything for a value that other code wrote
         except Exception as error:
-            if not self._tiers.values.is_recomputable:
+            is_unreadable = isinstance(error, DecryptionFailed) or not isinstance(
+                error, CoordinationError | ImproperlyConfigured
+            )
+            if not is_unreadable or not self._tiers.values.is_recomputable:
                 raise
             logger.warning(
                 "The cached value of %r cannot be deserialized; recomputing it",

@@ -54,16 +54,16 @@ class NearCache:
         shards: int,
         entries_max: int,
         bytes_max: int,
-        decode: Callable[[bytes], tuple[Any, bytes | None]],
+        decode: Callable[[bytes, bytes], tuple[Any, bytes | None]],
         drop_unread: bool,
         keep_stale: bool = False,
     ) -> None:
         """Create an empty set of local copies, not yet confirmed as current by Redis.
 
-        `decode` turns the bytes stored in Redis into the value and payload of a `LocalCopy`. With
-        `drop_unread`, copies that notifications keep updating but that are never read are dropped.
-        With `keep_stale`, the copies are kept when the Pub/Sub subscription is lost, so that they
-        can be served during an outage.
+        `decode` turns the bytes stored in Redis and their key into the value and payload of a
+        `LocalCopy`. With `drop_unread`, copies that notifications keep updating but that are never
+        read are dropped. With `keep_stale`, the copies are kept when the Pub/Sub subscription is
+        lost, so that they can be served during an outage.
         """
         self.copies: OrderedDict[bytes, LocalCopy] = OrderedDict()
         self.fresh_at = NEVER
@@ -280,7 +280,7 @@ class NearCache:
             self._remove(change.key)
             return
         try:
-            value, payload = self._decode(serialized)
+            value, payload = self._decode(serialized, change.key)
         except Exception:  # noqa: BLE001  e.g. an unknown class; the next reader gets the error
             self._remove(change.key)
             return

@@ -1,6 +1,7 @@
 """Converts cached values to bytes and back.
 
-Integers are stored as decimal digits, so that Redis can increment them.
+Integers are stored as decimal digits, so that Redis can increment them. With encryption on, every
+value is encrypted last, after compression. That includes integers.
 """
 
 import inspect
@@ -12,10 +13,11 @@ from django.utils.module_loading import import_string
 from django_redis.exceptions import CompressorError
 
 from coordination.caches.client.options import OPTIONS_PATH
-from coordination.caches.core.types import LocalCopy
+from coordination.caches.core.types import LocalCopy, cache_context
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.settings.validators import SettingsError
+from coordination.security.encryption import decrypt_bytes, encrypt_bytes
 
 #: Values of these types cannot be mutated, so all readers can share one object.
 IMMUTABLE = frozenset({int, float, bool, str, bytes, type(None)})
@@ -45,7 +47,7 @@ class Compressor(Protocol):
 
 
 class Codec:
-    """Serializes and compresses the values of one cache."""
+    """Serializes, compresses and encrypts the values of one cache."""
 
     def __init__(
         self,
@@ -68,11 +70,15 @@ class Codec:
         self._frozen = frozen
         self._bytes_max = bytes_max
 
-    def encode(self, value: Any, *, key: object) -> tuple[bytes, bytes]:
-        """Return the bytes for Redis and the uncompressed bytes for the local copy.
+    def encode(self, value: Any, key: bytes, *, display_key: object) -> tuple[bytes, bytes]:
+        """Return the bytes for Redis and the clear, uncompressed bytes for the local copy.
 
         Raises InvalidArgument if the value cannot be serialized or is too large.
         """
+        compressed, serialized = self._serialize(value, display_key)
+        return encrypt_bytes(compressed, cache_context(key)), serialized
+
+    def _serialize(self, value: Any, key: object) -> tuple[bytes, bytes]:
         if type(value) is int and value.bit_length() <= DIGITS_BITS_MAX:
             serialized = b"%d" % value
             return serialized, serialized
@@ -96,13 +102,14 @@ class Codec:
             )
         return stored, serialized
 
-    def decode(self, stored: bytes, *, key: bytes = b"") -> tuple[Any, bytes | None]:
+    def decode(self, stored: bytes, key: bytes) -> tuple[Any, bytes | None]:
         """Deserialize bytes from Redis, and return `(value, payload)`.
 
         `payload` is the uncompressed bytes from which each read of the local copy deserializes its
         own object. It is None if all readers can share `value`. Errors of the serializer propagate,
-        with a note that names the key.
+        with a note that names the key. Raises DecryptionFailed.
         """
+        stored = decrypt_bytes(stored, cache_context(key))
         if stored.removeprefix(b"-").isdigit():
             return int(stored), None
         serialized = self._decompressed(stored)
@@ -117,8 +124,9 @@ class Codec:
             raise
         return value, self.copy_payload(value, serialized)
 
-    def value(self, stored: bytes) -> Any:
+    def value(self, stored: bytes, key: bytes) -> Any:
         """Deserialize bytes from Redis and return only the value, unlike `decode`."""
+        stored = decrypt_bytes(stored, cache_context(key))
         if stored.removeprefix(b"-").isdigit():
             return int(stored)
         return self._serializer.loads(self._decompressed(stored))

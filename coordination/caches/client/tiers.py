@@ -41,12 +41,14 @@ from coordination.caches.stores.redis.store import (
 from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import (
     CoordinationError,
+    DecryptionFailed,
     InvalidArgument,
     OutcomeUnknown,
     StoreUnavailable,
 )
 from coordination.kernel.reprs import short_repr
 from coordination.runtime import clock
+from coordination.security.encryption import current_key_id
 
 NOTIFY_VALUE_BYTES_MAX = 4_096
 """The largest value that `NotifyMode.AUTO` includes in a notification."""
@@ -205,6 +207,8 @@ class Tiers:
             )
         try:
             found = self.fetch(keys)
+        except DecryptionFailed:
+            raise  # not an outage
         except CoordinationError as error:
             if len(stale) == len(keys) and on_stale is OnStale.SERVE:
                 return dict(stale)
@@ -302,7 +306,7 @@ class Tiers:
     ) -> LocalCopy | None:
         if stored is None:
             return None
-        value, payload = self.codec.decode(stored.payload, key=key)
+        value, payload = self.codec.decode(stored.payload, key)
         size = len(stored.payload)
         return _make_copy(key, value, payload, size, stored.version, sent_at, stored.ttl_ms)
 
@@ -324,7 +328,7 @@ class Tiers:
 
         Raises InvalidArgument, StoreUnavailable (nothing was changed) or OutcomeUnknown.
         """
-        stored, serialized = self.codec.encode(value, key=display_key)
+        stored, serialized = self.codec.encode(value, key, display_key=display_key)
         fill = self.near.begin_fill(key) if self.options.near else None
         copy = version = None
         try:
@@ -361,7 +365,8 @@ class Tiers:
     ) -> list[bytes]:
         """Write several values. Return the keys that were rejected."""
         encoded = {
-            key: self.codec.encode(value, key=display_key[key])[0] for key, value in values.items()
+            key: self.codec.encode(value, key, display_key=display_key[key])[0]
+            for key, value in values.items()
         }
         send_value = {key: self._sends_value(stored) for key, stored in encoded.items()}
         rejected: list[bytes] = []
@@ -404,13 +409,14 @@ class Tiers:
     def add(self, key: bytes, amount: Any) -> Any:
         """Increment a cached number by `amount`. Return the sum, or None if the key has no value.
 
-        Redis adds integers itself. Other numbers are added in this process, in a compare-and-set
-        loop. Raises InvalidArgument if `amount` is not a finite number.
+        Redis adds clear integers itself. Encrypted values and other numbers are added in this
+        process, in a compare-and-set loop. Raises InvalidArgument if `amount` is not a finite
+        number.
         """
         is_finite = not isinstance(amount, float) or math.isfinite(amount)
         if not isinstance(amount, int | Number | timedelta) or not is_finite:
             raise InvalidArgument(f"delta must be a finite number, not {short_repr(amount)}.")
-        if type(amount) is int and amount.bit_length() <= DIGITS_BITS_MAX:
+        if type(amount) is int and amount.bit_length() <= DIGITS_BITS_MAX and not current_key_id():
             try:
                 added = self.values.add(key, amount)
             except InexactIncrement:
@@ -424,12 +430,23 @@ class Tiers:
             (stored,) = self.values.read([key])
             if stored is None:
                 return None
-            total = self.codec.decode(stored.payload, key=key)[0] + amount
-            unchanged = str(stored.version.number)
+            total = self.codec.decode(stored.payload, key)[0] + amount
+            if self._replace_number(key, stored, total):
+                return total
+
+    def _replace_number(self, key: bytes, stored: StoredValue, total: Any) -> bool:
+        """Write `total` and return True, unless the key has changed since `stored` was read."""
+        unchanged = str(stored.version.number)
+        if type(total) is not int:
             # A value that must not be cached has a TTL of 0, which Redis rejects.
             ttl_ms = None if stored.ttl_ms is None else max(1, stored.ttl_ms)
-            if self.write(key, total, ttl_ms=ttl_ms, display_key=key, only_if=unchanged):
-                return total
+            return self.write(key, total, ttl_ms=ttl_ms, display_key=key, only_if=unchanged)
+        # Setting the TTL that was read would postpone the expiry of a busy counter again and again.
+        payload, _ = self.codec.encode(total, key, display_key=key)
+        version = self.values.replace(key, payload, only_if=unchanged)
+        if version is not None:
+            self._record_write(key, version)
+        return version is not None
 
     def clear(self) -> None:
         """Delete every value of this cache from Redis, and drop this process's local copies."""

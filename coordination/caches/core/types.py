@@ -139,3 +139,9 @@ class LocalCopy:
 def expiry_time(since: float, ttl_ms: int | None) -> float:
     """Return the expiry time in monotonic seconds for a time to live counted from `since`."""
     return float("inf") if ttl_ms is None else since + ttl_ms / 1000
+
+
+def cache_context(key: bytes) -> str:
+    """Return the context to which an encrypted value is bound: the whole result of `make_key`."""
+    # A dead letter stores its key with NUL escaped like this, and its payload must still decrypt.
+    return "cache:" + key.decode(errors="replace").replace("\0", "\\0")

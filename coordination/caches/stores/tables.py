@@ -5,10 +5,15 @@ rejected write-back changes (dead letters). Each row is written in the same tran
 changes that it describes.
 """
 
+import json
+from typing import Any
+
 from django.db import models
 from django.db.models.functions import Now
 
+from coordination.caches.core.types import cache_context
 from coordination.columns import ExactTextField, UniqueTextConstraint
+from coordination.security.encryption import decrypt_json
 
 
 class CacheRemoval(models.Model):
@@ -79,6 +84,7 @@ class CacheDeadLetter(models.Model):
     number = models.BigIntegerField()
     # The serialized value, or null for a deletion.
     payload = models.BinaryField(null=True)
+    # The error's text. It is encrypted like the payload, because errors often quote the value.
     reason = models.TextField()
     # The flusher retries the change a limited number of times.
     attempts = models.SmallIntegerField(default=1)
@@ -92,3 +98,19 @@ class CacheDeadLetter(models.Model):
 
     def __str__(self) -> str:
         return f"{self.key} {self.number}: {self.reason}"
+
+    @property
+    def is_encrypted(self) -> bool:
+        """Whether `reason` is encrypted. A clear reason starts with the name of an exception."""
+        return self.reason.startswith("{")
+
+    def read_reason(self) -> str:
+        """Return `reason` in clear text. Raises DecryptionFailed."""
+        if not self.is_encrypted:
+            return self.reason
+        return str(decrypt_json(json.loads(self.reason), cache_context(self.key.encode())))
+
+    @staticmethod
+    def reason_column(reason: Any) -> str:
+        """Return the text to store for a reason that has passed through `encrypt_json`."""
+        return reason if isinstance(reason, str) else json.dumps(reason)

@@ -9,9 +9,10 @@ import threading
 from contextvars import ContextVar
 from hashlib import sha1
 
+from coordination.fencing.core.types import ValueDigest
 from coordination.locks.client.grant import unreleased_tokens
 
-Digests = dict[int, str]
+Digests = dict[int, ValueDigest]
 """Maps a fencing token to the hash of the value that was last read or written with that token.
 
 The next write with the token expects to replace that value.
@@ -47,31 +48,29 @@ class ReadTracker:
         self._key = (store, name)
         self._thread = threading.local()
 
-    def record_read(self, text: str | None) -> None:
+    def record_read(self, digest: ValueDigest) -> None:
         """Remember the value that the caller read, so that a later write can detect a change.
 
-        `text` is the value's JSON, or None if there is no value. Its digest is stored under the
-        fencing token of each lock that this process has not released.
+        Its digest is stored under the token of each lock that this process has not released.
         """
-        digest = _digest(text)
         digests = dict.fromkeys(unreleased_tokens(), digest)
         self._thread.digests = digests | {OTHER_PROCESS: digest}
         if digests:
             self._share(digests)
 
-    def record_write(self, text: str | None, fence: int | None) -> None:
-        """Remember the JSON `text` just written, so that the next write sees no conflict.
+    def record_write(self, digest: ValueDigest, fence: int | None) -> None:
+        """Remember the value just written, so that the next write sees no conflict.
 
         `fence` is the fencing token of the write. Does nothing if the caller never read the value.
         """
-        own, shared, digest = self._own, self._shared, _digest(text)
+        own, shared = self._own, self._shared
         if own:
             tokens = own if fence is None else own.keys() & {fence, OTHER_PROCESS}
             self._thread.digests = own | dict.fromkeys(tokens, digest)
         if tokens := shared if fence is None else shared.keys() & {fence}:
             self._share(shared | dict.fromkeys(tokens, digest))
 
-    def expected(self, fence: int) -> str | None:
+    def expected(self, fence: int) -> ValueDigest | None:
         """Return the hash of the value that the caller last read or wrote with the token `fence`.
 
         The next write is rejected if the stored value has a different hash, because another writer
@@ -96,6 +95,12 @@ class ReadTracker:
         _in_context.set(dict([*others[1 - NAMES_MAX :], (self._key, digests)]))
 
 
-def _digest(text: str | None) -> str:
+def digest_of(stored: str | None, clear: str | None) -> ValueDigest:
+    """Return the digest of a value, given its stored text and its JSON. None means no value."""
+    digest = _sha1(stored)
+    return ValueDigest(digest, digest if clear is stored else _sha1(clear))
+
+
+def _sha1(text: str | None) -> str:
     # SHA-1 is the hash that Lua has in Redis; nothing is secured by it.
     return sha1((text or "").encode(), usedforsecurity=False).hexdigest()

@@ -4,7 +4,7 @@ A fenced value rejects a write whose lock's fencing token is older than that of 
 """
 
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, NamedTuple
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -30,6 +30,8 @@ class FencedWriteResult:
     refused: bool
     changed: bool = False
     """Whether the write was rejected because the value changed after the caller read it."""
+    differing: str | None = None
+    """The stored text, if it is not the expected one and the caller has to compare the values."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -39,3 +41,17 @@ class FencedWriteId:
     id: str
     result_ttl_ms: int
     """How long the store keeps this write's result, so that a retry gets the same result."""
+
+
+class ValueDigest(NamedTuple):
+    """The SHA-1 hashes that identify a fenced value. They are equal unless it is encrypted."""
+
+    stored: str
+    """The hash of the stored text, which Redis can compare. Each encryption gives another one."""
+    clear: str
+    """The hash of the value's JSON."""
+
+
+def fenced_context(name: str) -> str:
+    """Return the context to which an encrypted value is bound."""
+    return f"fenced:{name}"

@@ -26,11 +26,13 @@ class FencedValueStore(Protocol):
         fence: int | None,
         call: FencedWriteId,
         expected: str | None = None,
+        return_differing: bool = False,
     ) -> FencedWriteResult:
         """Write the value (None deletes it), unless the stored token is newer than `fence`.
 
         With `fence=None`, nothing is checked. With `expected`, write only if it equals the SHA-1 of
-        the stored JSON text (of "" if there is no value).
+        the stored JSON text (of "" if there is no value). With `return_differing`, another text is
+        not a conflict yet: nothing is written or recorded, and the result holds that text.
         """
 
     def claim(self, name: str, *, fence: int, call: FencedWriteId) -> FencedWriteResult:

@@ -6,12 +6,19 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from enum import Enum, auto
+from functools import cached_property
 from types import TracebackType
 from typing import Any, Self
 
 from coordination.exceptions import ConflictError, InvalidArgument
 from coordination.kernel.json_values import json_value
-from coordination.versions.core.types import VALUE_BYTES_MAX, AttemptConflict, VersionSnapshot
+from coordination.security.encryption import decrypt_json, encrypt_json_text
+from coordination.versions.core.types import (
+    VALUE_BYTES_MAX,
+    AttemptConflict,
+    VersionSnapshot,
+    optimistic_context,
+)
 from coordination.versions.stores.protocol import VersionStore
 
 _enclosing: ContextVar[frozenset[tuple[str, str]]] = ContextVar(
@@ -46,15 +53,23 @@ class Attempt:
         self._store = store
         self._last = last
         self._snapshot: VersionSnapshot | None = None
-        self._value: Any = None
         self._next: str | None = None
         self._block: AbstractContextManager[None] | None = None
 
     @property
     def value(self) -> Any:
-        """The value that was read, or None if it was never written. `set` does not change it."""
+        """The value that was read, or None if it was never written. `set` does not change it.
+
+        Raises DecryptionFailed if the value's key is missing or the value is damaged.
+        """
         self._require_open("value")
         return self._value
+
+    @cached_property
+    def _value(self) -> Any:
+        # Decrypt on first use, so that an attempt that only writes can replace a damaged value.
+        assert self._snapshot is not None
+        return decrypt_json(json.loads(self._snapshot.value), optimistic_context(self.name))
 
     @property
     def version(self) -> int:
@@ -75,7 +90,8 @@ class Attempt:
         """
         self._require_open("set()")
         what = f"optimistic {self.name!r}"
-        self._next = json_value(value, what=what, bytes_max=VALUE_BYTES_MAX)
+        text = json_value(value, what=what, bytes_max=VALUE_BYTES_MAX)
+        self._next = encrypt_json_text(text, optimistic_context(self.name))
 
     def expire(self) -> None:
         """Mark an unused attempt as failed, because its `optimistic()` loop has moved past it.
@@ -129,7 +145,6 @@ class Attempt:
             with self._store.block():
                 self._last = self._last or not self._store.may_see_newer()
                 self._snapshot = self._store.read(self.name)
-                self._value = json.loads(self._snapshot.value)
                 yield from self._run_and_commit()
         except BaseException:
             self.stage = Stage.FAILED

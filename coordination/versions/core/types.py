@@ -12,7 +12,7 @@ class VersionSnapshot:
     version: int
     """The number of writes to the value so far; 0 if it was never written."""
     value: str
-    """The value as JSON text."""
+    """The value as stored: JSON text, which may be encrypted."""
     writer: str = ""
     """The id of the call that wrote this version.
 
@@ -25,3 +25,8 @@ ABSENT = VersionSnapshot(version=0, value="null")
 
 class AttemptConflict(Exception):
     """The value changed after the attempt read it. Only the retry loop catches this."""
+
+
+def optimistic_context(name: str) -> str:
+    """Return the context to which an encrypted value is bound."""
+    return f"optimistic:{name}"

@@ -23,7 +23,7 @@ def near() -> NearCache:
         shards=SHARDS,
         entries_max=10,
         bytes_max=10_000,
-        decode=lambda payload: (pickle.loads(payload), None),  # noqa: S301
+        decode=lambda payload, _: (pickle.loads(payload), None),  # noqa: S301
         drop_unread=False,
     )
     copies.apply_probe_reply(ProbeReply(1, 0, (10,) * SHARDS), sent_at=1.0)

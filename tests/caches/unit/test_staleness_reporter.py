@@ -27,7 +27,7 @@ def test_copy_fetched_before_the_first_probe_has_a_bound() -> None:
         shards=SHARDS,
         entries_max=9,
         bytes_max=9_000,
-        decode=lambda payload: (payload, None),
+        decode=lambda payload, _: (payload, None),
         drop_unread=True,
     )
     copy = LocalCopy(1, None, size=1, shard=0, number=1, at_us=0, since=0, expires=float("inf"))

@@ -13,13 +13,17 @@ flusher whose shard lease has expired writes nothing.
 import uuid
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
 from django.core.exceptions import ObjectDoesNotExist, ValidationError
 from django.db import DataError, IntegrityError, connections, transaction
+from django.db.models import QuerySet
 
 from coordination import failpoints
 from coordination.caches.client.write_back.source_adapter import KeyChange, SourceAdapter
+from coordination.caches.client.write_back.undecryptable import DecryptionFilter, decryption_error
+from coordination.caches.core.types import cache_context
 from coordination.caches.stores.redis.store import SHARDS
 from coordination.caches.stores.redis.write_back.journal import (
     JournalEntry,
@@ -35,9 +39,10 @@ from coordination.exceptions import ConflictError
 from coordination.kernel.text_sanitizer import storable
 from coordination.runtime import clock
 from coordination.runtime.process_identity import identity
+from coordination.security.encryption import encrypt_json
 
 if TYPE_CHECKING:
-    from coordination.caches.stores.tables import CacheWatermark
+    from coordination.caches.stores.tables import CacheDeadLetter, CacheWatermark
 
 LEASE_MS = 10_000
 """The duration of a flusher's lease on its journal shards (partitions of the journal).
@@ -101,9 +106,10 @@ class RejectedChange(NamedTuple, Generic[C]):
     error: Exception
 
     @property
-    def reason(self) -> str:
-        """The error text to store in the dead letter."""
-        return storable(f"{type(self.error).__name__}: {self.error}")
+    def reason(self) -> Any:
+        """The error text to store in the dead letter, encrypted if encryption is on."""
+        text = storable(f"{type(self.error).__name__}: {self.error}")
+        return encrypt_json(text, cache_context(self.change.key))
 
 
 class Flusher:
@@ -120,6 +126,7 @@ class Flusher:
         self._journal = journal
         self._source_adapter = source_adapter
         self._guest = guest
+        self._filter = DecryptionFilter(journal)
         self._owner = f"{identity()}:{uuid.uuid4().hex[:8]}"
         self._leases = ShardLeases("", {})
         self._renew_at = 0.0
@@ -146,7 +153,7 @@ class Flusher:
         entries = self._journal.read_oldest(
             self._next_shards(), limit=self._batch_size, deadline_ms=LEASE_MS
         )
-        if not entries:
+        if not (entries := self._filter.flushable(entries)):
             return 0
         failpoints.hit("cache-flush.read")
         try:
@@ -171,7 +178,8 @@ class Flusher:
         """Try again to write the dead letters (rejected changes) of this flusher's journal shards.
 
         A change may succeed now, for example because a row that it refers to has been created
-        since. Each change gets at most `ATTEMPTS_MAX` attempts.
+        since. Each change gets at most `ATTEMPTS_MAX` attempts. A change that cannot be decrypted
+        waits for its key without using up an attempt.
         """
         from coordination.caches.stores.tables import CacheDeadLetter
 
@@ -188,11 +196,8 @@ class Flusher:
             except ShardLeaseLost:
                 return
             # Read them again, now that the watermark lock keeps other flushers from deleting them.
-            retried = {row.key.encode(): row for row in dead_letter_rows.all()[:ROWS_MIN]}
-            changes = [
-                RetriedChange(key, None if row.payload is None else bytes(row.payload))
-                for key, row in retried.items()
-            ]
+            retried = {row.key.encode(): row for row in _decryptable(dead_letter_rows)}
+            changes = [_retried_change(row) for row in retried.values()]
             rejections = self._apply(changes, isolate_errors=True)
             rejected_keys = {rejection.change.key for rejection in rejections}
             for key, row in retried.items():
@@ -261,7 +266,7 @@ class Flusher:
             ]
             rejected: list[RejectedChange[JournalEntry]] = []
             if unflushed:
-                latest = {entry.key: entry for entry in unflushed}
+                latest = {entry.key: entry for entry in unflushed if not entry.is_skipped}
                 rejected = self._apply(list(latest.values()), isolate_errors=isolate_errors)
                 self._update_dead_letters(latest, rejected)
                 self._advance_watermarks(watermark_rows, unflushed)
@@ -355,7 +360,7 @@ class Flusher:
                 key=_storable_key(each.change.key),
                 number=each.change.number,
                 payload=each.change.payload,
-                reason=each.reason,
+                reason=CacheDeadLetter.reason_column(each.reason),
                 # A key with NUL is stored escaped, and a retry would write to that other key.
                 attempts=ATTEMPTS_MAX if b"\0" in each.change.key else 1,
             )
@@ -407,6 +412,17 @@ def _is_flushed(entry: JournalEntry, watermark: "CacheWatermark") -> bool:
     """
     # Compare the time too: a Redis that lost its last second of writes reuses sequence numbers.
     return entry.number <= watermark.number and entry.at_us <= watermark.at_us
+
+
+def _decryptable(dead_letter_rows: "QuerySet[CacheDeadLetter]") -> "list[CacheDeadLetter]":
+    """Return the first `ROWS_MIN` dead letters that this process can decrypt."""
+    rows = dead_letter_rows.iterator(chunk_size=ROWS_MIN)
+    readable = (row for row in rows if decryption_error(_retried_change(row)) is None)
+    return list(islice(readable, ROWS_MIN))
+
+
+def _retried_change(row: "CacheDeadLetter") -> RetriedChange:
+    return RetriedChange(row.key.encode(), None if row.payload is None else bytes(row.payload))
 
 
 def _conflicting_keys(rejected: "Iterable[RejectedChange[Any]]") -> list[bytes]:

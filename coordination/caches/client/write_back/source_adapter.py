@@ -93,7 +93,7 @@ class SourceAdapter:
             with tenant_schemas.use_schema(schema, self.using):
                 values: Mapping[str, Any] = self.source.load(list(names))
             for name, value in values.items():
-                payloads[names[name]] = self._codec.encode(value, key=name)[0]
+                payloads[names[name]] = self._codec.encode(value, names[name], display_key=name)[0]
         return payloads
 
     def write(self, changes: Iterable[KeyChange]) -> None:
@@ -118,16 +118,16 @@ class SourceAdapter:
             if change.payload is None:
                 removed.append(self._source_key(change.key))
             else:
-                stored[self._source_key(change.key)] = self._deserialize(change.payload)
+                stored[self._source_key(change.key)] = self._deserialize(change.payload, change.key)
         # Delete first, so that the new rows can reuse unique values of the deleted ones.
         if removed:
             self.source.delete(removed)
         if stored:
             self.source.store(stored)
 
-    def _deserialize(self, payload: bytes) -> Any:
+    def _deserialize(self, payload: bytes, key: bytes) -> Any:
         try:
-            return self._codec.value(payload)
+            return self._codec.value(payload, key)
         except Exception as error:
             raise ValueError(
                 f"the cached value can no longer be deserialized: {error!r}"

@@ -111,6 +111,7 @@ class RedisValueStore:
         self._delete = self.mutation_script("delete")
         self._touch = self.mutation_script("touch")
         self._incr = self.mutation_script("incr")
+        self._replace = self.mutation_script("replace")
         self._clear = store.script(lua_source("clear"))
         self._remove_cleared = store.script(lua_source("remove_cleared"))
         self._probe = store.script(lua_source("sync_probe"))
@@ -225,6 +226,11 @@ class RedisValueStore:
             raise InexactIncrement
         header, _, total = reply.partition(b"\n")
         return parse_version(header), int(total)
+
+    def replace(self, key: bytes, payload: bytes, *, only_if: str) -> ValueVersion | None:
+        """Replace a value and keep its expiry. Return None unless its version is `only_if`."""
+        call = self._call(key, INVALIDATED, payload=payload, only_if=only_if)
+        return _version(self._replace(*call))
 
     def clear(self) -> list[int]:
         """Delete every value of this cache. Other keys in the Redis database are not affected.

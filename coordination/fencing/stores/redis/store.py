@@ -10,6 +10,7 @@ from coordination.kernel.names import quote_name
 from coordination.runtime.retry import retry_if_unknown
 
 SHARDS = 16
+PREFIXES = tuple(f"concord:{{fenced-{shard}}}:" for shard in range(SHARDS))
 TOMBSTONE_TTL_MS = 7 * 24 * 3_600_000
 """How long Redis keeps the fencing token of a deleted value, to go on rejecting stale writes.
 
@@ -45,23 +46,24 @@ class RedisFencedValueStore:
         fence: int | None,
         call: FencedWriteId,
         expected: str | None = None,
+        return_differing: bool = False,
     ) -> FencedWriteResult:
         """Write the value (None deletes it), unless the stored fencing token is newer than `fence`.
 
         With `expected`, write only if it equals the SHA-1 of the stored JSON text (of "" if there
-        is no value). With `fence=None`, neither the token nor `expected` is checked.
+        is no value). With `fence=None`, neither the token nor `expected` is checked. With
+        `return_differing`, another text is returned instead of being recorded as a conflict.
         """
         operation = "delete" if value is None else "set"
-        return self._run(
-            name, operation, value or "", fence=fence, call=call, expected=expected or ""
-        )
+        check = (expected or "", "1" if return_differing else "")
+        return self._run(name, operation, value or "", fence=fence, call=call, check=check)
 
     def claim(self, name: str, *, fence: int, call: FencedWriteId) -> FencedWriteResult:
         """Store the fencing token `fence` without changing the value, to block earlier holders.
 
         The call is rejected if a newer token is already stored.
         """
-        return self._run(name, "claim", "", fence=fence, call=call, expected="")
+        return self._run(name, "claim", "", fence=fence, call=call, check=("", ""))
 
     def _run(
         self,
@@ -71,14 +73,14 @@ class RedisFencedValueStore:
         *,
         fence: int | None,
         call: FencedWriteId,
-        expected: str,
+        check: tuple[str, str],
     ) -> FencedWriteResult:
         arguments = (
             *(name, self._node, call.id, operation, value),
-            *("" if fence is None else str(fence), call.result_ttl_ms, TOMBSTONE_TTL_MS, expected),
+            *("" if fence is None else str(fence), call.result_ttl_ms, TOMBSTONE_TTL_MS, *check),
         )
         keys = _keys(name, call.id)
-        status, current_token = retry_if_unknown(
+        status, current_token, *differing = retry_if_unknown(
             lambda deadline_ms: self._write(keys, arguments, deadline_ms=deadline_ms),
             deadline_ms=self._store.deadline_ms,
         )
@@ -86,6 +88,7 @@ class RedisFencedValueStore:
             current_token=int(current_token),
             refused=status != b"written",
             changed=status == b"changed",
+            differing=differing[0].decode() if differing else None,
         )
 
 
@@ -98,4 +101,4 @@ def _keys(name: str, op_id: str) -> Command:
 
 def _shard(name: str) -> str:
     # CRC-32 only spreads names over shards. It is not used for security.
-    return f"concord:{{fenced-{zlib.crc32(name.encode()) % SHARDS}}}:"
+    return PREFIXES[zlib.crc32(name.encode()) % SHARDS]

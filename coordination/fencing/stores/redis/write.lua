@@ -13,7 +13,8 @@
 --     ARGV[7] ttl        how long to store the result, in milliseconds
 --     ARGV[8] tombstone  how long to retain a deleted value's token, in milliseconds
 --     ARGV[9] expected   SHA-1 of the value that was read, or of '' for none; empty: any value
---     Returns {'written' | 'stale' | 'changed', the stored token}
+--     ARGV[10] compare   '1': return an unexpected value, so that the caller can decrypt and compare it
+--     Returns {'written' | 'stale' | 'changed', the stored token}, or {'differs', token, value}
 --
 -- Tokens stay below 2^53, where Lua numbers compare exactly. They are stored as they were received,
 -- because `tostring` would round them. The event field 'standing' holds the stored token.
@@ -44,6 +45,9 @@ if TOKEN ~= '' then
         return save_result('stale', current_token)
     end
     if ARGV[9] ~= '' and ARGV[9] ~= redis.sha1hex(redis.call('HGET', VALUE, 'value') or '') then
+        if ARGV[10] == '1' then
+            return {'differs', current_token, redis.call('HGET', VALUE, 'value') or ''}
+        end
         emit('fenced.conflict', 'standing', current_token)
         return save_result('changed', current_token)
     end

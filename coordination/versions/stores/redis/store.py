@@ -13,6 +13,7 @@ from coordination.runtime.retry import retry_if_unknown
 from coordination.versions.core.types import ABSENT, VersionSnapshot
 
 SHARDS = 16
+PREFIXES = tuple(f"concord:{{optimistic-{shard}}}:" for shard in range(SHARDS))
 RETRY_TTL_MS = 20_000
 """How long Redis remembers the result of a write, so that a retry after a lost reply is safe.
 
@@ -84,4 +85,4 @@ def _keys(name: str, call: str) -> Command:
 
 def _shard(name: str) -> str:
     # CRC-32 only spreads names over shards. It is not used for security.
-    return f"concord:{{optimistic-{zlib.crc32(name.encode()) % SHARDS}}}:"
+    return PREFIXES[zlib.crc32(name.encode()) % SHARDS]

@@ -25,6 +25,8 @@ class JournalEntry(NamedTuple):
     key: bytes
     payload: bytes | None
     """The serialized new value, or None if the change is a deletion."""
+    is_skipped: bool = False
+    """Whether the flusher leaves this damaged change out, because a later change replaces it."""
 
 
 class ShardLeases(NamedTuple):
@@ -101,6 +103,18 @@ class WriteBackJournal:
             for shard, entries in zip(shards, replies, strict=True)
             for _, fields in entries
         ]
+
+    def read_from(self, shard: int, number: int, *, limit: int) -> list[JournalEntry]:
+        """Return up to `limit` entries of one shard, starting at a sequence number."""
+        journal = self._values.journals[shard]
+        entries = self._store.call("XRANGE", journal, number, "+", "COUNT", limit)
+        return [_entry(shard, fields) for _, fields in entries]
+
+    def latest_change(self, entry: JournalEntry) -> JournalEntry:
+        """Return the newest entry for the key of `entry`, which may be `entry` itself."""
+        number = self._store.call("HGET", self._values.dirty[entry.shard], entry.key)
+        found = self.read_from(entry.shard, int(number), limit=1) if number else []
+        return found[0] if found and found[0].key == entry.key else entry
 
     def acknowledge(self, leases: ShardLeases, entries: Sequence[JournalEntry]) -> bool:
         """Remove entries from the journal after they have been flushed to the database.

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
 from coordination.caches.core.pubsub_messages import INVALIDATED
-from coordination.caches.core.types import StoredValue, ValueVersion
+from coordination.caches.core.types import StoredValue, ValueVersion, cache_context
 from coordination.caches.stores.redis.store import (
     ABSENT,
     SHARDS,
@@ -29,6 +29,7 @@ from coordination.caches.stores.redis.store import (
 )
 from coordination.connections.redis.store import Argument, RedisStore, Script
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
+from coordination.security.encryption import decrypt_bytes, encrypt_bytes
 
 LOAD_TOKEN_MS = 10_000
 """The time limit for loading a missing value from SOURCE. A slower result is not cached."""
@@ -323,7 +324,10 @@ class JournalValueStore(RedisValueStore):
                     remaining_ms = None if life == b"" else int(life)
                     if remaining_ms is not None and remaining_ms <= 0:
                         remaining_ms = self.loaded_ttl_ms
-                    misses[key] = MissLocation(number, b"", payload, remaining_ms)
+                    # An old encryption key must not return to values that were re-encrypted.
+                    context = cache_context(key)
+                    current = encrypt_bytes(decrypt_bytes(payload, context), context)
+                    misses[key] = MissLocation(number, b"", current, remaining_ms)
         return misses
 
     def _restore_values(

@@ -1,5 +1,6 @@
 """Imports every primitive's ModelAdmin, so that Django's admin discovers them."""
 
+from coordination.admin_base.audit_admin import AuditEntryAdmin
 from coordination.caches.admin import CacheRecordAdmin
 from coordination.counters.admin import CounterRecordAdmin
 from coordination.locks.admin import LockGrantAdmin, LockRecordAdmin
@@ -7,6 +8,7 @@ from coordination.queues.admin import MessageRecordAdmin, QueueRecordAdmin, Queu
 from coordination.transactions.admin import BranchAdmin, TransactionAdmin
 
 __all__ = [
+    "AuditEntryAdmin",
     "BranchAdmin",
     "CacheRecordAdmin",
     "CounterRecordAdmin",

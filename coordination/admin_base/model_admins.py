@@ -11,18 +11,29 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 from django.contrib import admin, messages
 from django.contrib.admin import helpers
 from django.contrib.admin.utils import quote
+from django.core.exceptions import PermissionDenied
 from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.template.response import TemplateResponse
 from django.urls import reverse
 from django.utils import translation
 from django.utils.functional import lazy
+from django.utils.text import format_lazy
 from django.utils.translation import gettext, gettext_lazy
 
 from coordination import conf
+from coordination.admin_base.access import (
+    READ_ONLY,
+    RequestedAction,
+    missing_permission,
+    refusal_cause,
+    request_origin,
+)
 from coordination.admin_base.columns import EMPTY, time_element
 from coordination.admin_base.error_messages import describe_error
 from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
+from coordination.audit.actions import Action
+from coordination.audit.permissions import VIEW_DASHBOARD, has_permission
 from coordination.connections.django_db import tenants
 from coordination.exceptions import CoordinationError
 from coordination.kernel.text_sanitizer import note_text
@@ -56,7 +67,7 @@ class ActionResult:
 
 
 class ActionInputError(Exception):
-    """A field of the confirmation form is invalid.
+    """A field of the confirmation form is invalid, or the action does not apply to the row.
 
     The exception's argument is the lazily translated message for the operator.
     """
@@ -78,7 +89,8 @@ class AdminAction:
     """The text in the list of actions, and of the button on a row's page."""
     button_label: Text
     """The text of the confirmation button."""
-    permission: str
+    audited_as: Action
+    """The action in the audit log, which also selects the permission."""
     perform: PerformAction
     applies: Callable[[Any], object] | None
 
@@ -88,7 +100,7 @@ def confirmed_action(
     description: Text,
     perform: PerformAction,
     *,
-    permission: str,
+    audited_as: Action,
     button_label: Text | None = None,
     applies: Callable[[Any], object] | None = None,
 ) -> Callable[[Any, HttpRequest, QuerySet[Any]], HttpResponse | None]:
@@ -98,7 +110,7 @@ def confirmed_action(
         action: the action's name in the page's forms.
         description: the text in the list of actions.
         perform: applies the action to one row.
-        permission: the action is offered only if the page's `has_<permission>_permission` is true.
+        audited_as: the action in the audit log. Only users with its permission may run it.
         button_label: the text of the confirmation button. Defaults to `description`.
         applies: if it returns a false value for a row, the row's page does not offer the action.
     """
@@ -106,12 +118,12 @@ def confirmed_action(
         name=action,
         description=description,
         button_label=description if button_label is None else button_label,
-        permission=permission,
+        audited_as=audited_as,
         perform=perform,
         applies=applies,
     )
 
-    @admin.action(description=description, permissions=[permission])
+    @admin.action(description=description)
     def run(
         model_admin: InterventionAdmin, request: HttpRequest, queryset: QuerySet[Any]
     ) -> HttpResponse | None:
@@ -143,6 +155,8 @@ class ReadOnlyAdmin(ModelAdmin):
     The data is changed only through Concord's operations, such as force-releasing a lock.
     """
 
+    view_permission = VIEW_DASHBOARD
+    """Opens the page, as the model's own view permission does."""
     show_full_result_count = False
     empty_value_display = EMPTY
     object_history_template = "admin/coordination/history.html"
@@ -176,7 +190,9 @@ class ReadOnlyAdmin(ModelAdmin):
             return False  # the rows belong to all tenants
         # A MySQL database has none of these tables.
         has_table = vendor_supports(conf.current().transactions.using, self.model._meta.model_name)
-        return has_table and super().has_view_permission(request, obj)
+        # Not `is_held_by`: the dashboard's old permission has never opened admin pages.
+        is_granted = request.user.has_perm(str(self.view_permission))
+        return has_table and (is_granted or super().has_view_permission(request, obj))
 
     def has_add_permission(self, request: HttpRequest) -> bool:
         return False
@@ -192,6 +208,9 @@ class InterventionAdmin(ReadOnlyAdmin):
     """A page whose actions first show the affected rows and require a reason."""
 
     change_form_template = "admin/coordination/detail.html"
+    change_list_template = "admin/coordination/list.html"
+    audit_object: str
+    """The type of the rows' objects in the audit log, such as "lock"."""
     count_format: Text
     """The text for a row count, such as "3 locks". Create it with `ngettext_lazy(…, "count")`."""
     confirmation_template: str
@@ -203,35 +222,57 @@ class InterventionAdmin(ReadOnlyAdmin):
         self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
     ) -> HttpResponse:
         """Show a row's page, with a button for each action that applies and is permitted."""
-        actions = filter(None, (getattr(each, "admin_action", None) for each in self.actions or ()))
+        context["read_only"] = _read_only_notice()
         context["row_actions"] = [
             action
-            for action in actions
-            if getattr(self, f"has_{action.permission}_permission")(request)
+            for action in self._admin_actions()
+            if has_permission(request.user, action.audited_as)
             and (action.applies is None or action.applies(context["original"]))
         ]
         return super().render_change_form(request, context, *args, **kwargs)
+
+    def get_actions(self, request: HttpRequest, *args: Any, **kwargs: Any) -> dict[str, Any]:
+        """Return the actions that the user may run now. Django runs no others."""
+        user, actions = request.user, super().get_actions(request, *args, **kwargs)
+        refused = {it.name for it in self._admin_actions() if refusal_cause(user, it.audited_as)}
+        return {name: action for name, action in actions.items() if name not in refused}
+
+    def changelist_view(
+        self, request: HttpRequest, extra_context: dict[str, Any] | None = None
+    ) -> HttpResponse:
+        """Render the list or run the posted action. Record the refusal of a forbidden action."""
+        with request_origin("admin", request):
+            for action in self._admin_actions():
+                if action.name not in request.POST.getlist("action"):
+                    continue
+                cause = refusal_cause(request.user, action.audited_as)
+                if not cause and not self.has_view_permission(request):
+                    cause = missing_permission(self.view_permission)
+                if cause:
+                    self._refuse_selection(request, action, cause)
+                    raise PermissionDenied(cause)
+            context = {"read_only": _read_only_notice(), **(extra_context or {})}
+            return super().changelist_view(request, context)
 
     def confirm_or_run(
         self, request: HttpRequest, queryset: QuerySet[Any], action: AdminAction
     ) -> HttpResponse | None:
         """Show the confirmation page or, once it is submitted, apply the action to each row."""
         rows = list(queryset.order_by("pk")[: SELECTED_MAX + 1])
-        if not rows:
-            self.message_user(
-                request, gettext("The selected rows no longer exist."), messages.ERROR
-            )
-            return None
-        if len(rows) > SELECTED_MAX:
-            message = gettext("Select at most {count} rows.").format(count=SELECTED_MAX)
+        if not 0 < len(rows) <= SELECTED_MAX:
+            too_many = format_lazy(gettext_lazy("Select at most {count} rows."), count=SELECTED_MAX)
+            message = too_many if rows else gettext_lazy("The selected rows no longer exist.")
+            self._refuse_selection(request, action, message)
             self.message_user(request, message, messages.ERROR)
             return None
         if "confirmed" not in request.POST:
             return self._confirmation_page(request, rows, action)
         reason = request.POST.get("reason", "").strip()
         if len(reason) < REASON_LENGTH_MIN:
-            message = gettext("Enter a reason of at least {count} characters.")
-            self.message_user(request, message.format(count=REASON_LENGTH_MIN), messages.ERROR)
+            too_short = gettext_lazy("Enter a reason of at least {count} characters.")
+            message = format_lazy(too_short, count=REASON_LENGTH_MIN)
+            self._refuse_selection(request, action, message)
+            self.message_user(request, message, messages.ERROR)
             return self._confirmation_page(request, rows, action)
         for row in rows:
             self._act_on(request, row, action, reason)
@@ -245,10 +286,44 @@ class InterventionAdmin(ReadOnlyAdmin):
         """Return the name under which messages refer to a row."""
         return str(row.pk)
 
+    def audit_target(self, row: Any) -> tuple[str, dict[str, str]]:
+        """Return the name of a row's object in the audit log, and what else identifies it."""
+        details = {key: getattr(row, key) for key in ("store", "kind") if hasattr(row, key)}
+        return self.row_name(row), details
+
+    def _admin_actions(self) -> list[AdminAction]:
+        found = (getattr(each, "admin_action", None) for each in self.actions or ())
+        return [each for each in found if each is not None]
+
+    def _refuse_selection(self, request: HttpRequest, action: AdminAction, cause: Text) -> None:
+        """Record one refusal for all the selected rows."""
+        keys = request.POST.getlist(helpers.ACTION_CHECKBOX_NAME)
+        is_single = len(keys) == 1 and keys[0].isprintable()
+        row = self.get_object(request, keys[0]) if is_single else None
+        target = (", ".join(keys), {}) if row is None else self.audit_target(row)
+        self._refuse(request, action, target, cause)
+
+    def _refuse(
+        self,
+        request: HttpRequest,
+        action: AdminAction,
+        target: tuple[str, dict[str, str]],
+        cause: Text,
+    ) -> None:
+        name, details = target
+        RequestedAction(
+            request=request,
+            action=action.audited_as,
+            object=self.audit_object,
+            name=name,
+            details=details,
+        ).record_refusal(cause)
+
     def _act_on(self, request: HttpRequest, row: Any, action: AdminAction, reason: str) -> None:
         try:
             result = action.perform(request, row, reason)
         except ActionInputError as error:
+            self._refuse(request, action, self.audit_target(row), error.args[0])
             result = ActionResult(text=error.args[0], level=messages.ERROR)
         except CoordinationError as error:
             result = ActionResult(text=lazy(describe_error, str)(error), level=messages.ERROR)
@@ -290,6 +365,10 @@ class InterventionAdmin(ReadOnlyAdmin):
             **self.confirmation_context,
         }
         return TemplateResponse(request, self.confirmation_template, context)
+
+
+def _read_only_notice() -> Text:
+    return READ_ONLY if conf.current().read_only else ""
 
 
 def _message(action: AdminAction, name: str, result: ActionResult) -> str:

@@ -14,9 +14,10 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
-from coordination.admin_base.actors import display_name
+from coordination.admin_base.actors import username
 from coordination.admin_base.columns import AdminColumns
 from coordination.admin_base.model_admins import ActionResult, InterventionAdmin, confirmed_action
+from coordination.audit.actions import Action
 from coordination.caches import operations
 from coordination.caches.observe.records import CacheRecord
 from coordination.exceptions import CoordinationError
@@ -76,7 +77,7 @@ def _invalidate(request: HttpRequest, record: CacheRecord, reason: str) -> Actio
         record.key,
         request.POST.get("key", ""),
         all_below=request.POST.get("all_below") == "1",
-        actor=display_name(request.user),
+        actor=username(request.user),
         reason=reason,
     )
     count = f"{result.values:,}"
@@ -94,7 +95,7 @@ def _invalidate(request: HttpRequest, record: CacheRecord, reason: str) -> Actio
 
 
 def _flush(request: HttpRequest, record: CacheRecord, reason: str) -> ActionResult:
-    if operations.flush(record.key, actor=display_name(request.user), reason=reason):
+    if operations.flush(record.key, actor=username(request.user), reason=reason):
         return ActionResult(text=_("All earlier writes are in the database."))
     text = _(
         "The flush did not finish in time. Running `concord flush` processes will continue it."
@@ -104,7 +105,7 @@ def _flush(request: HttpRequest, record: CacheRecord, reason: str) -> ActionResu
 
 def _migrate(request: HttpRequest, record: CacheRecord, reason: str) -> ActionResult:
     key, to = request.POST.get("key", ""), _chosen_node(request, record)
-    if operations.migrate(record.key, key, to=to, actor=display_name(request.user), reason=reason):
+    if operations.migrate(record.key, key, to=to, actor=username(request.user), reason=reason):
         return ActionResult(text=format_lazy(_("Node {node} now owns {key}."), node=to, key=key))
     text = format_lazy(_("Key {key} has no cached value, so nothing was migrated."), key=key)
     return ActionResult(text=text, level=messages.WARNING)
@@ -112,7 +113,7 @@ def _migrate(request: HttpRequest, record: CacheRecord, reason: str) -> ActionRe
 
 def _drain(request: HttpRequest, record: CacheRecord, reason: str) -> ActionResult:
     node = _chosen_node(request, record)
-    operations.drain(record.key, node, actor=display_name(request.user), reason=reason)
+    operations.drain(record.key, node, actor=username(request.user), reason=reason)
     return ActionResult(text=format_lazy(_("Node {node} no longer owns any keys."), node=node))
 
 
@@ -122,6 +123,7 @@ def _chosen_node(request: HttpRequest, record: CacheRecord) -> str:
 
 @admin.register(CacheRecord)
 class CacheRecordAdmin(InterventionAdmin):
+    audit_object = "cache"
     count_format = ngettext_lazy("{count} cache", "{count} caches", "count")
     confirmation_template = "admin/coordination/confirm_caches.html"
     list_display = CACHE.pick(
@@ -142,14 +144,14 @@ class CacheRecordAdmin(InterventionAdmin):
             "invalidate",
             _("Invalidate a key or a key prefix"),
             _invalidate,
-            permission="act",
+            audited_as=Action.INVALIDATE_CACHE,
             button_label=_("Invalidate"),
         ),
         confirmed_action(
             "flush",
             _("Flush to the database"),
             _flush,
-            permission="act",
+            audited_as=Action.FLUSH_CACHE,
             button_label=_("Flush"),
             applies=lambda row: row.policy == "write-back",
         ),
@@ -157,7 +159,7 @@ class CacheRecordAdmin(InterventionAdmin):
             "migrate",
             _("Migrate a key to another node"),
             _migrate,
-            permission="act",
+            audited_as=Action.MIGRATE_CACHE_KEY,
             button_label=_("Migrate"),
             applies=lambda row: row.policy == "write-migrate",
         ),
@@ -165,15 +167,11 @@ class CacheRecordAdmin(InterventionAdmin):
             "drain",
             _("Drain a node"),
             _drain,
-            permission="act",
+            audited_as=Action.DRAIN_CACHE_NODE,
             button_label=_("Drain"),
             applies=lambda row: row.policy == "write-migrate",
         ),
     )
-
-    # Records cannot be edited, so the change permission controls actions on the caches instead.
-    def has_act_permission(self, request: HttpRequest) -> bool:
-        return bool(request.user.has_perm("coordination.change_cacherecord"))
 
     def confirmation_rows(self, rows: list[Any]) -> list[CacheConfirmationRow]:
         return [

@@ -14,7 +14,7 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
-from coordination.admin_base.actors import display_name
+from coordination.admin_base.actors import username
 from coordination.admin_base.columns import AdminColumns
 from coordination.admin_base.model_admins import (
     ActionInputError,
@@ -23,6 +23,7 @@ from coordination.admin_base.model_admins import (
     StatusFilter,
     confirmed_action,
 )
+from coordination.audit.actions import Action
 from coordination.counters import operations
 from coordination.counters.observe.records import CounterRecord
 from coordination.counters.operations import DisplayedCounter
@@ -80,7 +81,7 @@ def _adjust(request: HttpRequest, record: CounterRecord, reason: str) -> ActionR
     expected, op_id = _expected_state(request, record)
     amount = _parse_int(request.POST.get("amount", ""))
     value = operations.adjust(
-        expected, amount, actor=display_name(request.user), reason=reason, op_id=op_id
+        expected, amount, actor=username(request.user), reason=reason, op_id=op_id
     )
     text = _("The counter was adjusted by {amount}. Its value is now {value}.")
     return ActionResult(text=format_lazy(text, amount=f"{amount:+,}", value=f"{value:,}"))
@@ -88,7 +89,7 @@ def _adjust(request: HttpRequest, record: CounterRecord, reason: str) -> ActionR
 
 def _reset(request: HttpRequest, record: CounterRecord, reason: str) -> ActionResult:
     expected, op_id = _expected_state(request, record)
-    value = operations.reset(expected, actor=display_name(request.user), reason=reason, op_id=op_id)
+    value = operations.reset(expected, actor=username(request.user), reason=reason, op_id=op_id)
     text = _("The counter was reset from {before}. Its value is now {value}.")
     return ActionResult(text=format_lazy(text, before=f"{expected.value:,}", value=f"{value:,}"))
 
@@ -129,6 +130,7 @@ def _expected_state(request: HttpRequest, record: CounterRecord) -> tuple[Displa
 
 @admin.register(CounterRecord)
 class CounterRecordAdmin(InterventionAdmin):
+    audit_object = "counter"
     count_format = ngettext_lazy("{count} counter", "{count} counters", "count")
     confirmation_template = "admin/coordination/confirm_counters.html"
     list_display = COUNTER.pick(
@@ -149,14 +151,14 @@ class CounterRecordAdmin(InterventionAdmin):
             "adjust",
             _("Adjust by an amount"),
             _adjust,
-            permission="adjust",
+            audited_as=Action.ADJUST_COUNTER,
             button_label=_("Adjust"),
         ),
         confirmed_action(
             "reset",
             _("Reset to the initial value"),
             _reset,
-            permission="reset",
+            audited_as=Action.RESET_COUNTER,
             button_label=_("Reset"),
         ),
     )
@@ -170,13 +172,6 @@ class CounterRecordAdmin(InterventionAdmin):
 
     def row_name(self, row: Any) -> str:
         return str(row.name)
-
-    # Records cannot be edited, so their permissions control the actions on the counters instead.
-    def has_adjust_permission(self, request: HttpRequest) -> bool:
-        return bool(request.user.has_perm("coordination.change_counterrecord"))
-
-    def has_reset_permission(self, request: HttpRequest) -> bool:
-        return bool(request.user.has_perm("coordination.delete_counterrecord"))
 
     def confirmation_rows(self, rows: list[Any]) -> list[CounterConfirmationRow]:
         return [

@@ -14,7 +14,7 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
-from coordination.admin_base.actors import display_name
+from coordination.admin_base.actors import username
 from coordination.admin_base.columns import AdminColumns, display_value
 from coordination.admin_base.model_admins import (
     ActionResult,
@@ -23,6 +23,7 @@ from coordination.admin_base.model_admins import (
     StatusFilter,
     confirmed_action,
 )
+from coordination.audit.actions import Action
 from coordination.locks import operations
 from coordination.locks.observe.records import LockGrant, LockRecord
 from coordination.locks.operations import ExpectedLockState
@@ -141,7 +142,7 @@ def _with_expected_tokens(
             store=record.store,
             tokens=frozenset(int(text) for text in texts if text.isdecimal()),
         )
-        return ActionResult(text=action(shown, display_name(request.user), reason))
+        return ActionResult(text=action(shown, username(request.user), reason))
 
     return perform
 
@@ -176,6 +177,7 @@ def _holder_tokens(record: LockRecord) -> str:
 
 @admin.register(LockRecord)
 class LockRecordAdmin(InterventionAdmin):
+    audit_object = "lock"
     count_format = ngettext_lazy("{count} lock", "{count} locks", "count")
     confirmation_template = "admin/coordination/confirm_locks.html"
     confirmation_context = MappingProxyType({"grace_s": operations.GRACE_S})
@@ -201,14 +203,14 @@ class LockRecordAdmin(InterventionAdmin):
             "request_revoke",
             _("Ask to release"),
             _with_expected_tokens(_request_revoke),
-            permission="ask",
+            audited_as=Action.REVOKE_LOCK,
             applies=lambda row: row.holding,
         ),
         confirmed_action(
             "force_release",
             _("Force release"),
             _with_expected_tokens(_force_release),
-            permission="force",
+            audited_as=Action.FORCE_RELEASE_LOCK,
             applies=lambda row: row.holding,
         ),
     )
@@ -222,13 +224,6 @@ class LockRecordAdmin(InterventionAdmin):
 
     def row_name(self, row: Any) -> str:
         return str(row.name)
-
-    # Records are never edited, so their change and delete permissions guard the actions on locks.
-    def has_ask_permission(self, request: HttpRequest) -> bool:
-        return bool(request.user.has_perm("coordination.change_lockrecord"))
-
-    def has_force_permission(self, request: HttpRequest) -> bool:
-        return bool(request.user.has_perm("coordination.delete_lockrecord"))
 
     def confirmation_rows(self, rows: list[Any]) -> list[LockConfirmationRow]:
         return [

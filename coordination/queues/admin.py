@@ -14,9 +14,10 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
-from coordination.admin_base.actors import display_name
+from coordination.admin_base.actors import username
 from coordination.admin_base.columns import AdminColumns
 from coordination.admin_base.model_admins import (
+    ActionInputError,
     ActionResult,
     AdminAction,
     InterventionAdmin,
@@ -24,6 +25,7 @@ from coordination.admin_base.model_admins import (
     StatusFilter,
     confirmed_action,
 )
+from coordination.audit.actions import Action
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.queues import operations
 from coordination.queues.bulk.steps import STEP_SIZE
@@ -228,7 +230,7 @@ def _pause(request: HttpRequest, row: QueueRecord, reason: str) -> ActionResult:
         _queue_ref(row),
         publishing=False,
         consuming=True,
-        actor=display_name(request.user),
+        actor=username(request.user),
         reason=reason,
     )
     return ActionResult(
@@ -237,7 +239,7 @@ def _pause(request: HttpRequest, row: QueueRecord, reason: str) -> ActionResult:
 
 
 def _resume(request: HttpRequest, row: QueueRecord, reason: str) -> ActionResult:
-    done = operations.resume(_queue_ref(row), actor=display_name(request.user), reason=reason)
+    done = operations.resume(_queue_ref(row), actor=username(request.user), reason=reason)
     return ActionResult(
         text=_("The queue was resumed.") if done else _("The queue was not paused.")
     )
@@ -275,13 +277,11 @@ def _run_bulk(
     """
     selection = _selection(row, action)
     if selection is None:
-        text = _("The queue has no dead-letter queue, so nothing was done.")
-        return ActionResult(text=text, level=messages.WARNING)
+        raise ActionInputError(_("The queue has no dead-letter queue, so nothing was done."))
     at_most = _posted_number(request, f"shown_count:{row.key}")
     if not at_most:
-        return ActionResult(
-            text=_("The page showed no messages for this action, so nothing was done."),
-            level=messages.WARNING,
+        raise ActionInputError(
+            _("The page showed no messages for this action, so nothing was done.")
         )
     selection = replace(
         selection,
@@ -294,7 +294,7 @@ def _run_bulk(
         BULK_ACTIONS[action],
         op=hashlib.blake2b(identity.encode(), digest_size=12).hexdigest(),
         at_most=at_most,
-        actor=display_name(request.user),
+        actor=username(request.user),
         reason=reason,
     )
     if result.error is not None:
@@ -329,11 +329,10 @@ def _stopped_result(done: int, at_most: int, error: str) -> ActionResult:
 
 def _requeue(request: HttpRequest, row: MessageRecord, reason: str) -> ActionResult:
     if not row.source:
-        text = _("The message is not a dead letter, so nothing was done.")
-        return ActionResult(text=text, level=messages.WARNING)
+        raise ActionInputError(_("The message is not a dead letter, so nothing was done."))
     store, name = row.key.split(" ", 1)
     ref = QueueRef(store=store, name=row.source)
-    if operations.requeue(ref, row.message, actor=display_name(request.user), reason=reason):
+    if operations.requeue(ref, row.message, actor=username(request.user), reason=reason):
         text = _("The dead letter is back in {queue}.")
         return ActionResult(text=format_lazy(text, queue=row.source))
     return _message_gone(name)
@@ -342,7 +341,7 @@ def _requeue(request: HttpRequest, row: MessageRecord, reason: str) -> ActionRes
 def _discard(request: HttpRequest, row: MessageRecord, reason: str) -> ActionResult:
     store, name = row.key.split(" ", 1)
     ref = QueueRef(store=store, name=name)
-    if operations.discard(ref, row.message, actor=display_name(request.user), reason=reason):
+    if operations.discard(ref, row.message, actor=username(request.user), reason=reason):
         return ActionResult(
             text=format_lazy(_("The message was deleted from {queue}."), queue=name)
         )
@@ -356,6 +355,7 @@ def _message_gone(queue: str) -> ActionResult:
 
 @admin.register(QueueRecord)
 class QueueRecordAdmin(InterventionAdmin):
+    audit_object = "queue"
     count_format = ngettext_lazy("{count} queue", "{count} queues", "count")
     confirmation_template = "admin/coordination/confirm_queues.html"
     confirmation_context = MappingProxyType({"step": STEP_SIZE})
@@ -383,49 +383,41 @@ class QueueRecordAdmin(InterventionAdmin):
             "pause",
             _("Pause consuming"),
             _pause,
-            permission="pause",
+            audited_as=Action.PAUSE_QUEUE,
             applies=lambda row: not row.consuming_paused,
         ),
         confirmed_action(
             "resume",
             _("Resume"),
             _resume,
-            permission="pause",
+            audited_as=Action.RESUME_QUEUE,
             applies=lambda row: row.consuming_paused or row.publishing_paused,
         ),
         confirmed_action(
             "redrive",
             _("Redrive dead letters"),
             _redrive,
-            permission="pause",
+            audited_as=Action.REDRIVE_QUEUE,
             applies=lambda row: row.dead,
         ),
         confirmed_action(
             "purge_dead_letters",
             _("Purge dead letters"),
             _purge_dead_letters,
-            permission="purge",
+            audited_as=Action.PURGE_QUEUE,
             applies=lambda row: row.dead,
         ),
         confirmed_action(
             "purge",
             _("Purge ready and delayed messages"),
             _purge,
-            permission="purge",
+            audited_as=Action.PURGE_QUEUE,
             applies=lambda row: row.ready or row.delayed,
         ),
     )
 
     def row_name(self, row: Any) -> str:
         return str(row.name)
-
-    # Queue records are never edited or deleted here, so the model's change and delete permissions
-    # control the pause and purge actions instead.
-    def has_pause_permission(self, request: HttpRequest) -> bool:
-        return bool(request.user.has_perm("coordination.change_queuerecord"))
-
-    def has_purge_permission(self, request: HttpRequest) -> bool:
-        return bool(request.user.has_perm("coordination.delete_queuerecord"))
 
     def confirmation_rows(self, rows: list[Any]) -> Iterable[Any]:
         return [QueueToConfirm(record=row) for row in rows]
@@ -442,6 +434,7 @@ class QueueRecordAdmin(InterventionAdmin):
 
 @admin.register(MessageRecord)
 class MessageRecordAdmin(InterventionAdmin):
+    audit_object = "queue"
     count_format = ngettext_lazy("{count} message", "{count} messages", "count")
     confirmation_template = "admin/coordination/confirm_messages.html"
     list_display = MESSAGE.pick(
@@ -462,14 +455,14 @@ class MessageRecordAdmin(InterventionAdmin):
             "requeue",
             _("Redrive dead letters"),
             _requeue,
-            permission="requeue",
+            audited_as=Action.REQUEUE_MESSAGE,
             applies=lambda row: row.source and row.state == "waiting",
         ),
         confirmed_action(
             "discard",
             _("Delete messages"),
             _discard,
-            permission="discard",
+            audited_as=Action.DISCARD_MESSAGE,
             applies=lambda row: row.state == "waiting",
         ),
     )
@@ -477,14 +470,12 @@ class MessageRecordAdmin(InterventionAdmin):
     def row_name(self, row: Any) -> str:
         return str(row.message)
 
+    def audit_target(self, row: Any) -> tuple[str, dict[str, str]]:
+        store, _space, name = row.key.partition(" ")
+        return name, {"store": store, "message_id": row.message}
+
     def confirmation_rows(self, rows: list[Any]) -> Iterable[Any]:
         return [{"record": row, "state": MESSAGE.text(row, "state")} for row in rows]
-
-    def has_requeue_permission(self, request: HttpRequest) -> bool:
-        return bool(request.user.has_perm("coordination.change_queuerecord"))
-
-    def has_discard_permission(self, request: HttpRequest) -> bool:
-        return bool(request.user.has_perm("coordination.delete_queuerecord"))
 
 
 @admin.register(QueueSweep)

@@ -12,7 +12,7 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
-from coordination.admin_base.actors import display_name
+from coordination.admin_base.actors import username
 from coordination.admin_base.columns import AdminColumns
 from coordination.admin_base.model_admins import (
     ActionResult,
@@ -21,6 +21,8 @@ from coordination.admin_base.model_admins import (
     StatusFilter,
     confirmed_action,
 )
+from coordination.audit.actions import Action
+from coordination.audit.permissions import VIEW_DASHBOARD
 from coordination.transactions import operations
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.stores.backends import store
@@ -130,6 +132,10 @@ class BranchInline(BranchTable):
         """Read from the coordinator's database, because a router might choose a replica."""
         return super().get_queryset(request).using(store().using)
 
+    def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        is_granted = request.user.has_perm(str(VIEW_DASHBOARD))
+        return is_granted or super().has_view_permission(request, obj)
+
     def has_add_permission(self, request: HttpRequest, obj: Any = None) -> bool:
         return False
 
@@ -153,14 +159,14 @@ class OutcomeFilter(StatusFilter):
 
 
 def _retry(request: HttpRequest, row: Transaction, reason: str) -> ActionResult:
-    count = operations.retry_now([row.gid], actor=display_name(request.user), reason=reason)
+    count = operations.retry_now([row.gid], actor=username(request.user), reason=reason)
     if count:
         return ActionResult(text=_("The pending messages were sent again."))
     return ActionResult(text=_("The transaction has already finished, so nothing was sent."))
 
 
 def _acknowledge(request: HttpRequest, row: Transaction, reason: str) -> ActionResult:
-    count = operations.acknowledge(row.gid, actor=display_name(request.user), reason=reason)
+    count = operations.acknowledge(row.gid, actor=username(request.user), reason=reason)
     text = ngettext_lazy(
         "{count} violation was acknowledged.", "{count} violations were acknowledged.", count
     )
@@ -177,7 +183,7 @@ def _commit(request: HttpRequest, row: Transaction, reason: str) -> ActionResult
 
 def _resolve(request: HttpRequest, row: Transaction, outcome: Outcome, reason: str) -> ActionResult:
     resolution = operations.resolve(
-        row.gid, outcome=outcome, actor=display_name(request.user), reason=reason
+        row.gid, outcome=outcome, actor=username(request.user), reason=reason
     )
     text = {
         (Outcome.COMMITTED, True): _("The transaction is now committed."),
@@ -191,6 +197,7 @@ def _resolve(request: HttpRequest, row: Transaction, outcome: Outcome, reason: s
 
 @admin.register(Transaction)
 class TransactionAdmin(InterventionAdmin):
+    audit_object = "transaction"
     count_format = ngettext_lazy("{count} transaction", "{count} transactions", "count")
     confirmation_template = "admin/coordination/confirm_transactions.html"
     list_display = TRANSACTION.pick(
@@ -224,14 +231,14 @@ class TransactionAdmin(InterventionAdmin):
             "retry_now",
             _("Retry now"),
             _retry,
-            permission="resolve",
+            audited_as=Action.RETRY_TRANSACTION,
             applies=lambda row: row.ended_at is None,
         ),
         confirmed_action(
             "abort_in_doubt",
             _("Resolve in doubt: abort"),
             _abort,
-            permission="resolve",
+            audited_as=Action.RESOLVE_TRANSACTION,
             button_label=_("Abort"),
             applies=lambda row: row.outcome is None,
         ),
@@ -239,7 +246,7 @@ class TransactionAdmin(InterventionAdmin):
             "commit_in_doubt",
             _("Resolve in doubt: commit"),
             _commit,
-            permission="resolve",
+            audited_as=Action.RESOLVE_TRANSACTION,
             button_label=_("Commit"),
             applies=lambda row: row.outcome is None and not row.pending,
         ),
@@ -247,14 +254,11 @@ class TransactionAdmin(InterventionAdmin):
             "acknowledge",
             _("Acknowledge a heuristic outcome"),
             _acknowledge,
-            permission="resolve",
+            audited_as=Action.ACKNOWLEDGE_TRANSACTION,
             button_label=_("Acknowledge"),
             applies=lambda row: row.heuristic and row.ended_at,
         ),
     )
-
-    def has_resolve_permission(self, request: HttpRequest) -> bool:
-        return bool(request.user.has_perm("coordination.resolve_transaction"))
 
     def confirmation_rows(self, rows: list[Any]) -> list[dict[str, Any]]:
         return [{"record": row, "outcome": TRANSACTION.text(row, "outcome")} for row in rows]

@@ -7,8 +7,9 @@ from typing import Any, Final
 from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
-from django.views.decorators.http import require_POST, require_safe
+from django.views.decorators.http import require_safe
 
+from coordination.audit.actions import Action
 from coordination.caches import operations
 from coordination.caches.operations import InvalidationResult, KeyLocations
 from coordination.exceptions import CoordinationError
@@ -21,9 +22,14 @@ from ..format.links import cache_url
 from ..format.timestamps import now_ms
 from ..package import reverse_page
 from ..verdicts.queries import get_verdict, list_violations
-from ..web.actions import authorize, disabled_reason, posted_reason, run_action
+from ..web.actions import (
+    ActionAttempt,
+    action_view,
+    disabled_reason,
+    named,
+)
 from ..web.page import render_page
-from ..web.permissions import CAN_MANAGE_CACHES, viewer_required
+from ..web.permissions import viewer_required
 from ..web.timeouts import render_timeout
 from . import queries
 from .list_views import CacheListItem
@@ -59,12 +65,12 @@ def cache_detail(request: HttpRequest, alias: str) -> HttpResponse:
         violations=list_violations(STALENESS, gid=alias, limit=VIOLATION_LIMIT),
         key=key,
         **(_lookup_context(row, key) if key else {}),
-        disabled_reason=disabled_reason(request, CAN_MANAGE_CACHES),
-        may_invalidate=CAN_MANAGE_CACHES.is_granted_to(request.user),
+        disabled_reason=disabled_reason(request, Action.INVALIDATE_CACHE),
+        flush_disabled_reason=disabled_reason(request, Action.FLUSH_CACHE),
         flush_url=cache_url(alias, route="cache-flush"),
         **nodes,
         nodes_disabled_reason=disabled_reason(
-            request, CAN_MANAGE_CACHES, "" if nodes["nodes"] else _("No nodes are running")
+            request, Action.MIGRATE_CACHE_KEY, "" if nodes["nodes"] else _("No nodes are running")
         ),
         migrate_url=cache_url(alias, route="cache-migrate"),
         drain_url=cache_url(alias, route="cache-drain"),
@@ -122,68 +128,64 @@ def _tier_rows(lookup: KeyLocations) -> list[dict[str, Any]]:
     return rows
 
 
-@require_POST
-@viewer_required
-def flush(request: HttpRequest, alias: str) -> HttpResponse:
+@action_view(Action.FLUSH_CACHE, named("cache", "alias"))
+def flush(request: HttpRequest, attempt: ActionAttempt, alias: str) -> HttpResponse:
     """Write the cache's pending changes to the database."""
-    username, url = authorize(request, CAN_MANAGE_CACHES), cache_url(alias)
+    url = cache_url(alias)
 
     def run() -> str:
-        if operations.flush(alias, actor=username, reason=posted_reason(request)):
+        if operations.flush(alias, actor=attempt.actor, reason=attempt.reason):
             return _("All pending writes were flushed to the database.")
         return _("The flush is taking too long to wait for. The flushers will complete it.")
 
-    return run_action(request, url, run)
+    return attempt.run(url, run)
 
 
-@require_POST
-@viewer_required
-def migrate(request: HttpRequest, alias: str) -> HttpResponse:
+@action_view(Action.MIGRATE_CACHE_KEY, named("cache", "alias"))
+def migrate(request: HttpRequest, attempt: ActionAttempt, alias: str) -> HttpResponse:
     """Transfer ownership of the posted key of a write-migrate cache to the node named by `to`."""
-    username, url = authorize(request, CAN_MANAGE_CACHES), cache_url(alias)
+    url = cache_url(alias)
     key, to = request.POST.get("key", ""), request.POST.get("to", "")
 
     def run() -> str:
-        if operations.migrate(alias, key, to=to, actor=username, reason=posted_reason(request)):
+        if operations.migrate(alias, key, to=to, actor=attempt.actor, reason=attempt.reason):
             return _("{node} now owns {key}.").format(node=to, key=key)
         return _("The key {key} has no value, so nothing was migrated.").format(key=key)
 
-    return run_action(request, url, run)
+    return attempt.run(url, run)
 
 
-@require_POST
-@viewer_required
-def drain(request: HttpRequest, alias: str) -> HttpResponse:
+@action_view(Action.DRAIN_CACHE_NODE, named("cache", "alias"))
+def drain(request: HttpRequest, attempt: ActionAttempt, alias: str) -> HttpResponse:
     """Drain the write-migrate cache's node that the form names.
 
     The node releases all keys that it owns, and takes no new ones.
     """
-    username, url = authorize(request, CAN_MANAGE_CACHES), cache_url(alias)
+    url = cache_url(alias)
     node = request.POST.get("node", "")
 
     def run() -> str:
-        operations.drain(alias, node, actor=username, reason=posted_reason(request))
+        operations.drain(alias, node, actor=attempt.actor, reason=attempt.reason)
         return _("{node} no longer owns any keys.").format(node=node)
 
-    return run_action(request, url, run)
+    return attempt.run(url, run)
 
 
-@require_POST
-@viewer_required
-def invalidate(request: HttpRequest, alias: str) -> HttpResponse:
+@action_view(Action.INVALIDATE_CACHE, named("cache", "alias"))
+def invalidate(request: HttpRequest, attempt: ActionAttempt, alias: str) -> HttpResponse:
     """Remove one key, or all keys with a prefix, from Redis and from every process's local
     copies.
     """
-    username, url = authorize(request, CAN_MANAGE_CACHES), cache_url(alias)
+    url = cache_url(alias)
     key, all_below = request.POST.get("key", ""), request.POST.get("all_below") == "1"
 
     def run() -> str:
-        reason = posted_reason(request)
-        return _describe_invalidation(
-            operations.invalidate(alias, key, all_below=all_below, actor=username, reason=reason)
+        result = operations.invalidate(
+            alias, key, all_below=all_below, actor=attempt.actor, reason=attempt.reason
         )
+        return _describe_invalidation(result)
 
-    return run_action(request, url, run)
+    return attempt.run(url, run)
 
 
 def _describe_invalidation(result: InvalidationResult) -> str:

@@ -7,10 +7,12 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from django.http import Http404, HttpRequest, HttpResponse
+from django.utils.text import format_lazy
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
-from django.views.decorators.http import require_POST, require_safe
+from django.views.decorators.http import require_safe
 
+from coordination.audit.actions import Action
 from coordination.counters import operations
 from coordination.counters.core.events import counter_key
 from coordination.counters.operations import DisplayedCounter
@@ -26,14 +28,13 @@ from ..lists.views import ListPage
 from ..package import reverse_page
 from ..verdicts.queries import get_verdict, list_violations
 from ..web.actions import (
-    authorize,
+    ActionAttempt,
+    action_view,
     disabled_reason,
-    posted_reason,
-    redirect_with_message,
-    run_action,
+    named,
 )
 from ..web.page import render_page
-from ..web.permissions import CAN_ADJUST, CAN_RESET, viewer_required
+from ..web.permissions import may, viewer_required
 from ..web.recent_actions import recent_result, remember_result
 from . import queries
 from .queries import LIST
@@ -120,11 +121,11 @@ def counter_detail(request: HttpRequest, store: str, name: str = "") -> HttpResp
         op_id=f"by-hand-{secrets.token_hex(8)}",
         confirm=str(shown.value)[-_CONFIRM_DIGITS:],
         disabled_reasons={
-            "adjust": disabled_reason(request, CAN_ADJUST),
-            "reset": disabled_reason(request, CAN_RESET),
+            "adjust": disabled_reason(request, Action.ADJUST_COUNTER),
+            "reset": disabled_reason(request, Action.RESET_COUNTER),
         },
-        may_adjust=CAN_ADJUST.is_granted_to(request.user),
-        may_reset=CAN_RESET.is_granted_to(request.user),
+        may_adjust=may(request.user, Action.ADJUST_COUNTER),
+        may_reset=may(request.user, Action.RESET_COUNTER),
         urls={
             action: counter_url(row.store, row.name, route=f"counter-{action}")
             for action in ("adjust", "reset")
@@ -132,56 +133,58 @@ def counter_detail(request: HttpRequest, store: str, name: str = "") -> HttpResp
     )
 
 
-@require_POST
-@viewer_required
-def adjust(request: HttpRequest, store: str, name: str = "") -> HttpResponse:
+@action_view(Action.ADJUST_COUNTER, named("counter"))
+def adjust(
+    request: HttpRequest, attempt: ActionAttempt, store: str, name: str = ""
+) -> HttpResponse:
     """Add the posted amount to a counter."""
-    username, row = authorize(request, CAN_ADJUST), _get_row_or_404(request, store, name)
+    row = _get_row_or_404(request, store, name)
+    url = counter_url(row.store, row.name)
     text = request.POST.get("amount", "").strip()
     amount = _parse_int(text)
     if amount is None or not -INTEGER_MAX <= amount <= INTEGER_MAX:
-        message = _("The amount must be a whole number, not “{text}”.")
-        return _error_redirect(request, row, message.format(text=text[:40]))
+        message = gettext_lazy("The amount must be a whole number, not “{text}”.")
+        return attempt.refuse(url, format_lazy(message, text=text[:40]))
 
     def run() -> str:
         value = operations.adjust(
             _expected_state(row),
             amount,
-            actor=username,
-            reason=posted_reason(request),
+            actor=attempt.actor,
+            reason=attempt.reason,
             op_id=_op_id(request),
         )
         remember_result(request, "counter", row.key, version=row.version, value=value)
         message = _("Adjusted by {amount}. The value is now {value}.")
         return message.format(amount=f"{amount:+,}", value=f"{value:,}")
 
-    return run_action(request, counter_url(row.store, row.name), run)
+    return attempt.run(url, run)
 
 
-@require_POST
-@viewer_required
-def reset(request: HttpRequest, store: str, name: str = "") -> HttpResponse:
+@action_view(Action.RESET_COUNTER, named("counter"))
+def reset(request: HttpRequest, attempt: ActionAttempt, store: str, name: str = "") -> HttpResponse:
     """Reset a counter to its initial value, if it still has the value that the page displayed."""
-    username, row = authorize(request, CAN_RESET), _get_row_or_404(request, store, name)
+    row = _get_row_or_404(request, store, name)
+    url = counter_url(row.store, row.name)
     value = _parse_int(request.POST.get("value", ""))
     if value is None:
-        return _error_redirect(
-            request,
-            row,
-            _("The form did not include the displayed value. Reload the page and try again."),
+        return attempt.refuse(
+            url,
+            gettext_lazy(
+                "The form did not include the displayed value. Reload the page and try again."
+            ),
         )
 
     def run() -> str:
         expected = _expected_state(row, value=value)
         new_value = operations.reset(
-            expected, actor=username, reason=posted_reason(request), op_id=_op_id(request)
+            expected, actor=attempt.actor, reason=attempt.reason, op_id=_op_id(request)
         )
         remember_result(request, "counter", row.key, version=row.version, value=new_value)
         message = _("Reset from {before}. The value is now {value}.")
         return message.format(before=f"{value:,}", value=f"{new_value:,}")
 
-    url, confirm = counter_url(row.store, row.name), str(value)[-_CONFIRM_DIGITS:]
-    return run_action(request, url, run, confirm=confirm)
+    return attempt.run(url, run, confirm=str(value)[-_CONFIRM_DIGITS:])
 
 
 def _get_row_or_404(request: HttpRequest, store: str, name: str) -> CounterDisplayRow:
@@ -192,10 +195,6 @@ def _get_row_or_404(request: HttpRequest, store: str, name: str) -> CounterDispl
         message = _("No counter named {name} was found in store {store}.")
         raise Http404(message.format(name=name, store=store))
     return row
-
-
-def _error_redirect(request: HttpRequest, row: CounterDisplayRow, text: str) -> HttpResponse:
-    return redirect_with_message(request, counter_url(row.store, row.name), text, failed=True)
 
 
 def _parse_int(text: str) -> int | None:

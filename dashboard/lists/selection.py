@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from django.http import HttpRequest
-from django.utils.translation import gettext as _
+from django.utils.text import format_lazy
+from django.utils.translation import gettext_lazy as _
 
 SELECTED_ROWS: Final = 500
 
@@ -25,7 +26,7 @@ def posted_ids(request: HttpRequest) -> list[str]:
         raise SelectionError(_("Select at least one row."))
     if len(ids) > SELECTED_ROWS:
         message = _("{count} rows are selected; the maximum is {maximum}.")
-        raise SelectionError(message.format(count=len(ids), maximum=SELECTED_ROWS))
+        raise SelectionError(format_lazy(message, count=len(ids), maximum=SELECTED_ROWS))
     if any("\0" in each for each in ids):
         raise SelectionError(_("The selection contains an invalid id. Reload the page."))
     return ids

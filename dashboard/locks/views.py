@@ -11,8 +11,9 @@ from typing import Any, Final
 from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy, ngettext
-from django.views.decorators.http import require_POST, require_safe
+from django.views.decorators.http import require_safe
 
+from coordination.audit.actions import Action
 from coordination.locks import operations
 from coordination.locks.operations import GRACE_S, ExpectedLockState
 
@@ -30,15 +31,14 @@ from ..lists.views import ListPage
 from ..package import reverse_page
 from ..verdicts.queries import get_verdict, list_violations
 from ..web.actions import (
-    authorize,
+    ActionAttempt,
+    action_view,
     disabled_reason,
-    form_error,
-    posted_reason,
-    redirect_with_message,
-    run_action,
+    named,
+    selected,
 )
 from ..web.page import render_page
-from ..web.permissions import CAN_FORCE_RELEASE, CAN_REQUEST_RELEASE, viewer_required
+from ..web.permissions import may, viewer_required
 from ..web.recent_actions import recent_result, remember_result
 from . import queries
 from .queries import LIST, WITH_WAITERS
@@ -106,7 +106,7 @@ PAGE: Final = ListPage(
 
 def _list_context(request: HttpRequest) -> dict[str, Any]:
     return {
-        "ask_disabled_reason": disabled_reason(request, CAN_REQUEST_RELEASE),
+        "ask_disabled_reason": disabled_reason(request, Action.REVOKE_LOCK),
         "grace_s": GRACE_S,
     }
 
@@ -167,59 +167,54 @@ def lock_detail(request: HttpRequest, store: str, kind: str, name: str = "") -> 
     )
 
 
-@require_POST
-@viewer_required
-def request_release(request: HttpRequest, store: str, kind: str, name: str = "") -> HttpResponse:
+@action_view(Action.REVOKE_LOCK, named("lock"))
+def request_release(
+    request: HttpRequest, attempt: ActionAttempt, store: str, kind: str, name: str = ""
+) -> HttpResponse:
     """Ask the holders of a lock to release it."""
-    username, expected = (
-        authorize(request, CAN_REQUEST_RELEASE),
-        _expected_state(request, store, kind, name),
-    )
+    expected = _expected_state(request, store, kind, name)
 
     def run() -> str:
-        count = operations.request_revoke(expected, actor=username, reason=posted_reason(request))
+        count = operations.request_revoke(expected, actor=attempt.actor, reason=attempt.reason)
         return _describe_request(count)
 
-    return run_action(request, _lock_page_url(expected), run)
+    return attempt.run(_lock_page_url(expected), run)
 
 
-@require_POST
-@viewer_required
-def request_release_of_selected(request: HttpRequest) -> HttpResponse:
+@action_view(Action.REVOKE_LOCK, selected("lock"))
+def request_release_of_selected(request: HttpRequest, attempt: ActionAttempt) -> HttpResponse:
     """Ask the displayed holders of the selected locks to release them, and show each result."""
-    username, list_url = authorize(request, CAN_REQUEST_RELEASE), reverse_page("locks")
+    list_url = reverse_page("locks")
     try:
-        selected = _selected_locks(request)
+        locks = _selected_locks(request)
     except SelectionError as error:
-        return redirect_with_message(request, list_url, str(error), failed=True)
-    if message := form_error(request):
-        return redirect_with_message(request, list_url, message, failed=True)
+        return attempt.refuse(list_url, error)
+    if message := attempt.form_error():
+        return attempt.refuse(list_url, message)
 
     def run(expected: ExpectedLockState) -> tuple[bool, str]:
         if not expected.tokens:
             return False, _("The list showed no holder, so no request was sent.")
-        count = operations.request_revoke(expected, actor=username, reason=posted_reason(request))
+        count = operations.request_revoke(expected, actor=attempt.actor, reason=attempt.reason)
         return count > 0, _describe_request(count)
 
     actions = [
         RowAction(name=each.name, url=_lock_page_url(each), run=partial(run, each))
-        for each in selected
+        for each in locks
     ]
     title = _("Release requests for the selected locks")
     return render_results(request, run_each(actions), title=title, origin=(PAGE.title, PAGE.name))
 
 
-@require_POST
-@viewer_required
-def force_release(request: HttpRequest, store: str, kind: str, name: str = "") -> HttpResponse:
+@action_view(Action.FORCE_RELEASE_LOCK, named("lock"))
+def force_release(
+    request: HttpRequest, attempt: ActionAttempt, store: str, kind: str, name: str = ""
+) -> HttpResponse:
     """Force the release of a lock."""
-    username, expected = (
-        authorize(request, CAN_FORCE_RELEASE),
-        _expected_state(request, store, kind, name),
-    )
+    expected = _expected_state(request, store, kind, name)
 
     def run() -> str:
-        tokens = operations.force_release(expected, actor=username, reason=posted_reason(request))
+        tokens = operations.force_release(expected, actor=attempt.actor, reason=attempt.reason)
         if not tokens:
             return _("The lock is no longer held, so nothing was released.")
         texts = [str(token) for token in tokens]
@@ -232,7 +227,7 @@ def force_release(request: HttpRequest, store: str, kind: str, name: str = "") -
         ).format(tokens=", ".join(texts))
 
     confirm_text = str(max(expected.tokens, default=0))[-_CONFIRM_DIGITS:]
-    return run_action(request, _lock_page_url(expected), run, confirm=confirm_text)
+    return attempt.run(_lock_page_url(expected), run, confirm=confirm_text)
 
 
 def _describe_request(count: int) -> str:
@@ -272,19 +267,21 @@ def _selected_locks(request: HttpRequest) -> list[ExpectedLockState]:
         holders = json.loads(request.POST.get("holders", ""))
     except (ValueError, RecursionError):
         holders = None
-    selected = []
+    locks = []
     for key in keys:
         match = _KEY.fullmatch(key)
         tokens = holders.get(key) if isinstance(holders, dict) else None
         if match is None or not isinstance(tokens, str):
             raise SelectionError(
-                _("The form did not include the displayed holders. Reload the page and try again.")
+                gettext_lazy(
+                    "The form did not include the displayed holders. Reload the page and try again."
+                )
             )
         store, kind, name = match.groups()
-        selected.append(
+        locks.append(
             ExpectedLockState(kind=kind, name=name, store=store, tokens=_parse_tokens(tokens))
         )
-    return selected
+    return locks
 
 
 def _parse_tokens(text: str) -> frozenset[int]:
@@ -297,11 +294,11 @@ def _actions_context(request: HttpRequest, row: LockDisplayRow) -> dict[str, Any
     not_held = "" if row.holders else _("The lock is not held")
     return {
         "disabled_reasons": {
-            "ask": disabled_reason(request, CAN_REQUEST_RELEASE, not_held),
-            "force": disabled_reason(request, CAN_FORCE_RELEASE, not_held),
+            "ask": disabled_reason(request, Action.REVOKE_LOCK, not_held),
+            "force": disabled_reason(request, Action.FORCE_RELEASE_LOCK, not_held),
         },
-        "may_ask": CAN_REQUEST_RELEASE.is_granted_to(request.user),
-        "may_force": CAN_FORCE_RELEASE.is_granted_to(request.user),
+        "may_ask": may(request.user, Action.REVOKE_LOCK),
+        "may_force": may(request.user, Action.FORCE_RELEASE_LOCK),
         "urls": {
             action: lock_url(row.store, row.kind, row.name, route=f"lock-{action}")
             for action in ("ask", "force")

@@ -7,8 +7,8 @@ from typing import Final
 
 from django.http import HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
-from django.views.decorators.http import require_POST
 
+from coordination.audit.actions import Action
 from coordination.queues import operations
 from coordination.queues.bulk.tables import BulkAction, BulkState, QueueSweep
 from coordination.queues.observe import sampler
@@ -17,30 +17,28 @@ from coordination.queues.operations import BulkRequest, QueueRef
 from ..database import records_alias
 from ..format.humanize import number
 from ..format.links import queue_url
-from ..web.actions import authorize, posted_reason, run_action
-from ..web.permissions import (
-    CAN_MANAGE_QUEUES,
-    CAN_PURGE,
-    ActionPermission,
-    ViewFunction,
-    viewer_required,
+from ..web.actions import (
+    ActionAttempt,
+    action_view,
+    named,
 )
+from ..web.permissions import ViewFunction
 
 CONFIRM_DIGITS: Final = 6
 _NUMBER_DIGITS: Final = 15
 
 
-def pause(request: HttpRequest, queue: QueueRef, username: str) -> str:
+def pause(attempt: ActionAttempt, queue: QueueRef) -> str:
     """Pause publishing, consuming or both."""
     publishing, consuming = (
-        request.POST.get(field) == "1" for field in ("publishing", "consuming")
+        attempt.request.POST.get(field) == "1" for field in ("publishing", "consuming")
     )
     if not operations.pause(
         queue,
         publishing=publishing,
         consuming=consuming,
-        actor=username,
-        reason=posted_reason(request),
+        actor=attempt.actor,
+        reason=attempt.reason,
     ):
         return _("Nothing was changed: the queue is already paused in this way.")
     if not publishing:
@@ -50,42 +48,46 @@ def pause(request: HttpRequest, queue: QueueRef, username: str) -> str:
     return _("Paused publishing and consuming. Consumers can still settle messages in flight.")
 
 
-def resume(request: HttpRequest, queue: QueueRef, username: str) -> str:
+def resume(attempt: ActionAttempt, queue: QueueRef) -> str:
     """Resume publishing and consuming."""
-    if operations.resume(queue, actor=username, reason=posted_reason(request)):
+    if operations.resume(queue, actor=attempt.actor, reason=attempt.reason):
         return _("Resumed publishing and consuming.")
     return _("Nothing was changed: the queue is no longer paused.")
 
 
-def start_bulk_operation(verb: BulkAction) -> Callable[[HttpRequest, QueueRef, str], str]:
+def start_bulk_operation(verb: BulkAction) -> Callable[[ActionAttempt, QueueRef], str]:
     """Return an action that redrives, purges or moves a queue's messages.
 
     It affects at most as many messages as the confirmation dialog displayed.
     """
 
-    def action(request: HttpRequest, queue: QueueRef, username: str) -> str:
+    def action(attempt: ActionAttempt, queue: QueueRef) -> str:
         order = BulkRequest(
-            op=request.POST.get("op", ""),
+            op=attempt.request.POST.get("op", ""),
             verb=verb,
             place=queue,
-            at_most=posted_number(request, "shown") or 0,
-            to=request.POST.get("to", "").strip(),
+            at_most=posted_number(attempt.request, "shown") or 0,
+            to=attempt.request.POST.get("to", "").strip(),
         )
         return describe_progress(
-            operations.start_bulk(order, actor=username, reason=posted_reason(request))
+            operations.start_bulk(order, actor=attempt.actor, reason=attempt.reason)
         )
 
     return action
 
 
-def resume_bulk_operation(request: HttpRequest, queue: QueueRef, username: str) -> str:
+def resume_bulk_operation(attempt: ActionAttempt, queue: QueueRef) -> str:
     """Resume a bulk operation that has stopped or stalled."""
-    return describe_progress(operations.resume_bulk(request.POST.get("op", ""), actor=username))
+    return describe_progress(
+        operations.resume_bulk(attempt.request.POST.get("op", ""), actor=attempt.actor)
+    )
 
 
-def stop_bulk_operation(request: HttpRequest, queue: QueueRef, username: str) -> str:
+def stop_bulk_operation(attempt: ActionAttempt, queue: QueueRef) -> str:
     """Stop a bulk operation."""
-    return describe_progress(operations.stop_bulk(request.POST.get("op", ""), actor=username))
+    return describe_progress(
+        operations.stop_bulk(attempt.request.POST.get("op", ""), actor=attempt.actor)
+    )
 
 
 def describe_progress(row: QueueSweep) -> str:
@@ -130,8 +132,8 @@ def posted_number(request: HttpRequest, field: str) -> int | None:
 
 
 def _action_view(
-    permission: ActionPermission,
-    action: Callable[[HttpRequest, QueueRef, str], str],
+    action: Action,
+    perform: Callable[[ActionAttempt, QueueRef], str],
     *,
     needs_reason: bool,
     confirm_count: bool = False,
@@ -139,45 +141,45 @@ def _action_view(
     """Build a POST view that runs an action on a queue and redirects to the queue's page.
 
     Args:
-        permission: The permission that the action requires.
-        action: Takes the request, the queue and the user name, and returns the message to display.
+        perform: Runs the action, and returns the message to display.
         needs_reason: Whether the operator must give a reason.
         confirm_count: Whether the operator must type the number of affected messages.
     """
 
-    @require_POST
-    @viewer_required
-    def view(request: HttpRequest, store: str, name: str = "") -> HttpResponse:
-        username = authorize(request, permission)
-        queue = QueueRef(store=store, name=name or request.GET.get("name", ""))
+    @action_view(action, named("queue"))
+    def view(
+        request: HttpRequest, attempt: ActionAttempt, store: str, name: str = ""
+    ) -> HttpResponse:
+        queue = QueueRef(store=store, name=attempt.name)
         url = queue_url(queue.store, queue.name)
         shown = posted_number(request, "shown") or 0
         confirm = confirmation_text(shown) if confirm_count else None
 
         def run() -> str:
-            text = action(request, queue, username)
+            text = perform(attempt, queue)
             resample(store, queue.name, request.POST.get("to", "").strip())
             return text
 
-        return run_action(request, url, run, needs_reason=needs_reason, confirm=confirm)
+        return attempt.run(url, run, needs_reason=needs_reason, confirm=confirm)
 
     return view
 
 
-pause_view: Final = _action_view(CAN_MANAGE_QUEUES, pause, needs_reason=True)
-resume_view: Final = _action_view(CAN_MANAGE_QUEUES, resume, needs_reason=True)
+pause_view: Final = _action_view(Action.PAUSE_QUEUE, pause, needs_reason=True)
+resume_view: Final = _action_view(Action.RESUME_QUEUE, resume, needs_reason=True)
 redrive_view: Final = _action_view(
-    CAN_MANAGE_QUEUES, start_bulk_operation(BulkAction.REDRIVE), needs_reason=True
+    Action.REDRIVE_QUEUE, start_bulk_operation(BulkAction.REDRIVE), needs_reason=True
 )
 move_view: Final = _action_view(
-    CAN_MANAGE_QUEUES, start_bulk_operation(BulkAction.MOVE), needs_reason=True, confirm_count=True
+    Action.MOVE_QUEUE, start_bulk_operation(BulkAction.MOVE), needs_reason=True, confirm_count=True
 )
 purge_view: Final = _action_view(
-    CAN_PURGE, start_bulk_operation(BulkAction.PURGE), needs_reason=True, confirm_count=True
+    Action.PURGE_QUEUE,
+    start_bulk_operation(BulkAction.PURGE),
+    needs_reason=True,
+    confirm_count=True,
 )
 resume_operation_view: Final = _action_view(
-    CAN_MANAGE_QUEUES, resume_bulk_operation, needs_reason=False
+    Action.RESUME_BULK, resume_bulk_operation, needs_reason=False
 )
-stop_operation_view: Final = _action_view(
-    CAN_MANAGE_QUEUES, stop_bulk_operation, needs_reason=False
-)
+stop_operation_view: Final = _action_view(Action.STOP_BULK, stop_bulk_operation, needs_reason=False)

@@ -10,8 +10,9 @@ from typing import Any, Final
 from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
-from django.views.decorators.http import require_POST, require_safe
+from django.views.decorators.http import require_safe
 
+from coordination.audit.actions import Action
 from coordination.exceptions import CoordinationError
 from coordination.queues import operations
 from coordination.queues.core.types import BATCH_MAX, PeekedMessage
@@ -22,15 +23,13 @@ from ..format.links import message_url, queue_url
 from ..format.timestamps import epoch_ms
 from ..limits import BODY_CHARS
 from ..package import reverse_page
-from ..web.actions import authorize, disabled_reason, posted_reason, run_action
-from ..web.page import render_page
-from ..web.permissions import (
-    CAN_MANAGE_QUEUES,
-    CAN_PURGE,
-    ActionPermission,
-    ViewFunction,
-    viewer_required,
+from ..web.actions import (
+    ActionAttempt,
+    action_view,
+    disabled_reason,
 )
+from ..web.page import render_page
+from ..web.permissions import ViewFunction, may, viewer_required
 from . import detail_queries
 from .action_views import resample
 from .message_rows import MessageRow
@@ -157,13 +156,14 @@ def _actions_context(request: HttpRequest, row: MessageRow, *, has_left: bool) -
     not_dead = unavailable or ("" if row.source else _("The message is not a dead letter"))
     return {
         "disabled_reasons": {
-            "requeue": disabled_reason(request, CAN_MANAGE_QUEUES, not_dead),
-            "transfer": disabled_reason(request, CAN_MANAGE_QUEUES, unavailable),
-            "discard": disabled_reason(request, CAN_PURGE, unavailable),
+            "requeue": disabled_reason(request, Action.REQUEUE_MESSAGE, not_dead),
+            "transfer": disabled_reason(request, Action.MOVE_MESSAGE, unavailable),
+            "discard": disabled_reason(request, Action.DISCARD_MESSAGE, unavailable),
         },
         "export_url": queue_url(row.store, row.queue, route="queue-export"),
-        "may_pause": CAN_MANAGE_QUEUES.is_granted_to(request.user),
-        "may_purge": CAN_PURGE.is_granted_to(request.user),
+        "may_requeue": may(request.user, Action.REQUEUE_MESSAGE),
+        "may_move": may(request.user, Action.MOVE_MESSAGE),
+        "may_purge": may(request.user, Action.DISCARD_MESSAGE),
         "urls": {
             action: message_url(row.store, row.message, route=f"message-{action}")
             for action in ("requeue", "transfer", "discard")
@@ -174,61 +174,62 @@ def _actions_context(request: HttpRequest, row: MessageRow, *, has_left: bool) -
 # Actions
 
 
-def requeue(request: HttpRequest, row: MessageRow, username: str) -> str:
+def requeue(attempt: ActionAttempt, row: MessageRow) -> str:
     """Move a dead letter back to its source queue."""
     queue = QueueRef(store=row.store, name=row.source)
-    if not operations.requeue(queue, row.message, actor=username, reason=posted_reason(request)):
+    if not operations.requeue(queue, row.message, actor=attempt.actor, reason=attempt.reason):
         return str(_NOT_AVAILABLE)
     return _("Requeued to {queue}. The attempt count was reset.").format(queue=row.source)
 
 
-def transfer(request: HttpRequest, row: MessageRow, username: str) -> str:
+def transfer(attempt: ActionAttempt, row: MessageRow) -> str:
     """Move a message to another queue in the same store."""
-    queue, to = QueueRef(store=row.store, name=row.queue), request.POST.get("to", "").strip()
-    if not operations.move(
-        queue, row.message, to=to, actor=username, reason=posted_reason(request)
-    ):
+    queue, to = (
+        QueueRef(store=row.store, name=row.queue),
+        attempt.request.POST.get("to", "").strip(),
+    )
+    if not operations.move(queue, row.message, to=to, actor=attempt.actor, reason=attempt.reason):
         return str(_NOT_AVAILABLE)
     return _("Moved to {queue}. The attempt count was reset.").format(queue=to)
 
 
-def discard(request: HttpRequest, row: MessageRow, username: str) -> str:
+def discard(attempt: ActionAttempt, row: MessageRow) -> str:
     """Delete a message."""
     queue = QueueRef(store=row.store, name=row.queue)
-    if not operations.discard(queue, row.message, actor=username, reason=posted_reason(request)):
+    if not operations.discard(queue, row.message, actor=attempt.actor, reason=attempt.reason):
         return str(_NOT_AVAILABLE)
     return _("Discarded the message.")
 
 
 def _action_view(
-    permission: ActionPermission, action: Callable[[HttpRequest, MessageRow, str], str]
+    action: Action, perform: Callable[[ActionAttempt, MessageRow], str]
 ) -> ViewFunction[...]:
     """Build a POST view that runs an action on a message, in the queue that the page displayed."""
 
-    @require_POST
-    @viewer_required
-    def view(request: HttpRequest, store: str, message_id: str) -> HttpResponse:
-        username = authorize(request, permission)
+    @action_view(action, lambda request, **_route: ("queue", request.POST.get("queue", "")))
+    def view(
+        request: HttpRequest, attempt: ActionAttempt, store: str, message_id: str
+    ) -> HttpResponse:
         url = message_url(store, message_id)
         displayed = [
             row
             for row in detail_queries.message_rows(store, message_id)
-            if row.queue == request.POST.get("queue", "")
+            if row.queue == attempt.name
         ]
         if not displayed:
             raise _not_found(store, message_id)
         row = displayed[0]
 
         def run() -> str:
-            text = action(request, row, username)
+            text = perform(attempt, row)
             resample(store, row.queue, request.POST.get("to", "").strip())
             return text
 
-        return run_action(request, url, run)
+        return attempt.run(url, run)
 
     return view
 
 
-requeue_view: Final = _action_view(CAN_MANAGE_QUEUES, requeue)
-transfer_view: Final = _action_view(CAN_MANAGE_QUEUES, transfer)
-discard_view: Final = _action_view(CAN_PURGE, discard)
+requeue_view: Final = _action_view(Action.REQUEUE_MESSAGE, requeue)
+transfer_view: Final = _action_view(Action.MOVE_MESSAGE, transfer)
+discard_view: Final = _action_view(Action.DISCARD_MESSAGE, discard)

@@ -19,6 +19,7 @@ from django.views.decorators.http import require_POST
 
 from coordination.admin_base.error_messages import describe_error
 from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
+from coordination.audit.actions import Action
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.queues.bulk.tables import BulkAction, BulkState
 from coordination.queues.core.events import queue_key
@@ -35,22 +36,36 @@ from coordination.queues.selection import (
 from ..format.humanize import number
 from ..format.links import queue_url
 from ..format.timestamps import now_ms
-from ..web.actions import authorize, form_error, posted_reason, redirect_with_message
-from ..web.permissions import CAN_MANAGE_QUEUES, CAN_PURGE, viewer_required
+from ..web.actions import (
+    ActionAttempt,
+    action_view,
+    named,
+    redirect_with_message,
+)
+from ..web.permissions import viewer_required
 from ..web.rendering import render_template
 from .action_labels import DONE_LABELS, OUTCOMES, action_label, result_label
 from .action_views import confirmation_text, describe_progress, posted_number, resample
 from .message_export import export_response
 
 _OUTCOMES_KEY: Final = "concord_message_outcomes"
+_ACTIONS: Final = {
+    BulkAction.REDRIVE: Action.REDRIVE_QUEUE,
+    BulkAction.MOVE: Action.MOVE_QUEUE,
+    BulkAction.PURGE: Action.PURGE_QUEUE,
+}
 
 
-@require_POST
-@viewer_required
-def confirm_view(request: HttpRequest, store: str, name: str = "") -> HttpResponse:
+def _posted_action(request: HttpRequest) -> Action:
+    return _ACTIONS[_posted_verb(request)]
+
+
+@action_view(_posted_action, named("queue"))
+def confirm_view(
+    request: HttpRequest, attempt: ActionAttempt, store: str, name: str = ""
+) -> HttpResponse:
     """Render an action's confirmation dialog, with the messages that it would affect now."""
     queue, verb = _queue(request, store, name), _posted_verb(request)
-    authorize(request, CAN_PURGE if verb is BulkAction.PURGE else CAN_MANAGE_QUEUES)
     try:
         found = preview(_posted_selection(request, queue), verb)
         has_dead_letter_queue = queue.queue.declared.dead_letter is not None
@@ -90,28 +105,31 @@ def export_view(request: HttpRequest, store: str, name: str = "") -> HttpRespons
         return redirect_with_message(request, queue_url(store, queue.name), text, failed=True)
 
 
-@require_POST
-@viewer_required
-def apply_view(request: HttpRequest, store: str, name: str = "") -> HttpResponse:
+@action_view(_posted_action, named("queue"))
+def apply_view(
+    request: HttpRequest, attempt: ActionAttempt, store: str, name: str = ""
+) -> HttpResponse:
     """Redrive, move or purge the messages that the dialog described."""
     queue, verb = _queue(request, store, name), _posted_verb(request)
-    username = authorize(request, CAN_PURGE if verb is BulkAction.PURGE else CAN_MANAGE_QUEUES)
     url, to = queue_url(store, queue.name), request.POST.get("to", "").strip()
     shown = posted_number(request, "shown") or 0
     confirm = None if verb is BulkAction.REDRIVE else confirmation_text(shown)
-    if invalid := form_error(request, confirm=confirm):
-        return redirect_with_message(request, url, invalid, failed=True)
-    started_ms = now_ms()
+    if invalid := attempt.form_error(confirm=confirm):
+        return attempt.refuse(url, invalid)
     try:
         selection = _posted_selection(request, queue)
+    except CoordinationError as error:
+        return attempt.refuse(url, describe_error(error))
+    started_ms = now_ms()
+    try:
         result = apply(
             selection,
             verb,
             op=request.POST.get("op", ""),
             at_most=shown,
             to=to,
-            actor=username,
-            reason=posted_reason(request),
+            actor=attempt.actor,
+            reason=attempt.reason,
         )
     except CoordinationError as error:
         return redirect_with_message(request, url, describe_error(error), failed=True)

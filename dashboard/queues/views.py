@@ -10,6 +10,7 @@ from django.utils.translation import gettext
 from django.utils.translation import gettext_lazy as _
 from django.views.decorators.http import require_safe
 
+from coordination.audit.actions import Action
 from coordination.exceptions import CoordinationError
 from coordination.queues import operations
 from coordination.queues.core.types import Capability
@@ -25,9 +26,11 @@ from ..lists.quick_filters import Facets, by_state
 from ..lists.views import ListPage
 from ..package import reverse_page
 from ..verdicts.queries import get_verdict, list_violations
-from ..web.actions import disabled_reason
+from ..web.actions import (
+    disabled_reason,
+)
 from ..web.page import render_page
-from ..web.permissions import CAN_MANAGE_QUEUES, CAN_PURGE, viewer_required
+from ..web.permissions import may, viewer_required
 from ..web.timeouts import render_timeout
 from . import detail_queries
 from .list_queries import LIST, TABLE
@@ -140,8 +143,9 @@ def queue_detail(request: HttpRequest, store: str, name: str = "") -> HttpRespon
             "row": row.to_detail_json(),
             "able": unsupported,
             "denied": {
-                "manage": disabled_reason(request, CAN_MANAGE_QUEUES),
-                "purge": disabled_reason(request, CAN_PURGE),
+                "redrive": disabled_reason(request, Action.REDRIVE_QUEUE),
+                "move": disabled_reason(request, Action.MOVE_QUEUE),
+                "purge": disabled_reason(request, Action.PURGE_QUEUE),
             },
             "removed": removed,
             **detail.related.to_json(),
@@ -218,8 +222,8 @@ def _actions_context(
 ) -> dict[str, Any]:
     """Return the template context of the actions: their URLs, and why pausing is disabled."""
     return {
-        "pause_disabled_reason": disabled_reason(request, CAN_MANAGE_QUEUES, unsupported["pause"]),
-        "may_pause": CAN_MANAGE_QUEUES.is_granted_to(request.user),
+        "pause_disabled_reason": disabled_reason(request, Action.PAUSE_QUEUE, unsupported["pause"]),
+        "may_pause": may(request.user, Action.PAUSE_QUEUE),
         "urls": {
             action.replace("-", "_"): queue_url(row.store, row.name, route=f"queue-{action}")
             for action in ACTIONS

@@ -9,9 +9,10 @@ from typing import Final
 from django.http import Http404, HttpRequest, HttpResponse, JsonResponse
 from django.utils.translation import get_language, gettext_lazy, ngettext
 from django.utils.translation import gettext as _
-from django.views.decorators.http import require_POST, require_safe
+from django.views.decorators.http import require_safe
 
 from coordination.admin_base.error_messages import describe_error
+from coordination.audit.actions import Action
 from coordination.connections.django_db.database import StatementError
 from coordination.exceptions import CoordinationError
 from coordination.transactions import operations
@@ -31,15 +32,15 @@ from ..lists.views import ListPage
 from ..package import reverse_page
 from ..verdicts.queries import list_violations
 from ..web.actions import (
-    authorize,
+    ActionAttempt,
+    action_view,
     disabled_reason,
-    form_error,
-    posted_reason,
+    named,
     redirect_with_message,
-    run_action,
+    selected,
 )
 from ..web.page import render_page
-from ..web.permissions import CAN_RESOLVE, viewer_required
+from ..web.permissions import viewer_required
 from .queries import LIST, get_row, get_rows
 from .rows import (
     TRANSACTION_GRAMMAR,
@@ -87,12 +88,16 @@ def transaction_detail(request: HttpRequest, gid: str) -> HttpResponse:
         violations=list_violations(ATOMICITY, gid=gid),
         explanation=_explanation(row),
         disabled_reasons={
-            "act": disabled_reason(request, CAN_RESOLVE),
+            "act": disabled_reason(request, Action.ACKNOWLEDGE_TRANSACTION),
             "retry": disabled_reason(
-                request, CAN_RESOLVE, _("The transaction has already finished") if has_ended else ""
+                request,
+                Action.RETRY_TRANSACTION,
+                _("The transaction has already finished") if has_ended else "",
             ),
             "resolve": disabled_reason(
-                request, CAN_RESOLVE, _("The transaction is already decided") if outcome else ""
+                request,
+                Action.RESOLVE_TRANSACTION,
+                _("The transaction is already decided") if outcome else "",
             ),
         },
         commit_disabled_reason=_commit_disabled_reason(row),
@@ -111,32 +116,26 @@ def download_events(request: HttpRequest, gid: str) -> HttpResponse:
     return response
 
 
-@require_POST
-@viewer_required
-def retry(request: HttpRequest, gid: str) -> HttpResponse:
+@action_view(Action.RETRY_TRANSACTION, named("transaction", "gid"))
+def retry(request: HttpRequest, attempt: ActionAttempt, gid: str) -> HttpResponse:
     """Resend a transaction's pending requests immediately. This action is idempotent."""
-    username = authorize(request, CAN_RESOLVE)
 
-    return run_action(
-        request, _transaction_url(gid), lambda: _retry(gid, username)[1], needs_reason=False
-    )
+    return attempt.run(_transaction_url(gid), lambda: _retry(gid, attempt)[1], needs_reason=False)
 
 
-@require_POST
-@viewer_required
-def retry_selected(request: HttpRequest) -> HttpResponse:
+@action_view(Action.RETRY_TRANSACTION, selected("transaction"))
+def retry_selected(request: HttpRequest, attempt: ActionAttempt) -> HttpResponse:
     """Resend the pending requests of the selected transactions, and show the result of each."""
-    username = authorize(request, CAN_RESOLVE)
     try:
         gids = posted_ids(request)
     except SelectionError as error:
-        return redirect_with_message(request, reverse_page("transactions"), str(error), failed=True)
+        return attempt.refuse(reverse_page("transactions"), error)
     known = get_rows(gids)
     actions = [
         RowAction(
             name=gid,
             url=_transaction_url(gid) if gid in known else "",
-            run=partial(_retry, gid, username),
+            run=partial(_retry, gid, attempt),
         )
         for gid in gids
     ]
@@ -144,28 +143,26 @@ def retry_selected(request: HttpRequest) -> HttpResponse:
     return render_results(request, run_each(actions), title=title, origin=(PAGE.title, PAGE.name))
 
 
-def _retry(gid: str, username: str) -> tuple[bool, str]:
-    if operations.retry_now([gid], actor=username, reason="retried from the dashboard"):
+def _retry(gid: str, attempt: ActionAttempt) -> tuple[bool, str]:
+    if operations.retry_now([gid], actor=attempt.actor, reason="retried from the dashboard"):
         return True, _("Retried the pending requests.")
     return False, _("The transaction has already finished, so there is nothing to retry.")
 
 
-@require_POST
-@viewer_required
-def resolve(request: HttpRequest, gid: str) -> HttpResponse:
+@action_view(Action.RESOLVE_TRANSACTION, named("transaction", "gid"))
+def resolve(request: HttpRequest, attempt: ActionAttempt, gid: str) -> HttpResponse:
     """Try to commit or abort an in-doubt transaction, as the operator chose.
 
     The outcome can be written only once, so an earlier decision wins.
     """
-    username = authorize(request, CAN_RESOLVE)
     outcome = request.POST.get("outcome", "")
-    error_text = _("Choose commit or abort.") if outcome not in _OUTCOMES else ""
-    error_text = error_text or form_error(request, confirm=gid[-_CONFIRM_CHARS:])
+    error_text = gettext_lazy("Choose commit or abort.") if outcome not in _OUTCOMES else ""
+    error_text = error_text or attempt.form_error(confirm=gid[-_CONFIRM_CHARS:])
     if error_text:
-        return redirect_with_message(request, _transaction_url(gid), error_text, failed=True)
+        return attempt.refuse(_transaction_url(gid), error_text)
     try:
         result = operations.resolve(
-            gid, outcome=outcome, actor=username, reason=posted_reason(request)
+            gid, outcome=outcome, actor=attempt.actor, reason=attempt.reason
         )
     except CoordinationError as error:
         return redirect_with_message(
@@ -182,34 +179,32 @@ def resolve(request: HttpRequest, gid: str) -> HttpResponse:
     return redirect_with_message(request, _transaction_url(gid), message)
 
 
-@require_POST
-@viewer_required
-def retry_all(request: HttpRequest, gid: str) -> HttpResponse:
+@action_view(Action.RETRY_ALL_TRANSACTIONS, lambda request, gid: ("transaction", ""))
+def retry_all(request: HttpRequest, attempt: ActionAttempt, gid: str) -> HttpResponse:
     """Resend the pending requests of all transactions, then redirect to the page of `gid`."""
-    username = authorize(request, CAN_RESOLVE)
 
     def run() -> str:
-        count = operations.retry_all_now(actor=username, reason="retried all from the dashboard")
+        count = operations.retry_all_now(
+            actor=attempt.actor, reason="retried all from the dashboard"
+        )
         if not count:
             return _("No transaction has pending requests.")
         return _("Transactions retried: {count}.").format(count=count)
 
-    return run_action(request, _transaction_url(gid), run, needs_reason=False)
+    return attempt.run(_transaction_url(gid), run, needs_reason=False)
 
 
-@require_POST
-@viewer_required
-def acknowledge(request: HttpRequest, gid: str) -> HttpResponse:
+@action_view(Action.ACKNOWLEDGE_TRANSACTION, named("transaction", "gid"))
+def acknowledge(request: HttpRequest, attempt: ActionAttempt, gid: str) -> HttpResponse:
     """Record that the operator has dealt with a heuristic outcome, in which a branch's result
     contradicts the transaction's commit or abort decision.
     """
-    username = authorize(request, CAN_RESOLVE)
 
     def run() -> str:
-        count = operations.acknowledge(gid, actor=username, reason=posted_reason(request))
+        count = operations.acknowledge(gid, actor=attempt.actor, reason=attempt.reason)
         return _("Acknowledged: {count}.").format(count=count)
 
-    return run_action(request, _transaction_url(gid), run)
+    return attempt.run(_transaction_url(gid), run)
 
 
 def _progress(row: TransactionDisplayRow) -> TransactionProgress | None:
@@ -296,5 +291,5 @@ PAGE: Final = ListPage(
 
 
 transaction_list = PAGE.as_view(
-    lambda request: {"retry_disabled_reason": disabled_reason(request, CAN_RESOLVE)}
+    lambda request: {"retry_disabled_reason": disabled_reason(request, Action.RETRY_TRANSACTION)}
 )

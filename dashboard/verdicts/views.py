@@ -10,8 +10,9 @@ from typing import Any
 from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
-from django.views.decorators.http import require_POST, require_safe
+from django.views.decorators.http import require_safe
 
+from coordination.audit.actions import Action
 from coordination.observing.operations import acknowledge as acknowledge_violations
 from coordination.observing.verdict_state import VerdictState
 from coordination.translatable import Text
@@ -23,9 +24,14 @@ from ..format.labels import VERDICTS
 from ..format.timestamps import now_ms
 from ..limits import VIOLATION_ROWS
 from ..package import reverse_page
-from ..web.actions import authorize, disabled_reason, posted_reason, run_action
+from ..web.actions import (
+    ActionAttempt,
+    action_view,
+    disabled_reason,
+    named,
+)
 from ..web.page import render_page
-from ..web.permissions import CAN_RESOLVE, viewer_required
+from ..web.permissions import viewer_required
 from .queries import VerdictRow, all_verdicts, get_verdict, list_violations
 
 
@@ -64,27 +70,25 @@ def verdict_detail(request: HttpRequest, name: str) -> HttpResponse:
         of_events=name != ATOMICITY,
         every=[(row, *VERDICTS[row.state_at(now, is_data_stale=is_stale)]) for row in verdicts],
         open_ids=open_ids,
-        disabled_reason=disabled_reason(request, CAN_RESOLVE),
+        disabled_reason=disabled_reason(request, Action.ACKNOWLEDGE_VIOLATION),
     )
 
 
-@require_POST
-@viewer_required
-def acknowledge(request: HttpRequest, name: str) -> HttpResponse:
+@action_view(Action.ACKNOWLEDGE_VIOLATION, named("violation"))
+def acknowledge(request: HttpRequest, attempt: ActionAttempt, name: str) -> HttpResponse:
     """Acknowledge the violations that the page displayed. Newer violations stay open."""
-    username = authorize(request, CAN_RESOLVE)
     url = reverse_page("verdict", name)
     displayed_ids = request.POST.get("violations", "")
     ids = [int(text) for text in displayed_ids.split(",") if text.isdecimal()][:VIOLATION_ROWS]
 
     def run() -> str:
-        count = acknowledge_violations(ids, actor=username, reason=posted_reason(request))
+        count = acknowledge_violations(ids, actor=attempt.actor, reason=attempt.reason)
         text = ngettext(
             "Acknowledged {count} violation.", "Acknowledged {count} violations.", count
         )
         return text.format(count=count)
 
-    return run_action(request, url, run)
+    return attempt.run(url, run)
 
 
 def summarize(record: VerdictRow, now: int, *, is_data_stale: bool) -> Text:

@@ -1,83 +1,129 @@
-"""Shared steps of action views: check the permission, validate the form, redirect with a
-message.
+"""Shared steps of action views: check the permission, validate the form, record refusals, and
+redirect with a message.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import wraps
 from http import HTTPStatus
+from typing import Any
 
 from django.contrib import messages
-from django.core.exceptions import PermissionDenied
-from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
-from django.utils.translation import gettext as _
+from django.core.exceptions import BadRequest, PermissionDenied
+from django.http import Http404, HttpRequest, HttpResponse, HttpResponseRedirect
+from django.utils.text import format_lazy
+from django.utils.translation import gettext_lazy as _
+from django.views.decorators.http import require_POST
 
-from coordination.admin_base.actors import username
+from coordination.admin_base.access import RequestedAction, refusal_cause, request_origin
 from coordination.admin_base.error_messages import describe_error
 from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
+from coordination.audit.actions import Action
 from coordination.exceptions import CoordinationError
+from coordination.translatable import Text
 
-from .permissions import ActionPermission, missing_permission
+from .permissions import ViewFunction, sign_in_required, viewing_refusal
+
+ActionTarget = Callable[..., tuple[str, str]]
+"""Returns the audit log's `object` and `name`, given the request and the route's arguments."""
 
 
-def authorize(request: HttpRequest, permission: ActionPermission) -> str:
-    """Check the permission, and return the user name to record with the action.
+class ActionAttempt(RequestedAction):
+    """A permitted action whose form has not been validated yet."""
 
-    Raises:
-        PermissionDenied: The user may not perform the action.
+    def form_error(self, *, confirm: str | None = None) -> Text:
+        """Return the validation error of the posted form, or an empty string if it is valid.
+
+        Args:
+            confirm: The text that the operator must type to confirm, if any.
+        """
+        if confirm is not None and self.request.POST.get("confirm", "").strip() != confirm:
+            return format_lazy(_("Type {text} to confirm."), text=confirm)
+        if REASON_LENGTH_MIN <= len(self.reason) <= REASON_LENGTH_MAX:
+            return ""
+        message = _("Enter a reason of {minimum} to {maximum} characters.")
+        return format_lazy(message, minimum=REASON_LENGTH_MIN, maximum=REASON_LENGTH_MAX)
+
+    def refuse(self, url: str, cause: Text | Exception) -> HttpResponse:
+        """Record the refusal, and redirect to `url` with its cause."""
+        self.record_refusal(cause)
+        return redirect_with_message(self.request, url, str(cause), failed=True)
+
+    def run(
+        self,
+        url: str,
+        perform: Callable[[], str],
+        *,
+        needs_reason: bool = True,
+        confirm: str | None = None,
+    ) -> HttpResponse:
+        """Validate the form, run the action, and redirect to `url` with the result or the error.
+
+        Args:
+            needs_reason: Whether the operator must give a reason.
+            confirm: The text that the operator must type to confirm, if any.
+        """
+        if needs_reason and (message := self.form_error(confirm=confirm)):
+            return self.refuse(url, message)
+        try:
+            return redirect_with_message(self.request, url, perform())
+        except CoordinationError as error:
+            return redirect_with_message(self.request, url, describe_error(error), failed=True)
+
+
+def action_view(
+    action: Action | Callable[[HttpRequest], Action], target: ActionTarget
+) -> Callable[[Callable[..., HttpResponse]], ViewFunction[...]]:
+    """Decorate a POST view that performs `action`, or the action that a function reads from the
+    form.
+
+    The view runs only if the user may perform the action, and gets an `ActionAttempt` after the
+    request. A signed-in user's refusal is recorded in the audit log.
     """
-    if not permission.is_granted_to(request.user):
-        raise PermissionDenied(missing_permission(permission.permission))
-    return username(request.user)
+
+    def decorate(view: Callable[..., HttpResponse]) -> ViewFunction[...]:
+        @wraps(view)
+        def guarded(request: HttpRequest, /, **route: Any) -> HttpResponse:
+            kind, name = target(request, **route)
+            attempt = ActionAttempt(
+                request=request,
+                action=action if isinstance(action, Action) else action(request),
+                object=kind,
+                name=name,
+                details={
+                    key: route[key] for key in ("store", "kind", "message_id") if key in route
+                },
+            )
+            user = request.user
+            with request_origin("dashboard", request):
+                if cause := viewing_refusal(user) or refusal_cause(user, attempt.action):
+                    attempt.record_refusal(cause)
+                    raise PermissionDenied(cause)
+                try:
+                    return view(request, attempt, **route)
+                except (Http404, BadRequest) as error:
+                    attempt.record_refusal(error)
+                    raise
+
+        return require_POST(sign_in_required(guarded))
+
+    return decorate
 
 
-def disabled_reason(request: HttpRequest, permission: ActionPermission, otherwise: str = "") -> str:
-    """Return why an action's button is disabled: a missing permission, or else `otherwise`."""
-    if permission.is_granted_to(request.user):
-        return otherwise
-    return _("You need the permission {permission}").format(permission=permission.permission)
+def named(kind: str, argument: str = "name") -> ActionTarget:
+    """Return the target of a route that names its object in the path or in the query string."""
+    return lambda request, **route: (kind, route.get(argument) or request.GET.get(argument, ""))
 
 
-def posted_reason(request: HttpRequest) -> str:
-    """Return the reason that the operator entered."""
-    return request.POST.get("reason", "").strip()
+def selected(kind: str) -> ActionTarget:
+    """Return the target of an action on the rows that are selected in a list."""
+    return lambda request: (kind, ", ".join(request.POST.getlist("id")))
 
 
-def form_error(request: HttpRequest, *, confirm: str | None = None) -> str:
-    """Return the validation error of the posted form, or an empty string if the form is valid.
-
-    Args:
-        confirm: The text that the operator must type to confirm, if any.
-    """
-    if confirm is not None and request.POST.get("confirm", "").strip() != confirm:
-        return _("Type {text} to confirm.").format(text=confirm)
-    if REASON_LENGTH_MIN <= len(posted_reason(request)) <= REASON_LENGTH_MAX:
-        return ""
-    return _("Enter a reason of {minimum} to {maximum} characters.").format(
-        minimum=REASON_LENGTH_MIN, maximum=REASON_LENGTH_MAX
-    )
-
-
-def run_action(
-    request: HttpRequest,
-    url: str,
-    action: Callable[[], str],
-    *,
-    needs_reason: bool = True,
-    confirm: str | None = None,
-) -> HttpResponse:
-    """Validate the form, run the action, and redirect to `url` with the result or the error.
-
-    Args:
-        needs_reason: Whether the operator must give a reason.
-        confirm: The text that the operator must type to confirm, if any.
-    """
-    if needs_reason and (message := form_error(request, confirm=confirm)):
-        return redirect_with_message(request, url, message, failed=True)
-    try:
-        return redirect_with_message(request, url, action())
-    except CoordinationError as error:
-        return redirect_with_message(request, url, describe_error(error), failed=True)
+def disabled_reason(request: HttpRequest, action: Action, otherwise: str = "") -> str:
+    """Return why an action's button is disabled: READ_ONLY, a permission, or else `otherwise`."""
+    return str(refusal_cause(request.user, action)) or otherwise
 
 
 def redirect_with_message(

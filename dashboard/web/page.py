@@ -12,6 +12,8 @@ from django.utils.translation import get_language
 from concord_dashboard.asgi import HAS_SOCKET, SOCKET_PATH
 from coordination import conf
 from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
+from coordination.audit.actions import Action
+from coordination.audit.permissions import VIEW_AUDIT_LOG
 from coordination.health.api import read_health
 from coordination.translatable import Text
 
@@ -24,7 +26,7 @@ from ..format.timestamps import now_ms
 from ..package import PACKAGE, reverse_page
 from .assets import asset_url
 from .languages import script_translations
-from .permissions import allowed_actions
+from .permissions import allowed_actions, may
 from .rendering import render_template
 
 Crumbs = Sequence[tuple[Text, str]]
@@ -71,7 +73,8 @@ def render_page(
         "data": data,
         "seq": position.seq,
         "node": conf.current().node,
-        "may_act": any(perms.values()),
+        "may_act": any(may(request.user, each) for each in Action if each != Action.VIEW_PAYLOAD),
+        "may_audit": VIEW_AUDIT_LOG.is_held_by(request.user),
         "reason_min": REASON_LENGTH_MIN,
         "reason_max": REASON_LENGTH_MAX,
         "demo": getattr(settings, "DEMO", False),

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
-from dataclasses import dataclass
 from functools import wraps
 from http import HTTPStatus
 from typing import Any, Concatenate, Final, ParamSpec
@@ -12,27 +11,39 @@ from django.conf import settings
 from django.contrib.auth import get_backends, get_user_model
 from django.contrib.auth.decorators import login_required
 from django.core.exceptions import PermissionDenied
+from django.db.models import Q
 from django.http import HttpRequest, HttpResponseBase
 from django.shortcuts import resolve_url
-from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy as _
 from django.views.decorators.cache import never_cache
 
+from coordination.admin_base.access import missing_permission, refusal_cause
+from coordination.audit.actions import Action
+from coordination.audit.permissions import VIEW_DASHBOARD
 from coordination.connections.django_db import tenants
+from coordination.translatable import Text
 
 from ..package import reverse_page
 from .rendering import render_template
 
-VIEW_PERMISSION: Final = "coordination.view_transactionrecord"
+VIEW_PERMISSION: Final = str(VIEW_DASHBOARD)
 
 _Params = ParamSpec("_Params")
 ViewFunction = Callable[Concatenate[HttpRequest, _Params], HttpResponseBase]
 
 
+def viewing_refusal(user: Any) -> Text:
+    """Return why `user` may not view the dashboard, or an empty string if the user may."""
+    if tenants.current():
+        return _("The dashboard shows data of all tenants. Open it in the public schema.")
+    if user.is_authenticated and user.is_active and VIEW_DASHBOARD.is_held_by(user):
+        return ""
+    return missing_permission(VIEW_DASHBOARD)
+
+
 def can_view(user: Any) -> bool:
     """Return whether `user` may view the dashboard."""
-    if tenants.current():
-        return False  # the records cover all tenants
-    return bool(user.is_authenticated and user.is_active and user.has_perm(VIEW_PERMISSION))
+    return not viewing_refusal(user)
 
 
 def filter_viewers(users: Collection[Any]) -> list[Any]:
@@ -44,7 +55,11 @@ def filter_viewers(users: Collection[Any]) -> list[Any]:
     """
     granted: set[Any] = set()
     if not tenants.current() and (backend := _default_permission_backend()) is not None:
-        holders = backend.with_perm(VIEW_PERMISSION, is_active=None)
+        new, old = (
+            Q(pk__in=backend.with_perm(f"coordination.{codename}", is_active=None).values("pk"))
+            for codename in (VIEW_DASHBOARD.codename, VIEW_DASHBOARD.legacy)
+        )
+        holders = get_user_model()._default_manager.filter(new | old)
         granted = set(
             holders.filter(pk__in=[each.pk for each in users]).values_list("pk", flat=True)
         )
@@ -54,13 +69,14 @@ def filter_viewers(users: Collection[Any]) -> list[Any]:
 def _default_permission_backend() -> Any:
     """Return the first authentication backend if it uses Django's default permission checks.
 
-    Return None if that backend or the user model overrides them.
+    Return None if that backend or the user model overrides them. Backends that check no
+    permissions, such as a login throttle, are skipped.
     """
     # These import models, which fails in a project that has not installed `django.contrib.auth`.
     from django.contrib.auth.backends import ModelBackend
     from django.contrib.auth.models import PermissionsMixin
 
-    backend = get_backends()[0]
+    backend = next((each for each in get_backends() if hasattr(each, "has_perm")), None)
     is_default = getattr(get_user_model(), "has_perm", None) is PermissionsMixin.has_perm and all(
         getattr(type(backend), name, None) is getattr(ModelBackend, name)
         for name in vars(ModelBackend)
@@ -69,56 +85,21 @@ def _default_permission_backend() -> Any:
     return backend if is_default else None
 
 
-@dataclass(frozen=True, slots=True)
-class ActionPermission:
-    """The Django permission that an action requires, in addition to the view permission."""
-
-    permission: str
-
-    def is_granted_to(self, user: Any) -> bool:
-        """Return whether `user` has both this permission and the view permission."""
-        return bool(can_view(user) and user.has_perm(self.permission))
-
-
-CAN_RESOLVE: Final = ActionPermission("coordination.resolve_transaction")
-"""Retry and resolve transactions, and acknowledge violations."""
-# Records are read-only, so their change and delete permissions control the actions on the
-# primitives themselves.
-CAN_REQUEST_RELEASE: Final = ActionPermission("coordination.change_lockrecord")
-"""Ask the holders of a lock to release it."""
-CAN_FORCE_RELEASE: Final = ActionPermission("coordination.delete_lockrecord")
-"""Force the release of a lock."""
-CAN_ADJUST: Final = ActionPermission("coordination.change_counterrecord")
-"""Add an amount to a counter."""
-CAN_RESET: Final = ActionPermission("coordination.delete_counterrecord")
-"""Reset a counter to its initial value."""
-CAN_MANAGE_QUEUES: Final = ActionPermission("coordination.change_queuerecord")
-"""Pause and resume queues, and move or redrive their messages."""
-CAN_PURGE: Final = ActionPermission("coordination.delete_queuerecord")
-"""Delete messages from queues."""
-
-CAN_MANAGE_CACHES: Final = ActionPermission("coordination.change_cacherecord")
-"""Invalidate and flush caches, migrate their keys and drain their nodes."""
+def may(user: Any, action: Action) -> bool:
+    """Return whether a viewer may perform `action` now."""
+    return not refusal_cause(user, action)
 
 
 def allowed_actions(user: Any) -> dict[str, bool]:
-    """Return the actions that `user` may perform, keyed by the names that the scripts use."""
-    permissions = {
-        "resolve": CAN_RESOLVE,
-        "ask": CAN_REQUEST_RELEASE,
-        "force": CAN_FORCE_RELEASE,
-        "adjust": CAN_ADJUST,
-        "reset": CAN_RESET,
-        "pause": CAN_MANAGE_QUEUES,
-        "purge": CAN_PURGE,
-        "invalidate": CAN_MANAGE_CACHES,
+    """Return the actions that a viewer may perform, keyed by the names that the scripts use."""
+    actions = {
+        "resolve": Action.RESOLVE_TRANSACTION,
+        "retry": Action.RETRY_TRANSACTION,
+        "ask": Action.REVOKE_LOCK,
+        "force": Action.FORCE_RELEASE_LOCK,
+        "bulk": Action.STOP_BULK,
     }
-    return {action: permission.is_granted_to(user) for action, permission in permissions.items()}
-
-
-def missing_permission(permission: str) -> str:
-    """Return the message for a user who lacks `permission`."""
-    return _("You need the permission {permission}.").format(permission=permission)
+    return {name: may(user, action) for name, action in actions.items()}
 
 
 def get_login_url() -> str:
@@ -130,11 +111,10 @@ def get_login_url() -> str:
     return reverse_page("login")
 
 
-def viewer_required(view: ViewFunction[_Params]) -> ViewFunction[_Params]:
-    """Decorate a view to require the view permission and to disable caching.
+def sign_in_required(view: ViewFunction[_Params]) -> ViewFunction[_Params]:
+    """Decorate a view to redirect anonymous users to the login page, and to disable caching.
 
-    Anonymous users are redirected to the login page. Users without the permission get a 403
-    response.
+    If the view raises PermissionDenied, the user gets a 403 page with its message.
     """
 
     @wraps(view)
@@ -144,12 +124,6 @@ def viewer_required(view: ViewFunction[_Params]) -> ViewFunction[_Params]:
         if not request.user.is_authenticated:
             return login_required(view, login_url=get_login_url())(request, *args, **kwargs)
         try:
-            if tenants.current():
-                raise PermissionDenied(
-                    _("The dashboard shows data of all tenants. Open it in the public schema.")
-                )
-            if not can_view(request.user):
-                raise PermissionDenied(missing_permission(VIEW_PERMISSION))
             return view(request, *args, **kwargs)
         except PermissionDenied as error:
             # Render our own page, because Django's default 403 page does not name the missing
@@ -158,3 +132,17 @@ def viewer_required(view: ViewFunction[_Params]) -> ViewFunction[_Params]:
             return render_template(request, "refused.html", context, status=HTTPStatus.FORBIDDEN)
 
     return never_cache(guarded)
+
+
+def viewer_required(view: ViewFunction[_Params]) -> ViewFunction[_Params]:
+    """Decorate a view like `sign_in_required`, and to require the view permission."""
+
+    @wraps(view)
+    def guarded(
+        request: HttpRequest, /, *args: _Params.args, **kwargs: _Params.kwargs
+    ) -> HttpResponseBase:
+        if cause := viewing_refusal(request.user):
+            raise PermissionDenied(cause)
+        return view(request, *args, **kwargs)
+
+    return sign_in_required(guarded)

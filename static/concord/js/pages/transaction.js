@@ -123,9 +123,9 @@ setUpCopyLink(document.getElementById("copy-link"));
 
 // The server already disabled the actions that the user may not perform.
 effect(() => {
-  const disable = (id, title) => shell.perms.resolve && Object.assign(document.getElementById(id), { disabled: true, title });
-  if (row.value.ended !== null) disable("retry", t("The transaction has already finished"));
-  if (row.value.outcome !== null) disable("resolve-open", t("The transaction is already decided"));
+  const disable = (action, id, title) => shell.perms[action] && Object.assign(document.getElementById(id), { disabled: true, title });
+  if (row.value.ended !== null) disable("retry", "retry", t("The transaction has already finished"));
+  if (row.value.outcome !== null) disable("resolve", "resolve-open", t("The transaction is already decided"));
 });
 
 // The diagnosis was made when the page loaded, and is wrong once the transaction makes progress.

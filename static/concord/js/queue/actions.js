@@ -85,7 +85,7 @@ async function openDialog(button, fields) {
 export function Actions({ prefix, scope, kind, count, ids = null }) {
   const fields = ids === null ? { scope } : { scope, ids: ids.join(" ") };
   const buttons = Object.entries(LABELS[kind]).map(([verb, label]) => {
-    const obstacle = data.denied[verb === "purge" ? "purge" : "manage"] || data.able[verb] || (ids !== null && data.able.pick)
+    const obstacle = data.denied[verb] || data.able[verb] || (ids !== null && data.able.pick)
       || (count === 0 ? t("There are no such messages") : "");
     return html`<button key=${verb} class=${verb === "purge" ? "btn warn" : "btn"} type="button" id=${`${prefix}${verb}-open`} aria-haspopup="dialog"
       disabled=${obstacle !== ""} title=${obstacle} onClick=${(event) => openDialog(event.currentTarget, { ...fields, verb })}><${Icon} name=${ICONS[verb]} />${label(count)}…</button>`;

@@ -69,7 +69,7 @@ export function BulkProgress({ sweeps }) {
     return html`<div class="note" key=${each.op} data-s=${each.error || quiet ? "wait" : "busy"}><${Icon} name=${running ? "busy" : "pause"} />
       <div class="wide"><p class="lead">${t("{title}: {progress}.", { title, progress })}</p><${Bar} sweep=${each} hue=${each.error || quiet ? "wait" : "busy"} />
       <p class="sub">${note} ${t("Started {time} by {actor}: {reason}", { ...each, time: html`<${Time} ms=${each.began} format="auto" />` })}</p></div>
-      ${shell.perms.pause && html`<div class="acts">${(!running || quiet) && html`<button class="btn" type="button" onClick=${() => submit("go-on", each.op)}>${t("Resume operation")}</button>`}
+      ${shell.perms.bulk && html`<div class="acts">${(!running || quiet) && html`<button class="btn" type="button" onClick=${() => submit("go-on", each.op)}>${t("Resume operation")}</button>`}
         ${running && html`<button class="btn" type="button" onClick=${() => submit("stop", each.op)}>${t("Stop operation")}</button>`}</div>`}</div>`;
   });
 }

@@ -1,0 +1,68 @@
+"""The read-only admin page of the audit log."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.contrib import admin
+from django.db.models import QuerySet
+from django.http import HttpRequest
+from django.utils.translation import gettext_lazy as _
+
+from coordination import conf
+from coordination.admin_base.audit_labels import ACTION_LABELS, ENTRY_POINT_LABELS, RESULT_LABELS
+from coordination.admin_base.audit_log import audited_actions
+from coordination.admin_base.columns import AdminColumns
+from coordination.admin_base.model_admins import ReadOnlyAdmin, StatusFilter
+from coordination.audit.permissions import VIEW_AUDIT_LOG
+from coordination.audit.tables import AuditEntry
+
+ENTRY = AdminColumns(
+    {
+        "number": _("entry number"),
+        "at": _("time"),
+        "actor": _("operator"),
+        "entry_point": _("entry point"),
+        "address": _("address"),
+        "action": _("action"),
+        "object": _("type"),
+        "name": _("name"),
+        "reason": _("reason"),
+        "final_status": _("result"),
+        "final_error": _("error"),
+        "final_before": _("before"),
+        "final_after": _("after"),
+    },
+    labels={
+        "action": ACTION_LABELS,
+        "entry_point": ENTRY_POINT_LABELS,
+        "final_status": RESULT_LABELS,
+    },
+)
+
+
+class ResultFilter(StatusFilter):
+    """Filters actions by their result."""
+
+    title = _("result")
+    parameter_name = "outcome"
+    CHOICES = {status: (label, {"final_status": status}) for status, label in RESULT_LABELS.items()}
+
+
+@admin.register(AuditEntry)
+class AuditEntryAdmin(ReadOnlyAdmin):
+    view_permission = VIEW_AUDIT_LOG
+    list_display = ENTRY.pick(
+        "at", "actor", "entry_point", "action", "name", "final_status", "reason"
+    )
+    list_filter = (ResultFilter, ENTRY.filter("entry_point"), ENTRY.filter("action"))
+    fieldsets = (
+        ENTRY.fieldset(None, "number", "at", "action", "object", "name", "reason"),
+        ENTRY.fieldset(_("Operator"), "actor", "entry_point", "address"),
+        ENTRY.fieldset(_("Result"), "final_status", "final_error", "final_before", "final_after"),
+    )
+    search_fields = ("actor", "name", "reason", "address")
+    ordering = ("-at", "-number")
+
+    def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
+        return audited_actions(conf.current().transactions.using).order_by(*self.ordering)

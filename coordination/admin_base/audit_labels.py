@@ -1,0 +1,59 @@
+"""The labels of the audit log's actions, results and entry points."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from django.utils.translation import gettext_lazy as _
+
+from coordination.audit.actions import Action
+from coordination.audit.tables import EntryStatus
+from coordination.translatable import Text
+
+ACTION_LABELS: Final[dict[str, Text]] = {
+    Action.FORCE_RELEASE_LOCK: _("Force release"),
+    Action.REVOKE_LOCK: _("Request release"),
+    Action.MOVE_LOCKS: _("Move locks"),
+    Action.ADJUST_COUNTER: _("Adjust counter"),
+    Action.RESET_COUNTER: _("Reset counter"),
+    Action.PAUSE_QUEUE: _("Pause queue"),
+    Action.RESUME_QUEUE: _("Resume queue"),
+    Action.PURGE_QUEUE: _("Purge messages"),
+    Action.REDRIVE_QUEUE: _("Redrive dead letters"),
+    Action.MOVE_QUEUE: _("Move messages"),
+    Action.RESUME_BULK: _("Resume bulk operation"),
+    Action.STOP_BULK: _("Stop bulk operation"),
+    Action.DISCARD_MESSAGE: _("Discard message"),
+    Action.REQUEUE_MESSAGE: _("Requeue message"),
+    Action.MOVE_MESSAGE: _("Move message"),
+    Action.RETRY_TRANSACTION: _("Retry transaction"),
+    Action.RETRY_ALL_TRANSACTIONS: _("Retry all transactions"),
+    Action.RESOLVE_TRANSACTION: _("Resolve transaction"),
+    Action.RESOLVE_ORPHAN: _("Resolve orphan"),
+    Action.ACKNOWLEDGE_TRANSACTION: _("Acknowledge outcome"),
+    Action.ACKNOWLEDGE_VIOLATION: _("Acknowledge violations"),
+    Action.INVALIDATE_CACHE: _("Invalidate keys"),
+    Action.FLUSH_CACHE: _("Flush cache"),
+    Action.MIGRATE_CACHE_KEY: _("Migrate key"),
+    Action.DRAIN_CACHE_NODE: _("Drain node"),
+    Action.BOOTSTRAP_ACCEPTORS: _("Bootstrap acceptors"),
+    Action.RETIRE_ACCEPTOR: _("Retire acceptor"),
+    Action.ADMIT_ACCEPTOR: _("Admit acceptor"),
+    Action.FORGET_REGISTERS: _("Prune registers"),
+    Action.VIEW_PAYLOAD: _("Reveal masked values"),
+}
+RESULT_LABELS: Final[dict[str, Text]] = {
+    EntryStatus.DONE: _("Done"),
+    EntryStatus.REFUSED: _("Refused"),
+    EntryStatus.FAILED: _("Failed"),
+    EntryStatus.UNKNOWN: _("Outcome unknown"),
+    EntryStatus.STARTED: _("No result recorded"),
+    EntryStatus.IMPORTED: _("Imported"),
+}
+ENTRY_POINT_LABELS: Final[dict[str, Text]] = {
+    "dashboard": _("Dashboard"),
+    "admin": _("Admin"),
+    "command": _("Command"),
+    "task": _("Task"),
+    "python": _("Python API"),
+}

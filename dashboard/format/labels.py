@@ -155,30 +155,6 @@ HEALTH_STATES: Final[dict[str, tuple[Text, str, str]]] = {
 
 
 # action of an intervention → label
-ACTIONS: Final[dict[str, Text]] = {
-    "retry": _("Retried"),
-    "commit": _("Resolved as commit"),
-    "abort": _("Resolved as abort"),
-    "acknowledge": _("Acknowledged"),
-    "force": _("Force-released"),
-    "forced": _("Force-released"),
-    "force_release": _("Force-released"),
-    "revoke": _("Release requested"),
-    "revoke_asked": _("Release requested"),
-    "adjusted": _("Adjusted"),
-    "reset": _("Reset"),
-    "pause": _("Paused"),
-    "resume": _("Resumed"),
-    "purge": _("Purged"),
-    "move": _("Moved"),
-    "redrive": _("Redriven"),
-    "invalidated": _("Invalidated"),
-    "flushed": _("Flushed"),
-    "migrated": _("Migrated"),
-    "drained": _("Drained"),
-}
-
-
 WINDOWS: Final[dict[str, Text]] = {
     "window_10ms": _("Up to 10 ms"),
     "window_100ms": _("Up to 100 ms"),
@@ -211,6 +187,5 @@ def for_scripts() -> dict[str, Any]:
         "verdicts": VERDICTS,
         "verdict_labels": VERDICT_LABELS,
         "health": HEALTH_STATES,
-        "actions": ACTIONS,
         "windows": list(WINDOWS.values()),
     }

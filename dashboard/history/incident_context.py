@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 from urllib.parse import urlencode
 
 from django.db.models import Q
 
-from coordination.observing.records import Intervention
 from coordination.transactions.observe.records import TransactionRecord
 
 from ..database import QueryTimeoutError, query_timeout
-from ..format.links import object_url
+from ..interventions.queries import latest_interventions
+from ..interventions.rows import InterventionRow
 from ..lists.conditions import time_at
 from ..lists.times import iso_utc
 from ..package import reverse_page
@@ -20,7 +20,7 @@ from ..transactions import queries as transaction_queries
 from ..transactions.rows import TransactionDisplayRow
 from .charts import RANGES_S
 from .incidents import IncidentRow
-from .markers import MARKERS_MAX, intervention_json
+from .markers import MARKERS_MAX
 
 MINUTE_MS: Final = 60_000
 CHART_MARGIN_MS: Final = 5 * MINUTE_MS
@@ -77,13 +77,7 @@ def read_transactions(incident: IncidentRow) -> IncidentTransactions:
     return IncidentTransactions(rows=[rows[gid] for gid in gids if gid in rows], list_url=url)
 
 
-def read_interventions(from_ms: int, to_ms: int) -> list[dict[str, Any]]:
+def read_interventions(from_ms: int, to_ms: int) -> tuple[InterventionRow, ...]:
     """Return the latest interventions of a period with their reasons, newest first."""
     with query_timeout() as using:
-        rows = Intervention.objects.using(using).filter(
-            at__range=(time_at(ms=from_ms), time_at(ms=to_ms))
-        )
-        return [
-            intervention_json(row) | {"reason": row.reason, "url": object_url(row.object, row.name)}
-            for row in rows.order_by("-event_id")[:MARKERS_MAX]
-        ]
+        return latest_interventions(using, limit=MARKERS_MAX, period_ms=(from_ms, to_ms))

@@ -6,12 +6,8 @@ from typing import Any, Final
 
 from coordination.health.records import Incident
 from coordination.history.buckets import Primitive
-from coordination.observing.records import Intervention
 
-from ..format.labels import ACTIONS
-from ..format.links import object_name
-from ..format.timestamps import epoch_ms
-from ..lists.conditions import time_at
+from ..interventions.queries import latest_interventions
 from .incidents import IncidentRow, overlapping
 
 MARKERS_MAX: Final = 50
@@ -32,28 +28,12 @@ def read_markers(using: str, from_ms: int, to_ms: int, group: str, key: str) -> 
         .filter(overlapping(from_ms, to_ms))
         .order_by("-started_at", "-id")[: MARKERS_MAX + 1]
     )
-    actions = Intervention.objects.using(using).filter(
-        at__range=(time_at(ms=from_ms), time_at(ms=to_ms))
+    kind = group.removesuffix("s") if group in list(Primitive) else ""
+    interventions = latest_interventions(
+        using, limit=MARKERS_MAX + 1, period_ms=(from_ms, to_ms), kind=kind, key=key
     )
-    if group in list(Primitive):
-        actions = actions.filter(object=group.removesuffix("s"))
-    if key:
-        actions = actions.filter(name=key)
-    interventions = list(actions.order_by("-event_id")[: MARKERS_MAX + 1])
     return {
         "incidents": [IncidentRow.of(each).to_json() for each in incidents[:MARKERS_MAX]],
-        "interventions": [intervention_json(each) for each in interventions[:MARKERS_MAX]],
+        "interventions": [each.to_summary_json() for each in interventions[:MARKERS_MAX]],
         "has_more_markers": max(len(incidents), len(interventions)) > MARKERS_MAX,
-    }
-
-
-def intervention_json(row: Intervention) -> dict[str, Any]:
-    """Return an intervention as JSON-serializable data."""
-    return {
-        "at_ms": epoch_ms(row.at),
-        "actor": row.actor,
-        "action": ACTIONS.get(row.action, row.action),
-        "name": object_name(row.object, row.name),
-        "object": row.object,
-        "key": row.name,
     }

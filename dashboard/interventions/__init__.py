@@ -1,1 +1,1 @@
-"""The page that lists operators' manual actions."""
+"""The audit log page, and the recent actions that other pages show."""

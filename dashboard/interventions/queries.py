@@ -1,103 +1,103 @@
-"""Queries for operators' manual actions, newest first."""
+"""Queries of the audit log. They do not depend on the observer."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
-from typing import Any, Final, Self
+from collections.abc import Callable
+from typing import Any, Final
 
-from django.db.models import Case, F, Func, Q, QuerySet, TextField, Value, When
+from django.db.models import Case, F, Q, QuerySet, TextField, Value, When
 from django.utils.translation import gettext_lazy as _
 
-from coordination.observing.records import Intervention
-from coordination.translatable import Text
+from coordination.admin_base.audit_labels import ACTION_LABELS, ENTRY_POINT_LABELS
+from coordination.admin_base.audit_log import audited_actions
+from coordination.audit.actions import Action
+from coordination.audit.tables import EntryStatus
 
-from ..format.labels import ACTIONS
-from ..format.links import object_name, object_url
-from ..format.timestamps import epoch_ms
-from ..lists.conditions import any_of, filter_to_q
+from ..format.links import object_name
+from ..lists.conditions import any_of, filter_to_q, time_at
 from ..lists.export import time_value
 from ..lists.filters import FilterGrammar, FilterTerm, RowFilter, TimeSource
 from ..lists.globs import glob_pattern
 from ..lists.sorting import SortColumn
 from ..lists.tables import RecordTable
+from .rows import FIELDS, InterventionRow
 
+_RESULTS: Final = {
+    "none" if status is EntryStatus.STARTED else status.value: status for status in EntryStatus
+}
+"""The status for each value of the filter key `result`."""
 INTERVENTION_GRAMMAR: Final = FilterGrammar(
-    keys=("operator", "action", "type"),
-    choices={"type": ("transaction", "lock", "counter", "queue", "cache", "worker")},
+    keys=("operator", "action", "type", "result", "via", "address"),
+    choices={
+        "type": (
+            *("transaction", "lock", "counter", "queue", "cache", "worker", "violation"),
+            *("acceptor", "task"),
+        ),
+        "result": tuple(_RESULTS),
+        "via": tuple(ENTRY_POINT_LABELS),
+    },
     time=TimeSource(column="at"),
 )
 _SEARCH_COLUMNS: Final = ("actor", "action", "name", "reason")
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class InterventionRow:
-    """One manual action by an operator."""
+def latest_interventions(
+    using: str,
+    *,
+    limit: int,
+    period_ms: tuple[int, int] | None = None,
+    kind: str = "",
+    key: str = "",
+) -> tuple[InterventionRow, ...]:
+    """Return the most recent actions that changed something, or may have, newest first.
 
-    id: int
-    at_ms: int
-    actor: str
-    action: str
-    object: str
-    gid: str
-    """The object that the operator acted on: a transaction's gid, or another object's key."""
-    reason: str
-
-    @classmethod
-    def from_record(cls, row: Mapping[str, Any]) -> Self:
-        """Build the row from a record's columns."""
-        return cls(
-            id=row["event_id"],
-            at_ms=epoch_ms(row["at"]) or 0,
-            actor=row["actor"],
-            action=row["action"],
-            object=row["object"],
-            gid=row["name"],
-            reason=row["reason"],
-        )
-
-    @property
-    def name(self) -> str:
-        """The name of the affected object, without its store."""
-        return object_name(self.object, self.gid)
-
-    @property
-    def url(self) -> str:
-        """The URL of the affected object's page."""
-        return object_url(self.object, self.gid)
-
-    @property
-    def action_label(self) -> Text:
-        """The label of the action."""
-        return ACTIONS.get(self.action, self.action)
+    Args:
+        kind: Include only actions on this type of object, such as "queue".
+        key: Include only actions on the object with this key in the observer's records.
+    """
+    records = (
+        audited_actions(using)
+        .exclude(final_status__in=(EntryStatus.REFUSED, EntryStatus.FAILED))
+        .exclude(action=Action.VIEW_PAYLOAD)
+    )
+    if period_ms:
+        records = records.filter(at__range=[time_at(ms=each) for each in period_ms])
+    if kind:
+        records = records.filter(object=kind)
+    if key:
+        records = records.filter(name=object_name(kind, key))
+        prefix = {"lock": ("store", "kind"), "counter": ("store",), "queue": ("store",)}
+        for field, value in zip(prefix.get(kind, ()), key.split(" "), strict=False):
+            records = records.filter(final_before__contains={field: value})
+    newest = records.order_by("-at", "-number").values(*FIELDS)[:limit]
+    return tuple(map(InterventionRow.from_record, newest))
 
 
-def latest_interventions(using: str, *, limit: int) -> tuple[InterventionRow, ...]:
-    """Return the most recent interventions."""
-    records = Intervention.objects.using(using).order_by("-event_id").values()
-    return tuple(map(InterventionRow.from_record, records[:limit]))
-
-
-def _records(using: str, row_filter: RowFilter, now_ms: int) -> QuerySet[Intervention]:
-    return Intervention.objects.using(using).filter(filter_to_q(row_filter, _condition))
+def _records(using: str, row_filter: RowFilter, now_ms: int) -> QuerySet[Any]:
+    return audited_actions(using).filter(filter_to_q(row_filter, _condition))
 
 
 def _condition(term: FilterTerm) -> Q:
     match term.key:
         case "operator":
             return any_of(Q(actor__iregex=glob_pattern(value)) for value in term.values)
+        case "address":
+            return any_of(Q(address__iregex=glob_pattern(value)) for value in term.values)
         case "action":
             return any_of(_action(value) for value in term.values)
         case "type":
             return Q(object__in=term.values)
+        case "via":
+            return Q(entry_point__in=term.values)
+        case "result":
+            return Q(final_status__in=[_RESULTS[value] for value in term.values])
         case _:
             return any_of(_contains(value) for value in term.values)
 
 
 def _action(value: str) -> Q:
-    """Match an action by its stored name or its label. Several names can have one label."""
-    wanted = ACTIONS.get(value.lower(), value).casefold()
-    return Q(action__iexact=value) | _labelled(lambda label: label == wanted)
+    """Match an action by the start of its stored name, such as `purge`, or by its label."""
+    return Q(action__istartswith=value) | _labelled(lambda label: label == value.casefold())
 
 
 def _contains(word: str) -> Q:
@@ -106,36 +106,24 @@ def _contains(word: str) -> Q:
 
 
 def _labelled(accepts: Callable[[str], bool]) -> Q:
-    return Q(action__in=[action for action, label in ACTIONS.items() if accepts(label.casefold())])
+    labels = ACTION_LABELS.items()
+    return Q(action__in=[action for action, label in labels if accepts(label.casefold())])
 
 
 def _action_label(now_ms: int) -> Case:
-    labels = (When(action=action, then=Value(str(label))) for action, label in ACTIONS.items())
+    labels = (When(action=key, then=Value(str(label))) for key, label in ACTION_LABELS.items())
     return Case(*labels, default=F("action"), output_field=TextField())
 
-
-def _key_without(prefix: str) -> Func:
-    return Func(
-        F("name"), Value(prefix), Value(""), function="regexp_replace", output_field=TextField()
-    )
-
-
-_OBJECT_NAME: Final = Case(
-    When(object="lock", then=_key_without(r"^\S+ \S+ ")),
-    When(object__in=("counter", "queue"), then=_key_without(r"^\S+ \{?")),
-    default=F("name"),
-    output_field=TextField(),
-)
-"""The SQL equivalent of `InterventionRow.name`, for sorting."""
 
 TABLE: Final = RecordTable(
     records=_records,
     to_row=InterventionRow.from_record,
+    fields=FIELDS,
     sorts=(
         SortColumn(key="time", label=_("Time"), by="at", descending=True),
         SortColumn(key="operator", label=_("Operator"), by="actor"),
         SortColumn(key="action", label=_("Action"), by=_action_label),
-        SortColumn(key="object", label=_("Object"), by=_OBJECT_NAME),
+        SortColumn(key="object", label=_("Object"), by="name"),
     ),
     exports={
         "id": "id",
@@ -144,8 +132,14 @@ TABLE: Final = RecordTable(
         "action": "action",
         "type": "object",
         "name": "name",
-        "key": "gid",
+        "key": "key",
         "reason": "reason",
+        "via": "entry_point",
+        "address": "address",
+        "result": lambda row, _now: "none" if row.result == EntryStatus.STARTED else row.result,
+        "error": "error",
+        "before": "before",
+        "after": "after",
     },
-    suggestions={"operator": "actor", "action": "action"},
+    suggestions={"operator": "actor", "action": "action", "address": "address"},
 )

@@ -1,4 +1,4 @@
-"""The URL route of the dashboard page that lists operators' manual actions (interventions)."""
+"""The URL route of the audit log page."""
 
 from django.urls import path
 

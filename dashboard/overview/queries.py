@@ -17,8 +17,8 @@ from ..database import query_timeout
 from ..format.problems import attention_json
 from ..format.timestamps import now_ms
 from ..history.incidents import IncidentRow, recent_incidents
-from ..interventions import queries as intervention_queries
-from ..interventions.queries import InterventionRow
+from ..interventions.queries import latest_interventions
+from ..interventions.rows import InterventionRow
 from ..limits import INCIDENT_ROWS, INTERVENTION_ROWS, SIDE_READ_S
 from ..verdicts.queries import VerdictRow, all_verdicts, count_open_violations
 from .background_reads import BackgroundReads
@@ -60,7 +60,7 @@ class OverviewData:
             "doubt": asdict(self.doubt),
             "rates": [rate.to_json() for rate in self.rates],
             "figures": [asdict(group) for group in self.figures],
-            "interventions": [asdict(row) for row in self.interventions],
+            "interventions": [row.to_summary_json() for row in self.interventions],
             "panels": [panel.to_json() for panel in self.panels],
         }
 
@@ -87,7 +87,7 @@ def read_overview(as_of_ms: int) -> OverviewData:
             doubt=summarize_in_doubt(using, as_of_ms),
             rates=read_rates(using, as_of_ms),
             figures=figures,
-            interventions=intervention_queries.latest_interventions(using, limit=INTERVENTION_ROWS),
+            interventions=_interventions(using),
             panels=app_panels,
         )
 
@@ -107,6 +107,13 @@ def _past_incidents() -> tuple[IncidentRow, ...]:
         return tuple(recent_incidents(limit=INCIDENT_ROWS, ended_only=True))
     except ProgrammingError:
         # The upgrade's migration has not run yet, which the health status reports.
+        return ()
+
+
+def _interventions(using: str) -> tuple[InterventionRow, ...]:
+    try:
+        return latest_interventions(using, limit=INTERVENTION_ROWS)
+    except ProgrammingError:  # as for the incidents
         return ()
 
 

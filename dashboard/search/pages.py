@@ -29,7 +29,7 @@ _PAGES: Final[tuple[tuple[str, Text, str, Text], ...]] = (
     ("rings", _("Rings"), "ring", _("consistent hashing, membership")),
     ("verdicts", _("Verdicts"), "verdict", _("guarantees, violations")),
     ("waits", _("Wait-for"), "waits", _("deadlocks, waits")),
-    ("interventions", _("Interventions"), "user", _("manual actions, audit")),
+    ("interventions", _("Audit log"), "user", _("interventions, manual actions")),
     ("lab", _("Lab"), "lab", _("simulation, Paxos, 2PC")),
 )
 

@@ -1,3 +1,3 @@
-// The list of interventions. It is not updated live.
+// The audit log. It is not updated live.
 import "../shell.js";
 import "../parts/list_controls.js";

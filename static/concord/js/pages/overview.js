@@ -43,7 +43,7 @@ function Interventions() {
   if (rows.length === 0) return html`<p class="pad dim">${t("No manual interventions.")}</p>`;
   return html`<table class="t ph2"><thead><tr><th scope="col">${t("Time")}</th><th scope="col">${t("Operator")}</th><th scope="col">${t("Action")}</th><th scope="col">${t("Object")}</th><th scope="col" class="cut">${t("Reason")}</th></tr></thead>
     <tbody>${rows.map((row) => html`<tr key=${row.id}><td class="mono pb"><${Time} ms=${row.at_ms} format="auto" /></td><td class="short" title=${row.actor}>${row.actor}</td>
-      <td class="main ps">${shell.labels.actions[row.action] ?? row.action}</td><td class="pm short" title=${row.gid}><a href=${objectUrl(row.object, row.gid)}><${Named} object=${row.object} name=${row.gid} /></a></td><td class="cut pa" title=${row.reason}>${row.reason}</td></tr>`)}</tbody></table>`;
+      <td class="main ps">${row.action}</td><td class="pm short" title=${row.name}>${row.key ? html`<a href=${objectUrl(row.object, row.key)}><${Named} object=${row.object} name=${row.key} /></a>` : row.name}</td><td class="cut pa" title=${row.reason}>${row.reason}</td></tr>`)}</tbody></table>`;
 }
 
 function Events() {

@@ -53,7 +53,7 @@ function ValueTable({ plots, data, title }) {
 function MarkerList({ data }) {
   const markers = [
     ...data.incidents.map((each) => ({ at: each.started_ms, url: `${shell.incidents}${each.id}/`, text: each.title, hue: each.status === "down" ? "bad" : "wait" })),
-    ...data.interventions.map((each) => ({ at: each.at_ms, url: objectUrl(each.object, each.key), text: describeIntervention(each), hue: "accent" })),
+    ...data.interventions.map((each) => ({ at: each.at_ms, url: each.key ? objectUrl(each.object, each.key) : undefined, text: describeIntervention(each), hue: "accent" })),
   ].sort((a, b) => b.at - a.at);
   return html`<ul class="hist-markers">${markers.map(({ at, url, text, hue }) => html`<li>
       <${Key} hue=${hue} dashed=${hue === "accent"} /><${Time} ms=${at} format="auto" /><a class="link" href=${url}>${text}</a></li>`)}

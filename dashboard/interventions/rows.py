@@ -1,0 +1,138 @@
+"""One action of the audit log, as the pages show it."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final, Self
+
+from django.urls import NoReverseMatch
+
+from coordination.admin_base.audit_labels import ACTION_LABELS, ENTRY_POINT_LABELS, RESULT_LABELS
+from coordination.audit.actions import Action
+from coordination.audit.tables import EntryStatus
+from coordination.counters.core.events import counter_key
+from coordination.security.redaction import redact_record, redact_text
+from coordination.translatable import Text
+
+from ..format.links import object_url
+from ..format.timestamps import epoch_ms
+
+FIELDS: Final = (
+    *("number", "at", "actor", "entry_point", "address", "action", "object", "name", "reason"),
+    *("final_status", "final_error", "final_before", "final_after"),
+)
+"""The columns of `audited_actions()` that a row needs."""
+# status → (icon, hue)
+_BADGES: Final[dict[str, tuple[str, str]]] = {
+    EntryStatus.DONE: ("ok", "ok"),
+    EntryStatus.REFUSED: ("fence", "wait"),
+    EntryStatus.FAILED: ("bad", "bad"),
+    EntryStatus.IMPORTED: ("ended", "idle"),
+}
+_WITHOUT_PAGE: Final = frozenset(
+    {Action.MOVE_LOCKS, Action.RETRY_ALL_TRANSACTIONS, Action.RESOLVE_ORPHAN}
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class InterventionRow:
+    """An operator's action with its result."""
+
+    id: int
+    at_ms: int
+    actor: str
+    entry_point: str
+    address: str
+    action: str
+    object: str
+    name: str
+    reason: str
+    result: str
+    error: str
+    before: Mapping[str, Any]
+    after: Mapping[str, Any]
+
+    @classmethod
+    def from_record(cls, row: Mapping[str, Any]) -> Self:
+        """Build the row from the columns in `FIELDS`."""
+        return cls(
+            id=row["number"],
+            at_ms=epoch_ms(row["at"]) or 0,
+            actor=row["actor"],
+            entry_point=row["entry_point"],
+            address=row["address"],
+            action=row["action"],
+            object=row["object"],
+            name=row["name"],
+            reason=redact_text(row["reason"]),
+            result=row["final_status"],
+            error=redact_text(row["final_error"]),
+            before=redact_record(row["final_before"]),
+            after=redact_record(row["final_after"]),
+        )
+
+    @property
+    def key(self) -> str:
+        """The object's key in the observer's records, or "" if the entry names no single object."""
+        store, kind = self.before.get("store"), self.before.get("kind")
+        if not self.name or " " in self.name or self.action in _WITHOUT_PAGE:
+            return ""
+        match self.object:
+            case "transaction" | "cache":
+                return self.name
+            case "lock" if store and kind:
+                return f"{store} {kind} {self.name}"
+            case "counter" if store:
+                return counter_key(store, self.name)
+            case "queue" if store:
+                return f"{store} {self.name}"
+        return ""
+
+    @property
+    def url(self) -> str:
+        """The URL of the object's page, or "" if it has none."""
+        try:
+            return object_url(self.object, self.key) if self.key else ""
+        except NoReverseMatch:  # a refused action can have any name
+            return ""
+
+    @property
+    def action_label(self) -> Text:
+        """The label of the action."""
+        return ACTION_LABELS.get(self.action, self.action)
+
+    @property
+    def entry_point_label(self) -> Text:
+        """The label of the entry point."""
+        return ENTRY_POINT_LABELS.get(self.entry_point, self.entry_point)
+
+    @property
+    def badge(self) -> dict[str, Text]:
+        """The label, icon and hue of the result."""
+        icon, hue = _BADGES.get(self.result, ("unknown", "unknown"))
+        return {"label": RESULT_LABELS.get(self.result, self.result), "icon": icon, "hue": hue}
+
+    @property
+    def before_text(self) -> str:
+        """The arguments and the earlier state, in one line."""
+        return _pairs(self.before)
+
+    @property
+    def after_text(self) -> str:
+        """The resulting state, in one line."""
+        return _pairs(self.after)
+
+    def to_summary_json(self) -> dict[str, Any]:
+        """Return the fields that every viewer may see, even without `view_audit_log`."""
+        names = ("id", "at_ms", "actor", "object", "name", "key", "reason")
+        return {name: getattr(self, name) for name in names} | {"action": self.action_label}
+
+
+def _pairs(state: Mapping[str, Any]) -> str:
+    return " ".join(
+        f"{key}={value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)}"
+        for key, value in state.items()
+        if value not in (None, "", [])
+    )

@@ -154,7 +154,6 @@ HEALTH_STATES: Final[dict[str, tuple[Text, str, str]]] = {
 }
 
 
-# action of an intervention → label
 WINDOWS: Final[dict[str, Text]] = {
     "window_10ms": _("Up to 10 ms"),
     "window_100ms": _("Up to 100 ms"),

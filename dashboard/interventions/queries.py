@@ -96,8 +96,13 @@ def _condition(term: FilterTerm) -> Q:
 
 
 def _action(value: str) -> Q:
-    """Match an action by the start of its stored name, such as `purge`, or by its label."""
-    return Q(action__istartswith=value) | _labelled(lambda label: label == value.casefold())
+    """Match an action by the start of its stored name, such as `purge`, or by its label.
+
+    Earlier releases stored names in the past tense, such as `adjusted`, which links may contain.
+    """
+    return Q(action__istartswith=value.removesuffix("ed")) | _labelled(
+        lambda label: label == value.casefold()
+    )
 
 
 def _contains(word: str) -> Q:

@@ -77,7 +77,7 @@ class InterventionRow:
     def key(self) -> str:
         """The object's key in the observer's records, or "" if the entry names no single object."""
         store, kind = self.before.get("store"), self.before.get("kind")
-        if not self.name or " " in self.name or self.action in _WITHOUT_PAGE:
+        if not self.name or self.action in _WITHOUT_PAGE:
             return ""
         match self.object:
             case "transaction" | "cache":

@@ -41,4 +41,4 @@ def test_the_403_page_names_the_missing_permission() -> None:
     refused = signed_in(make_user("nobody")).get("/locks/")
     assertTemplateUsed(refused, "dashboard/refused.html")  # 403.html is the project's
     assertTemplateNotUsed(refused, "403.html")
-    assertContains(refused, "coordination.view_transactionrecord", status_code=403)
+    assertContains(refused, "coordination.view_dashboard", status_code=403)

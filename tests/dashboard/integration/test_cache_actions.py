@@ -39,7 +39,7 @@ def test_invalidating_requires_post_a_permission_and_a_reason(rates: CoherentCac
     assert reader.get(ADDRESS).status_code == HTTPStatus.METHOD_NOT_ALLOWED
     assert reader.post(ADDRESS, {"key": "eur", "reason": REASON}).status_code == 403
     page = reader.get("/caches/rates/").content.decode()
-    assert "You need the permission coordination.change_cacherecord" in page
+    assert "You need the permission coordination.invalidate_cache" in page
     assert 'id="invalidate-submit"' not in page
     client = signed_in(cache_operator())
     assert "10 to 500 characters" in said(client, reason="short")

@@ -124,8 +124,8 @@ def test_the_page_lists_changes_with_their_actors() -> None:
     ]
     assert "order-1" in page
     assert "<back>" not in page
-    assert "You need the permission coordination.change_counterrecord" in page
-    assert "You need the permission coordination.delete_counterrecord" in page
+    assert "You need the permission coordination.adjust_counter" in page
+    assert "You need the permission coordination.reset_counter" in page
 
 
 def test_a_sharded_counter_has_one_page_with_the_sum() -> None:

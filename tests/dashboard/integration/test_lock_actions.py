@@ -63,7 +63,7 @@ def test_request_and_force_release_need_separate_permissions(name: str) -> None:
     forced = asker.post(lock_url("redis", "lock", name, route="lock-force"), form(token))
     assert 'id="ask-submit"' in page
     assert 'id="force-submit"' not in page
-    assert "You need the permission coordination.delete_lockrecord" in page
+    assert "You need the permission coordination.force_release_lock" in page
     assert forced.status_code == HTTPStatus.FORBIDDEN
     assert now_held(name) == token
 

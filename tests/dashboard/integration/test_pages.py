@@ -9,12 +9,13 @@ from django.test import Client, RequestFactory
 from django.urls import reverse
 from django.views.defaults import server_error
 
-from coordination.observing.records import Intervention, Verdict, Violation
+from coordination.observing.records import Verdict, Violation
 from coordination.transactions.observe.records import TransactionRecord
 from coordination.transactions.stores.tables import Branch, Transaction
 from dashboard import panels
 from dashboard.format.problems import with_symptoms
 from tests.support.dashboard import caches, queues
+from tests.support.dashboard.interventions import interventions
 from tests.support.dashboard.page_content import ERROR_BANNER
 from tests.support.dashboard.transactions import Story, heuristic, in_doubt, many, observe
 from tests.support.dashboard.users import make_user, operator, signed_in, viewer
@@ -245,18 +246,9 @@ def broken(gid: str, **fields: object) -> Violation:
 
 
 def test_interventions_are_found_by_any_of_their_words_page_by_page() -> None:
-    Intervention.objects.bulk_create(
-        Intervention(
-            event_id=number,
-            at=Now(),
-            actor="otto" if number % 2 else "vera",
-            action="retry",
-            object="transaction",
-            name=f"bank-{number}",
-            reason=f"ticket {number}",
-        )
-        for number in range(1, 61)
-    )
+    for number in range(1, 61):
+        actor = "otto" if number % 2 else "vera"
+        interventions(1, first=number, actor=actor, action="retry_transaction")
     client = signed_in(viewer())
 
     def shown(**asked: object) -> list[int]:
@@ -264,8 +256,8 @@ def test_interventions_are_found_by_any_of_their_words_page_by_page() -> None:
         return [item.row.id for item in response.context["rows"]]
 
     assert shown() == list(range(60, 10, -1))
-    assert shown(before=11) == list(range(10, 0, -1))
-    assert shown(q="otto retried ticket 7") == [57, 47, 37, 27, 17, 7]
+    assert shown(before=1011) == list(range(10, 0, -1))
+    assert shown(q="otto retry ticket 7") == [57, 47, 37, 27, 17, 7]
     assert shown(before="<x>") == shown()
 
 

@@ -90,7 +90,7 @@ def test_pause_and_purge_need_separate_permissions(q: Queue) -> None:
     pauser = signed_in(make_user("pia", "view_transactionrecord", "change_queuerecord"))
     page = pauser.get(queue_url("redis", q.name)).content.decode()
     assert 'id="pause-submit"' in page
-    assert "You need the permission coordination.delete_queuerecord" in page
+    assert "You need the permission coordination.purge_queue" in page
     assert pauser.post(to(q, "purge"), counted(1)).status_code == HTTPStatus.FORBIDDEN
     assert q.stats().ready == 1
 

@@ -208,7 +208,7 @@ def test_the_queue_page_shows_statistics_dead_letters_and_balance() -> None:
     text = signed_in(viewer()).get("/queues/redis/emails").content.decode()
     for said in (
         *("1,204", "63,508", "Accounted for", "Missing", "550 no such user", first),
-        *("emails.dlq", "Dead letters", "You need the permission coordination.change_queuerecord"),
+        *("emails.dlq", "Dead letters", "You need the permission coordination.pause_queue"),
     ):
         assert said in text, said
     found = one_queue.queue_detail(made.key, now_ms())

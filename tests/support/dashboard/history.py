@@ -5,13 +5,14 @@ from datetime import timedelta
 
 from django.utils import timezone
 
+from coordination.audit.tables import AuditEntry
 from coordination.connections.django_db import database
 from coordination.health.records import Incident
 from coordination.history.buckets import BucketId, Primitive, roll_up, round_down
 from coordination.history.sampler import TIME_CURSOR, save_statements
-from coordination.observing.records import Intervention
 from coordination.observing.tables import Cursor
 from dashboard.history.charts import CHARTS
+from tests.support.dashboard.interventions import interventions
 
 
 def record_history(primitive, *, key="", ago_s=60, seconds=10, **measurements):
@@ -39,14 +40,7 @@ def record_incident(cause="sweeper_missing", *, ago_s=3_600, seconds=120, **fiel
 
 
 def record_intervention(kind, name, *, ago_s=60, reason="The feed sent wrong rates"):
-    """Store an operator's action on the object with the key `name`."""
-    Intervention.objects.create(
-        event_id=Intervention.objects.count() + 10**9,
-        at=timezone.now() - timedelta(seconds=ago_s),
-        actor="otto",
-        action="purged",
-        object=kind,
-        name=name,
-        reason=reason,
-    )
+    """Store an operator's action on an object in the store `redis`."""
+    at, number = timezone.now() - timedelta(seconds=ago_s), AuditEntry.objects.count() + 1
+    interventions(1, first=number, at=at, actor="otto", object=kind, name=name, reason=reason)
     CHARTS.clear()

@@ -1,24 +1,27 @@
-"""Create records of operators' manual actions."""
+"""Create audit log entries at chosen times, without their hash chain."""
 
 from datetime import UTC, datetime, timedelta
 
-from coordination.observing.records import Intervention
+from coordination.audit.tables import AuditEntry
 
 START = datetime(2026, 3, 1, 6, tzinfo=UTC)
 
 
 def interventions(count: int, *, first: int = 1, **fields) -> None:
-    """Create interventions with consecutive ids. Number n happens n minutes after `START`."""
-    Intervention.objects.bulk_create(
-        Intervention(
+    """Create entries with consecutive numbers. Number n happens n minutes after `START`."""
+    AuditEntry.objects.bulk_create(
+        AuditEntry(
             **{
-                "event_id": number,
+                "number": number,
                 "at": START + timedelta(minutes=number),
+                "status": "imported",
+                "source": f"intervention:{number + 1000}",
                 "actor": ("otto", "vera", "quinn")[number % 3],
-                "action": "purge",
+                "action": "purge_queue",
                 "object": "queue",
-                "name": f"redis file:{number}",
+                "name": f"file:{number}",
                 "reason": f"ticket {number}",
+                "before": {"store": "redis"},
             }
             | fields
         )

@@ -49,7 +49,7 @@ def record_an_outage():
             buckets[BucketId(Primitive.QUEUES, "", start_s)] = flow | {"backlog": load, "dead": 0}
     database.run("default", *save_statements(roll_up(buckets, now_s)))
     record_history("queues", dead=5)
-    record_intervention("queue", f"redis {LONG_NAME}", ago_s=3_450)
+    record_intervention("queue", LONG_NAME, ago_s=3_450)
     affected = [["queue", f"redis {LONG_NAME}", LONG_NAME]]
     return record_incident(ago_s=3_600, seconds=120, params={"affected": affected})
 

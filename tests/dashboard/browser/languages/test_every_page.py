@@ -40,7 +40,7 @@ def fill_every_page():
     cache_scenes.every_state()
     record_history("queues", dead=5)
     record_incident(ago_s=600, seconds=120)
-    record_intervention("queue", "redis emails", ago_s=550)
+    record_intervention("queue", "emails", ago_s=550)
 
 
 def route_of(address):

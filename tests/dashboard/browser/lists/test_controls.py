@@ -29,7 +29,7 @@ def exported(page):
 
 def test_a_list_is_filtered_sorted_and_selected(web, open_tab):
     interventions(8)
-    interventions(1, first=9, actor=LONG, name=f"redis {LONG}", reason=f"because {LONG}")
+    interventions(1, first=9, actor=LONG, name=LONG, reason=f"because {LONG}")
     with open_tab(web, viewer()) as page:
         page.goto("/interventions/")
         expect(page.locator("#live b")).to_have_text("Snapshot")
@@ -113,4 +113,4 @@ def test_the_palette_finds_pages_and_names(web, open_tab):
         press(page, "Control+k")
         page.keyboard.type("interventions")
         press(page, "Enter")
-        expect(page.locator("h1")).to_have_text("Interventions")
+        expect(page.locator("h1")).to_have_text("Audit log")

@@ -176,7 +176,5 @@ def test_the_hello_frame_lists_the_users_permissions(web: Web) -> None:
     with tab(web, session_of(viewer())) as mine:
         hello = mine.next("hello")
 
-    assert hello["perms"] == dict.fromkeys(
-        ("resolve", "ask", "force", "adjust", "reset", "pause", "purge", "invalidate"), False
-    )
+    assert hello["perms"] == dict.fromkeys(("resolve", "retry", "ask", "force", "bulk"), False)
     assert abs(hello["server_time"] - time.time() * 1000) < 60_000

@@ -45,7 +45,7 @@ def test_nothing_is_shown_after_the_last_progress_of_the_observer():
 def test_a_queue_has_its_own_points_and_interventions():
     record_history("queues", backlog=9)
     record_history("queues", key="redis my queue", backlog=4)
-    for kind, name in (("queue", "redis my queue"), ("queue", "redis sms"), ("cache", "rates")):
+    for kind, name in (("queue", "my queue"), ("queue", "sms"), ("cache", "rates")):
         record_intervention(kind, name)
     during, _before = record_incident(ago_s=4_000, seconds=1_000), record_incident(ago_s=9_000)
 
@@ -125,7 +125,7 @@ def test_an_incident_lists_what_happened_at_its_time_and_links_to_the_same_trans
     assert [row.gid for row in transactions.rows] == [aborted.gid, committed.gid]
     listed = client.get(transactions.list_url).context["rows"]
     assert {item.row.gid for item in listed} == {aborted.gid, committed.gid}
-    assert [each["reason"] for each in page.context["interventions"]] == ["During the incident"]
+    assert [each.reason for each in page.context["interventions"]] == ["During the incident"]
 
 
 def test_the_pages_need_the_view_permission_and_an_existing_incident():

@@ -82,7 +82,7 @@ def test_the_sort_is_in_the_url_and_survives_paging_and_filtering():
 
 def test_filters_use_the_viewers_zone_and_tell_names_from_typos():
     interventions(9)
-    interventions(1, first=10, name="redis stats:daily", action="force_release")
+    interventions(1, first=10, name="stats:daily", action="force_release_lock")
     client = signed_in(viewer())
 
     def get(text):
@@ -95,7 +95,7 @@ def test_filters_use_the_viewers_zone_and_tell_names_from_typos():
     assert ids(get("file:7")) == [7]
     assert ids(get("action:forced type:queue")) == [10]
     assert "Did you mean “operator”?" in get("opertor:otto").context["error"]
-    interventions(1, first=11, name="redis operators:all")
+    interventions(1, first=11, name="operators:all")
     assert ids(get("operators:all")) == [11]
     assert get("action:x").context["alternatives"] == [('"action:x"', f"{URL}?q=%22action%3Ax%22")]
     assert client.get(URL, {"suggest": "operator", "text": "R"}).json() == {"values": ["vera"]}

@@ -1,13 +1,35 @@
-"""Celery tasks that take and return JSON. They return errors as data and raise only on bugs."""
+"""Declares Concord's Celery tasks, which take and return JSON and verify their messages."""
 
 import inspect
 import logging
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Final
 
 from celery import shared_task
 
-from coordination.exceptions import CoordinationError, InvalidArgument
+from coordination import conf
+from coordination.audit.actions import Action
+from coordination.audit.api import origin
+from coordination.celery_support import (
+    authentication,
+    callers,
+    refusals,
+    replays,
+    task_messages,
+    task_results,
+)
+from coordination.celery_support.signing_proxy import SigningProxy
+from coordination.celery_support.task_messages import TaskCall
+from coordination.exceptions import (
+    BadSignature,
+    CoordinationError,
+    DecryptionFailed,
+    InvalidArgument,
+    NotPermitted,
+)
+from coordination.kernel.signed_envelopes import Envelope
 
 logger = logging.getLogger(__name__)
 
@@ -19,43 +41,196 @@ DURABLE_TASK_OPTIONS: dict[str, Any] = {
     "max_retries": 0,
     "serializer": "json",
 }
+_HIDDEN_ARGUMENTS: Final = {"argsrepr": "(...)", "kwargsrepr": "{...}"}
+"""What Celery's logs and events show in place of the arguments, which may hold secrets."""
+_RESULT_CHARS_MAX: Final = 45
+"""How much of a response Celery logs: its code, but no message body."""
 
 
-def json_task(name: str, function: Callable[..., dict[str, Any]]) -> Any:
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _PublicTask:
+    """Runs the calls of one task that other services may send."""
+
+    name: str
+    function: Callable[..., dict[str, Any]]
+    signature: inspect.Signature
+    action: Action | None
+    returns_payloads: bool
+
+    def bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Return the arguments by name. Raises InvalidArgument if the function rejects them."""
+        try:
+            return self.signature.bind(*args, **self._with_op_id(kwargs, None)).arguments
+        except TypeError as error:
+            raise InvalidArgument(
+                f"{self.name}{_format_signature(self.signature)}: {error}."
+            ) from None
+
+    def run(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
+        """Verify the message, and return the response to it."""
+        try:
+            call, envelope = authentication.authenticate(task, args, kwargs)
+        except (BadSignature, DecryptionFailed) as error:
+            _reject(task, error)
+            if self.action is not None:
+                with origin("task"):
+                    refusals.record(self.action, kwargs, actor=None, cause=error)
+            return error_response(error)
+        respond = partial(call_for_response, self._perform, task.request, call, envelope)
+        try:
+            response = respond() if envelope is None else replays.run_once(envelope, respond)
+        except CoordinationError as error:
+            return error_response(error)
+        if self.returns_payloads and call.was_encrypted:
+            return task_results.encrypt_response(self.name, response)
+        return response
+
+    def _perform(self, request: Any, call: TaskCall, envelope: Envelope | None) -> dict[str, Any]:
+        op_id = request.id
+        if envelope is not None and call.request is None:  # the task id is not signed
+            op_id = replays.message_id(envelope)
+        kwargs = self._with_op_id(call.kwargs, op_id)
+        if envelope is not None and self.action is not None:
+            kwargs["actor"] = envelope.sender
+        with (
+            callers.signed_by(None if envelope is None else envelope.sender),
+            origin("task", address=request.origin or ""),
+        ):
+            self._authorize(self.bind(call.args, kwargs))
+            return self.function(*call.args, **kwargs)
+
+    def _authorize(self, arguments: Mapping[str, Any]) -> None:
+        try:
+            callers.require_task(self.name)
+            if "name" in arguments:
+                callers.require_name(arguments["name"])
+            if self.action is not None:
+                callers.require_action(self.action)
+        except NotPermitted as error:
+            if self.action is not None:
+                refusals.record(self.action, arguments, actor=callers.signer(), cause=error)
+            raise
+
+    def _with_op_id(self, kwargs: Mapping[str, Any], op_id: str | None) -> dict[str, Any]:
+        return {"op_id": op_id, **kwargs} if "op_id" in self.signature.parameters else {**kwargs}
+
+
+def json_task(
+    name: str,
+    function: Callable[..., dict[str, Any]],
+    *,
+    action: Action | None = None,
+    returns_payloads: bool = False,
+) -> Any:
     """Declare the Celery task `name`, through which other services call `function` with JSON.
 
-    The task returns the function's result or its error as a dict. `op_id` defaults to the task id,
-    which makes a redelivered message idempotent. Invalid arguments are also rejected in the sending
-    process, if the task is registered there.
+    The task returns the function's result or its error as a dict, and raises only on bugs. `op_id`
+    defaults to the task id, which makes a redelivered message idempotent. Invalid arguments are
+    also rejected in the sending process, if the task is registered there.
+
+    A signed call must be within its caller's scope. The task checks its own name and the argument
+    `name`; `function` checks any other name that it reaches.
+
+    Args:
+        name: the task's name.
+        function: the handler.
+        action: the operator action that the task performs. Its `actor` is the signer.
+        returns_payloads: whether to encrypt the response to an encrypted call.
     """
-    signature = inspect.signature(function)
-    has_op_id = "op_id" in signature.parameters
+    handler = _PublicTask(
+        name=name,
+        function=function,
+        signature=inspect.signature(function),
+        action=action,
+        returns_payloads=returns_payloads,
+    )
+    options: dict[str, Any] = {"has_payload": True, "ignore_result": False}
+    if returns_payloads:
+        options["AsyncResult"] = _decrypting_result
+    return _declare(name, function, handler.run, handler.bind, **options)
+
+
+def internal_task(name: str) -> Callable[[Callable[..., Any]], Any]:
+    """Return a decorator that declares a task that only this project's own keys may sign.
+
+    If the function has the parameter `sealed`, a peer's message in it needs no further signature:
+    the function must verify that message.
+    """
+
+    def declare(function: Callable[..., Any]) -> Any:
+        signature = inspect.signature(function)
+
+        def run(task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
+            try:
+                if "sealed" in signature.parameters and kwargs.get("sealed") is not None:
+                    call = TaskCall(args=(), kwargs={"sealed": kwargs["sealed"]})
+                else:
+                    call, _ = authentication.authenticate(task, args, kwargs, own_keys_only=True)
+            except (BadSignature, DecryptionFailed) as error:
+                _reject(task, error)
+                return "refused"
+            if conf.current().signing is not None:
+                authentication.drop_follow_ups(task.request)
+            return function(*call.args, **call.kwargs)
+
+        def bind(args: Sequence[Any], kwargs: Mapping[str, Any]) -> object:
+            return signature.bind(*args, **kwargs)
+
+        return _declare(name, function, run, bind, has_payload=False, ignore_result=True)
+
+    return declare
+
+
+def _declare(
+    name: str,
+    function: Callable[..., Any],
+    run: Callable[[Any, Sequence[Any], Mapping[str, Any]], Any],
+    bind: Callable[[Sequence[Any], Mapping[str, Any]], object],
+    **options: Any,
+) -> SigningProxy:
+    """Register the task. Its methods are options, so that it keeps the project's base class."""
+
+    def task(self: Any, /, *args: Any, **kwargs: Any) -> Any:
+        self.request.update(_HIDDEN_ARGUMENTS)
+        return run(self, args, kwargs)
 
     def check_arguments(*args: Any, **kwargs: Any) -> None:
-        arguments = {"op_id": None, **kwargs} if has_op_id else kwargs
-        try:
-            signature.bind(*args, **arguments)
-        except TypeError as error:
-            raise InvalidArgument(f"{name}{_format_signature(signature)}: {error}.") from None
-
-    def checked_call(*args: Any, **kwargs: Any) -> dict[str, Any]:
-        check_arguments(*args, **kwargs)
-        return function(*args, **kwargs)
-
-    def task(self: Any, *args: Any, **kwargs: Any) -> dict[str, Any]:
-        if has_op_id:
-            kwargs.setdefault("op_id", self.request.id)
-        return call_for_response(checked_call, *args, **kwargs)
+        if not task_messages.is_protected(kwargs):
+            bind(args, kwargs)
 
     task.__name__, task.__doc__ = function.__name__, function.__doc__
-    # Celery validates the arguments of `apply_async` by calling `__header__`.
-    options: dict[str, Any] = {
-        **DURABLE_TASK_OPTIONS,
-        "name": name,
+    options |= {
+        # Celery validates the arguments of `apply_async` by calling `__header__`.
         "__header__": staticmethod(check_arguments),
+        "apply_async": _apply_async,
+        "before_start": _before_start,
+        "decrypt_response": staticmethod(partial(task_results.decrypt_response, name)),
+        "handler": staticmethod(function),
+        "resultrepr_maxsize": _RESULT_CHARS_MAX,
     }
-    declare: Any = shared_task(bind=True, ignore_result=False, **options)
-    return declare(task)
+    declare: Any = shared_task(name=name, bind=True, **DURABLE_TASK_OPTIONS, **options)
+    return SigningProxy(declare(task)._get_current_object, __doc__=function.__doc__)
+
+
+def _apply_async(task: Any, /, *args: Any, **options: Any) -> Any:
+    return super(type(task), task).apply_async(*args, **_HIDDEN_ARGUMENTS | options)
+
+
+def _before_start(task: Any, task_id: str, args: Any, kwargs: Any) -> None:
+    # A message's body can overwrite `request.id`, but the response is stored under `task_id`.
+    task.request.id = task_id
+    super(type(task), task).before_start(task_id, args, kwargs)
+
+
+def _decrypting_result(task: Any, task_id: str, **_: Any) -> task_results.DecryptingResult:
+    result = task_results.DecryptingResult(task_id, backend=task.backend, app=task.app)
+    result.task = task.name
+    return result
+
+
+def _reject(task: Any, error: CoordinationError) -> None:
+    logger.error("Rejected a message for %s: %s", task.name, error)
+    authentication.drop_follow_ups(task.request)
 
 
 def call_for_response(
@@ -65,9 +240,11 @@ def call_for_response(
     try:
         return {"ok": True, "code": "ok", **function(*args, **kwargs)}
     except CoordinationError as error:
+        # Without a result backend, the caller never sees the response.
         if isinstance(error, InvalidArgument):
-            # Without a result backend, the caller never sees the response.
             logger.warning("A task was called with invalid arguments: %s", error)
+        elif isinstance(error, NotPermitted):
+            logger.warning("A task was refused: %s", error)
         return error_response(error)
 
 

@@ -12,7 +12,9 @@ from celery.app.routes import Router
 from celery.exceptions import OperationalError, QueueNotFound
 
 from coordination import conf
-from coordination.celery_support import application
+from coordination.celery_support import application, task_messages
+from coordination.celery_support.default_routes import TASK_PREFIX
+from coordination.celery_support.task_messages import TaskCall
 from coordination.exceptions import InvalidArgument
 
 _DESTINATION = ("queue", "exchange", "exchange_type", "routing_key")
@@ -26,11 +28,18 @@ place of sending a message.
 
 
 def send_direct(name: str, kwargs: dict[str, Any], *, queue: str, **options: Any) -> None:
-    """Send a task to this queue and to no other. Raises OperationalError if that fails."""
+    """Send an internal task to this queue and to no other. Raises OperationalError if that fails.
+
+    The message is signed, unless it is for a peer and so has its own signature in `sealed`.
+    """
     if (consume := local_consumers.get(queue)) is not None:
         consume(name, kwargs)
-    else:
-        current_app.send_task(name, kwargs=kwargs, **options, **direct_to(queue))
+        return
+    options |= {"kwargs": kwargs, **direct_to(queue)}
+    if conf.current().signing is not None and "sealed" not in kwargs:
+        call = TaskCall(args=(), kwargs=kwargs)
+        options = task_messages.protect_message(name, call, options, encrypt=False)
+    current_app.send_task(name, **options)
 
 
 def direct_to(name: str) -> dict[str, Any]:
@@ -94,7 +103,18 @@ def send_signature(payload: Mapping[str, Any], **options: Any) -> None:
     # Chains and chords copy their options into the message, and a router is not serializable.
     if signature.options.get("queue") and not signature.get("subtask_type"):
         options["router"] = _named_queue_router()
+    if str(signature.task).startswith(TASK_PREFIX) and task_messages.is_enabled():
+        signature, options = _protected(signature.clone(options.pop("args", ())), options)
     signature.apply_async(**options)
+
+
+def _protected(signature: Any, options: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
+    """Sign and encrypt a stored call of one of Concord's own tasks. Return it with its options."""
+    call = task_messages.read_own_signature(signature.task, signature.args, signature.kwargs)
+    encrypt = not current_app.conf.task_always_eager
+    options = signature.options | options
+    message = task_messages.protect_message(signature.task, call, options, encrypt=encrypt)
+    return Signature(signature.task, app=current_app), message
 
 
 def require_routable(payload: Mapping[str, Any], *, what: str) -> None:

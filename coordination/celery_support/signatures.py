@@ -9,7 +9,8 @@ from typing import Any
 from celery import Signature, current_app
 
 from coordination import conf
-from coordination.celery_support import routing
+from coordination.celery_support import callers, routing, task_messages
+from coordination.celery_support.default_routes import TASK_PREFIX
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.json_values import json_arguments
 from coordination.kernel.reprs import short_repr
@@ -29,6 +30,10 @@ def to_payload(signature: "Signature[Any]", *results: object, what: str) -> dict
     """
     payload = dict(signature)
     payload.pop("chord_size", None)
+    if signature["task"].startswith(TASK_PREFIX):
+        # Its envelope could expire before it is sent, so `routing.send_signature` signs it again.
+        call = task_messages.read_own_signature(payload["task"], payload["args"], payload["kwargs"])
+        payload |= {"args": call.args, "kwargs": call.kwargs}
     json_arguments(payload, what=what, typed=True)
     routing.require_routable(payload, what=what)
     task: Any = current_app.tasks.get(signature["task"])
@@ -36,7 +41,7 @@ def to_payload(signature: "Signature[Any]", *results: object, what: str) -> dict
         return payload
     prepended = () if signature["immutable"] else results
     try:
-        task.__header__(*prepended, *signature["args"], **signature["kwargs"])
+        task.__header__(*prepended, *payload["args"], **payload["kwargs"])
     except TypeError as error:
         raise InvalidArgument(
             f"{what} has arguments that its task does not accept: {error}."
@@ -49,7 +54,7 @@ def parse_allowed(payload: object, *, what: str = "then") -> "Signature[Any]":
 
     Raises InvalidArgument if the CONTINUATIONS setting does not allow the task, or if the signature
     has unsupported fields. Chains, chords and links are rejected because they could start other
-    tasks.
+    tasks. Raises NotPermitted if the task is outside the caller's scope.
     """
     task = payload.get("task") if isinstance(payload, dict) else None
     patterns = conf.current().continuations
@@ -58,6 +63,7 @@ def parse_allowed(payload: object, *, what: str = "then") -> "Signature[Any]":
             f"{what} names task {short_repr(task, 100)}, which COORDINATION['CONTINUATIONS'] does "
             "not allow."
         )
+    callers.require_callback(task)
     assert isinstance(payload, dict)
     parts = {part: value for part, value in payload.items() if value}
     options = parts.pop("options", {})

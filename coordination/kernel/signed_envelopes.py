@@ -1,4 +1,4 @@
-"""Signs and verifies messages between services that share a secret and a broker, but no database.
+"""Signs and verifies messages between processes that share a secret and a broker.
 
 Celery's own `auth` serializer signs only the body. It does not protect the headers, which name the
 task to run, and it does not stop replays. Here one JSON text (the envelope) holds the task, the
@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from coordination.exceptions import BadSignature
+from coordination.kernel.json_values import INTEGER_MAX
 from coordination.kernel.reprs import short_repr
 
 TEXT_BYTES_MAX = 8 * 1024 * 1024
@@ -25,6 +26,11 @@ SECRET_CHARS_MIN = 32
 SKEW_MS_MAX = 300_000
 """The largest allowed difference between the clocks of two services."""
 _VERSION = 1
+_FIELD_TYPES: Mapping[str, type] = {
+    **dict.fromkeys(("task", "to", "nonce"), str),
+    **dict.fromkeys(("issued", "expires"), int),
+    "arguments": dict,
+}
 
 Keys = Mapping[str, str]
 """Signing secrets by key id.
@@ -99,8 +105,8 @@ def unseal(
         now_ms: the current time since the epoch.
 
     Raises:
-        BadSignature: no key signed the message, it is for another task or node, it has expired,
-            or the sender's clock is too far ahead.
+        BadSignature: no key signed the message, it is malformed or for another task or node, it
+            has expired, or the sender's clock is too far ahead.
     """
     sender, key, text = message["from"], message["key"], message["text"]
     # An unknown key takes as long as a wrong signature.
@@ -110,22 +116,41 @@ def unseal(
         raise BadSignature(
             f"a message from {short_repr(sender, 40)} is not signed by a key of that node."
         )
-    fields = json.loads(text)
-    envelope = Envelope(
+    envelope = read_unverified(message)
+    if problem := _find_problem(envelope, task=task, receiver=receiver, now_ms=now_ms):
+        raise BadSignature(f"message {short_repr(envelope.nonce, 40)} from {sender!r} {problem}.")
+    return envelope
+
+
+def read_unverified(message: Mapping[str, str]) -> Envelope:
+    """Return the envelope in a message that passed `sender_of`, without checking its signature.
+
+    Raises BadSignature if the text is not an envelope of this version.
+    """
+    subject = f"a message from {short_repr(message['from'], 40)}"
+    try:
+        fields = json.loads(message["text"])
+    except (ValueError, RecursionError):
+        fields = None
+    if not isinstance(fields, dict):
+        raise BadSignature(f"the text of {subject} must be a JSON object.")
+    if (version := fields.get("version")) != _VERSION:
+        raise BadSignature(f"{subject} has version {short_repr(version, 20)}, not {_VERSION}.")
+    for field, kind in _FIELD_TYPES.items():
+        value = fields.get(field)
+        if type(value) is not kind:
+            raise BadSignature(f"{subject} needs the field {field!r}, of type {kind.__name__}.")
+        if isinstance(value, int) and not 0 <= value <= INTEGER_MAX:
+            raise BadSignature(f"the field {field!r} of {subject} must be milliseconds since 1970.")
+    return Envelope(
         task=fields["task"],
-        sender=sender,
+        sender=message["from"],
         receiver=fields["to"],
         nonce=fields["nonce"],
         issued_ms=fields["issued"],
         expires_ms=fields["expires"],
         arguments=fields["arguments"],
     )
-    problem = _find_problem(envelope, task=task, receiver=receiver, now_ms=now_ms)
-    if fields["version"] != _VERSION:
-        problem = f"has version {short_repr(fields['version'], 20)}, not {_VERSION}"
-    if problem:
-        raise BadSignature(f"message {short_repr(envelope.nonce, 40)} from {sender!r} {problem}.")
-    return envelope
 
 
 def _find_problem(envelope: Envelope, *, task: str, receiver: str, now_ms: int) -> str:

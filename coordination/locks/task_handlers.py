@@ -6,6 +6,8 @@ from dataclasses import replace
 from typing import Any
 
 from coordination import conf, registry
+from coordination.audit.actions import Action
+from coordination.audit.api import intervention
 from coordination.celery_support import signatures
 from coordination.exceptions import InvalidArgument, NotOwner
 from coordination.kernel import durations, names
@@ -174,16 +176,27 @@ def force_release(
 
     The call is idempotent for `op_id`, so a retry does not remove the next holder.
     """
-    details = {
-        "actor": validate_note(actor, what="actor"),
-        "reason": validate_note(reason, what="reason"),
-    }
-    resource = validate_resource(ResourceKind.LOCK, name)
-    # Without an op id, the caller has no way to repeat this same call.
-    call = secrets.token_hex(8) if op_id is None else _request_id(op_id, resource, prefix="force ")
-    tokens = _store(resource, using).force_release(
-        resource, call=call, result_ttl_ms=conf.current().op_id_ttl_ms, **details
-    )
+    with intervention(
+        Action.FORCE_RELEASE_LOCK,
+        object="lock",
+        name=name,
+        actor=actor,
+        reason=reason,
+        before={"store": using, "op_id": op_id},
+    ) as record:
+        details = {
+            "actor": validate_note(actor, what="actor"),
+            "reason": validate_note(reason, what="reason"),
+        }
+        resource = validate_resource(ResourceKind.LOCK, name)
+        # Without an op id, the caller has no way to repeat this same call.
+        call = (
+            secrets.token_hex(8) if op_id is None else _request_id(op_id, resource, prefix="force ")
+        )
+        tokens = _store(resource, using).force_release(
+            resource, call=call, result_ttl_ms=conf.current().op_id_ttl_ms, **details
+        )
+        record.after = {"released_tokens": tokens}
     return {"tokens": tokens}
 
 

@@ -155,6 +155,6 @@ def _delivery_json(delivery: Delivery) -> dict[str, Any]:
 
 
 publish = json_task("coordination.queue.publish", publish_message)
-reserve = json_task("coordination.queue.reserve", reserve_messages)
+reserve = json_task("coordination.queue.reserve", reserve_messages, returns_payloads=True)
 ack = json_task("coordination.queue.ack", ack_messages)
 nack = json_task("coordination.queue.nack", nack_messages)

@@ -3,11 +3,15 @@
 from collections.abc import Sequence
 from typing import Any
 
-from coordination.celery_support import signatures
-from coordination.exceptions import InvalidArgument
+from coordination.audit.actions import Action
+from coordination.audit.api import intervention
+from coordination.celery_support import callers, signatures
+from coordination.connections.django_db.deadlines import translate_connection_errors
+from coordination.exceptions import InvalidArgument, NotPermitted
 from coordination.kernel.names import name_text
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.transaction_ids import is_gid
+from coordination.security.redaction import redact
 from coordination.transactions.api import distributed_transaction
 from coordination.transactions.core.saga_order import Step
 from coordination.transactions.core.types import TransactionStatus
@@ -15,6 +19,10 @@ from coordination.transactions.diagnostics import stuck_transactions
 from coordination.transactions.diagnostics.explanation import Explanation
 from coordination.transactions.execution import action_runner
 from coordination.transactions.stores.backends import store
+from coordination.transactions.stores.tables import Transaction
+
+_NAME_ARGUMENTS = {"concord.queue.publish": "queue", "concord.counter.add": "counter"}
+"""The argument in which each built-in participant takes the name of its queue or counter."""
 
 
 def begin_transaction(
@@ -60,17 +68,49 @@ def begin_transaction(
         raise InvalidArgument(f"branches must be a list, not {type(branches).__name__}.")
     steps: list[Step] = []
     for branch in branches:
-        steps.append(
-            transaction.enlist(_participant_name(branch), **_enlist_arguments(branch, steps))
-        )
+        participant = _participant_name(branch)
+        _require_in_scope(participant, branch.get("args", {}))
+        steps.append(transaction.enlist(participant, **_enlist_arguments(branch, steps)))
     return {"gid": transaction.submit()}
+
+
+def _require_in_scope(participant: str, args: dict[str, Any]) -> None:
+    """Raise NotPermitted unless the caller may use the participant and the objects it names."""
+    if callers.scope() is None:
+        return
+    callers.require_name(participant)
+    if (argument := _NAME_ARGUMENTS.get(participant)) is None:
+        return
+    callers.require_name(args.get(argument))
+    declared = args.get("declared")
+    if isinstance(declared, dict) and declared.get("dead_letter") is not None:
+        callers.require_name(declared["dead_letter"])
+
+
+def _is_out_of_scope(gid: str) -> bool:
+    """Return whether the transaction has a name that the caller may not use."""
+    if callers.scope() is None:
+        return False
+    using, name = store().using, None
+    if is_gid(gid):
+        with translate_connection_errors(using):
+            rows = Transaction.objects.using(using).filter(gid=gid)
+            name = rows.values_list("name", flat=True).first()
+    if name is None:
+        raise _unknown(gid)
+    return not callers.may_use_name(name)
 
 
 def transaction_status(gid: str) -> dict[str, Any]:
     """Return a transaction's status and what it waits for.
 
-    Raises InvalidArgument if the transaction is unknown.
+    Raises InvalidArgument if the transaction is unknown, and NotPermitted if it is out of scope.
     """
+    if _is_out_of_scope(gid):
+        raise NotPermitted(
+            f"Caller {callers.signer()!r} may not read transaction {gid}, because the "
+            "transaction's name matches none of the caller's NAMES in COORDINATION['SIGNING']."
+        )
     response = _status_response(
         gid, _require_known(gid, store().status(gid) if is_gid(gid) else None)
     )
@@ -98,10 +138,21 @@ def cancel_transaction(
     """Abort a transaction unless it is already decided, and return its status.
 
     `op_id`, the idempotency key of a task call, is ignored because a cancel is always safe to
-    repeat.
+    repeat. Cancelling a transaction outside the caller's scope is an operator action.
     """
     if not isinstance(reason, str):
         raise InvalidArgument(f"reason must be a str, not {short_repr(reason)}.")
+    if not _is_out_of_scope(gid):
+        return _cancel(gid, reason)
+    action, actor = Action.RESOLVE_TRANSACTION, callers.signer()
+    with intervention(action, object="transaction", name=gid, actor=actor, reason=reason) as record:
+        callers.require_action(action)
+        response = _cancel(gid, f"resolved by {actor}: {reason}")
+        record.after = {"outcome": response["outcome"]}
+    return response
+
+
+def _cancel(gid: str, reason: str) -> dict[str, Any]:
     status = action_runner.cancel(gid, reason=reason) if is_gid(gid) else None
     return _status_response(gid, _require_known(gid, status))
 
@@ -114,7 +165,7 @@ def _participant_name(branch: object) -> str:
     ):
         raise InvalidArgument(
             'a branch must be a dict with the key "participant" and optionally "args" (a dict), '
-            f'"after" and "pivot", not {short_repr(branch, 200)}.'
+            f'"after" and "pivot", not {short_repr(redact(branch), 200)}.'
         )
     name: str = branch.get("participant", "")
     return name
@@ -145,11 +196,15 @@ def _enlist_arguments(branch: dict[str, Any], steps: Sequence[Step]) -> dict[str
 
 def _require_known(gid: str, status: TransactionStatus | None) -> TransactionStatus:
     if status is None:
-        raise InvalidArgument(
-            f"transaction {short_repr(gid)} is unknown: it was never begun, or was deleted after "
-            "its retention period."
-        )
+        raise _unknown(gid)
     return status
+
+
+def _unknown(gid: str) -> InvalidArgument:
+    return InvalidArgument(
+        f"transaction {short_repr(gid)} is unknown: it was never begun, or was deleted after "
+        "its retention period."
+    )
 
 
 def _status_response(gid: str, status: TransactionStatus) -> dict[str, Any]:

@@ -3,13 +3,9 @@
 from collections.abc import Sequence
 from typing import Any
 
-from celery import shared_task
+from celery import current_app
 
-from coordination.celery_support.json_tasks import (
-    DURABLE_TASK_OPTIONS,
-    call_for_response,
-    json_task,
-)
+from coordination.celery_support.json_tasks import call_for_response, internal_task, json_task
 from coordination.transactions import spans, task_handlers
 from coordination.transactions.core.types import Phase
 from coordination.transactions.execution import peer_reports, worker
@@ -17,9 +13,8 @@ from coordination.transactions.messaging.dispatch import TASKS, VOTE_TASK
 
 
 def _branch_task(phase: Phase) -> Any:
-    @shared_task(name=TASKS[phase], bind=True, ignore_result=True, **DURABLE_TASK_OPTIONS)
+    @internal_task(TASKS[phase])
     def branches(
-        self: Any,
         gid: str = "",
         seqs: Sequence[int] = (),
         more: Sequence[tuple[str, Sequence[int]]] = (),
@@ -34,8 +29,9 @@ def _branch_task(phase: Phase) -> Any:
         """
         if sealed is not None:
             return worker.handle_peer_message(phase, sealed)
-        spans.remember((self.request.headers or {}).get(spans.MESSAGE_HEADER))
-        redelivered = bool((self.request.delivery_info or {}).get("redelivered"))
+        request = current_app.tasks[TASKS[phase]].request
+        spans.remember((request.headers or {}).get(spans.MESSAGE_HEADER))
+        redelivered = bool((request.delivery_info or {}).get("redelivered"))
         return worker.handle_message(phase, gid, seqs, more, redelivered=redelivered)
 
     return branches
@@ -51,7 +47,7 @@ status = json_task("coordination.transaction.status", task_handlers.transaction_
 cancel = json_task("coordination.transaction.cancel", task_handlers.cancel_transaction)
 
 
-@shared_task(name=VOTE_TASK, ignore_result=True, **DURABLE_TASK_OPTIONS)
+@internal_task(VOTE_TASK)
 def vote(sealed: dict[str, str]) -> dict[str, Any]:
     """Record the vote or result of a transaction branch that ran in another Django project.
 

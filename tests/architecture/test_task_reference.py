@@ -38,8 +38,7 @@ def first_column(text, header):
 
 def handler(name):
     """Return the function that `json_task` made into this task."""
-    checked_call = inspect.getclosurevars(current_app.tasks[name].run).nonlocals["checked_call"]
-    return inspect.getclosurevars(checked_call).nonlocals["function"]
+    return current_app.tasks[name].handler
 
 
 def returned_keys(function):

@@ -7,6 +7,7 @@ from coordination.kernel.settings import validators
 from coordination.kernel.settings.alerts import parse_alerts
 from coordination.kernel.settings.http import http_callers, http_participants
 from coordination.kernel.settings.security import parse_audit_keys, parse_encryption, parse_redact
+from coordination.kernel.settings.signing import check_signing, parse_signing
 from coordination.kernel.settings.stores import BACKENDS, CacheServer, parse_stores
 from coordination.kernel.settings.validators import (
     SettingsError,
@@ -41,7 +42,7 @@ KEYS = (
     *("NODE", "STORES", "ROUTES", "DEFAULT", "TRANSACTIONS", "PARTICIPANTS", "LOCKS", "QUEUES"),
     *("CONSENSUS", "OP_ID_TTL", "PEERS", "ENVELOPE_TTL", "CONTINUATIONS", "FAILPOINTS"),
     *("HTTP_PARTICIPANTS", "HTTP_CALLERS", "HISTORY", "METRICS_TOKEN", "ALERTS"),
-    *("ENCRYPTION", "REDACT", "READ_ONLY", "AUDIT_KEYS"),
+    *("SIGNING", "ENCRYPTION", "REDACT", "READ_ONLY", "AUDIT_KEYS"),
 )
 SECTION_KEYS: Mapping[str, tuple[str, ...]] = {
     "TRANSACTIONS": (
@@ -100,12 +101,14 @@ def parse_settings(raw: object, *, cache_server: CacheServer | None = None) -> S
         failpoints=validators.flag(top, "FAILPOINTS", default=False, where=_ROOT),
         metrics_token=_metrics_token(top),
         alerts=parse_alerts(top, _ROOT),
+        signing=parse_signing(top, _ROOT, own=node),
         encryption=parse_encryption(top, _ROOT),
         redact=parse_redact(top, _ROOT),
         read_only=validators.flag(top, "READ_ONLY", default=False, where=_ROOT),
         audit_keys=parse_audit_keys(top, _ROOT),
         given=frozenset(top),
     )
+    check_signing(settings, _ROOT)
     return _check_retention(settings)
 
 

@@ -196,6 +196,32 @@ class EncryptionSettings:
     """The keys that can decrypt, by id."""
     current_key: str | None
     """The id of the key that encrypts new values, or None if they are stored in clear text."""
+    peers: frozenset[str] = frozenset()
+    """The nodes in `PEERS` whose messages carry participant arguments encrypted."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskCaller:
+    """A service that may call this node's Celery tasks."""
+
+    keys: Mapping[str, str] = field(repr=False)
+    tasks: tuple[str, ...]
+    """Glob patterns for the tasks that the service may call or name as callbacks."""
+    names: tuple[str, ...]
+    """Glob patterns for the names of locks, counters, queues, transactions and participants."""
+    actions: frozenset[str]
+    """The operator actions that the service may perform."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SigningSettings:
+    """The values of COORDINATION["SIGNING"]."""
+
+    keys: Mapping[str, str] = field(repr=False)
+    """The project's own secrets, by key id. The first is used for signing."""
+    callers: Mapping[str, TaskCaller]
+    accepts_unsigned: bool
+    """Whether a worker logs and runs an unsigned message, instead of rejecting it."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -239,6 +265,8 @@ class Settings:
     Concord's records.
     """
     alerts: AlertSettings
+    signing: SigningSettings | None
+    """None if Celery tasks are neither signed nor verified."""
     encryption: EncryptionSettings
     redact: re.Pattern[str] | None
     """Values under keys that match this pattern are masked for display. None masks nothing."""

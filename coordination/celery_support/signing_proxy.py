@@ -1,0 +1,81 @@
+"""The object that a project imports for each of Concord's tasks. It signs and encrypts its calls.
+
+The task in Celery's registry never signs. A worker looks tasks up there to send the callbacks and
+chains that any message names, so it would otherwise sign a forger's callback with the project's
+key.
+"""
+
+from collections.abc import Mapping, Sequence
+from types import MethodType
+from typing import Any, Final
+
+from celery import Signature
+from celery.local import Proxy
+
+from coordination.celery_support import task_messages
+from coordination.celery_support.task_messages import TaskCall
+
+_REPLACED: Final = frozenset({"apply", "apply_async", "signature"})
+_SHORTCUTS: Final = frozenset(
+    {"delay", "s", "si", "subtask", "delay_on_commit", "apply_async_on_commit"}
+)
+"""The methods of a task that only call one of the replaced methods."""
+
+
+class SigningProxy(Proxy):
+    """A proxy for a registered task. Without signing and encryption, it changes nothing."""
+
+    def __getattr__(self, name: str) -> Any:
+        if name in _REPLACED and task_messages.is_enabled():
+            return getattr(self, f"_protected_{name}")
+        if name in _SHORTCUTS and task_messages.is_enabled():
+            return MethodType(getattr(self.__class__, name), self)
+        return getattr(self._task(), name)
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        if not task_messages.is_enabled():
+            return self._task()(*args, **kwargs)
+        call = task_messages.read_own_signature(self.name, args, kwargs)
+        response = self._task()(**task_messages.protect_signature(self.name, call, {}))
+        return self.decrypt_response(response)
+
+    def _protected_apply_async(
+        self,
+        args: Sequence[Any] | None = None,
+        kwargs: Mapping[str, Any] | None = None,
+        task_id: str | None = None,
+        **options: Any,
+    ) -> Any:
+        call = task_messages.read_own_signature(self.name, args or (), kwargs or {})
+        if self.typing:
+            self.__header__(*call.args, **call.kwargs)
+        encrypt = self.has_payload and not self.app.conf.task_always_eager
+        return self._task().apply_async(
+            **task_messages.protect_message(
+                self.name, call, {**options, "task_id": task_id}, encrypt=encrypt
+            )
+        )
+
+    def _protected_apply(
+        self,
+        args: Sequence[Any] | None = None,
+        kwargs: Mapping[str, Any] | None = None,
+        **options: Any,
+    ) -> Any:
+        call = task_messages.read_own_signature(self.name, args or (), kwargs or {})
+        options |= {"countdown": None, "eta": None}  # `apply` runs the task at once
+        return self._task().apply(
+            **task_messages.protect_message(self.name, call, options, encrypt=False)
+        )
+
+    def _protected_signature(
+        self, args: Sequence[Any] | None = None, *more: Any, **options: Any
+    ) -> "Signature[Any]":
+        signature: Any = self.__class__.signature(self, args, *more, **options)
+        call = TaskCall(args=signature.args, kwargs=signature.kwargs)
+        signature.kwargs = task_messages.protect_signature(self.name, call, signature.options)
+        signature.args = ()
+        return signature  # type: ignore[no-any-return]
+
+    def _task(self) -> Any:
+        return self._get_current_object()  # type: ignore[attr-defined]

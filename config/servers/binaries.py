@@ -80,6 +80,9 @@ def zookeeper() -> tuple[str, str]:
             "ZooKeeper not found: install libzookeeper-java and default-jre-headless, or set "
             "ZOOKEEPER_HOSTS"
         )
+    # TLS needs these jars. Debian installs them with ZooKeeper, but omits them from its manifest.
+    netty = ("codec", "resolver", "transport-native-unix-common")
+    jars += [Path(f"/usr/share/java/netty-{name}.jar") for name in netty]
     return str(java), os.pathsep.join(map(str, jars))
 
 

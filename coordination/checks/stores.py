@@ -34,6 +34,7 @@ from coordination.kernel.settings.values import (
     Settings,
     StoreSettings,
 )
+from coordination.kernel.settings.zookeeper import ZooKeeperSecurity
 
 
 @register(TAG)
@@ -113,7 +114,7 @@ def _check_location(store: StoreSettings) -> Iterator[CheckMessage]:
         except InvalidArgument as error:
             yield Error(str(error), id="concord.E150")
         except NotSupportedByStore:
-            return  # kazoo is not installed: E019 or W019 reports it
+            return  # kazoo or pure-sasl is not installed: E019 or W019 reports it
     elif store.backend == RABBITMQ:
         try:
             ignored = address_of(store.location).ignored
@@ -189,6 +190,8 @@ def _files_of(store: StoreSettings) -> list[str]:
             return tls_files_of(store.location)
         if store.backend == RABBITMQ:
             return address_of(store.location).files
+    if isinstance(security := store.options.get("security"), ZooKeeperSecurity):
+        return security.files
     if store.backend == DATABASE and "location" in store.options:
         return [str(Path(str(store.options["location"])).parent)]
     return []

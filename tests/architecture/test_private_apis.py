@@ -58,11 +58,11 @@ PRIVATE = {
     "kazoo": {
         "kazoo.client:KazooClient": "_call self._connection",
         "kazoo.protocol.connection:ConnectionHandler": (
-            "_invoke self._socket self._read_sock self._write_sock"
+            "_connect _invoke self._socket self._read_sock self._write_sock"
         ),
         "kazoo.protocol.serialization": (
-            "CheckVersion Create Delete GetChildren2 GetData MultiHeader SetData Sync Transaction "
-            "int_struct read_string stat_struct"
+            "Auth CheckVersion Create Delete GetChildren2 GetData MultiHeader SASL SetACL SetData "
+            "Sync Transaction int_struct read_string stat_struct"
         ),
     },
     "psycopg": {

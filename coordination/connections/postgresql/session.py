@@ -21,6 +21,7 @@ from psycopg.adapt import AdaptersMap
 from psycopg.conninfo import make_conninfo
 from psycopg.pq import PollingStatus
 
+from coordination.connections import tls
 from coordination.connections.django_db import patches
 from coordination.connections.django_db.async_connection_thread import outside_event_loop
 from coordination.connections.django_db.deadlines import wait_until
@@ -28,6 +29,8 @@ from coordination.connections.django_db.lifecycle import without_pool
 from coordination.runtime import clock
 
 ADDRESS_KEYS = ("host", "hostaddr", "port")
+_TLS_FILE_KEYS = ("sslrootcert", "sslcert", "sslkey")
+_NOT_FILES = (None, "", "system")
 
 # Concord's SQL needs READ COMMITTED, and its tokens and votes must survive a crash of the server.
 # Behind a pooler, which reports a process id of its own, other clients would inherit a setting.
@@ -183,7 +186,18 @@ class _DeadlineDriver:
             else:
                 self.hosts = (host, *(other for other in order if other != host))
                 return pgconn
-        raise psycopg.OperationalError("; ".join(map(one_line, failures))) from failures[-1]
+        raise psycopg.OperationalError(_describe(failures, params)) from failures[-1]
+
+
+def _describe(failures: Sequence[Exception], params: dict[str, Any]) -> str:
+    """Return why no server accepted the connection, with advice if TLS is the cause."""
+    reason = "; ".join(map(one_line, failures))
+    paths = [str(params[key]) for key in _TLS_FILE_KEYS if params.get(key) not in _NOT_FILES]
+    if not paths and "certificate" not in reason:
+        return reason
+    # libpq skips a client certificate that does not exist, so its error does not name the file.
+    problem = tls.file_problem(paths, has_password=True)
+    return f"{reason} ({problem})" if problem else tls.with_advice(reason)
 
 
 def _host(info: dict[str, Any]) -> Host:

@@ -17,6 +17,7 @@ from typing import Any
 import amqp
 from amqp.method_framing import frame_writer
 
+from coordination.connections import tls
 from coordination.connections.rabbitmq.address import RabbitMQAddress
 from coordination.connections.rabbitmq.channel import Channel
 from coordination.connections.rabbitmq.errors import RabbitMQLost
@@ -38,9 +39,8 @@ class RabbitMQConnection:
 
     def __init__(self, address: RabbitMQAddress, *, connect_s: float) -> None:
         """Connect, or raise RabbitMQLost."""
-        for path in address.files:
-            if not os.access(path, os.R_OK):  # the ssl module's own error does not name the file
-                raise RabbitMQLost(f"cannot read the TLS file {path}")
+        if problem := tls.file_problem(address.files):
+            raise RabbitMQLost(problem)
         self._channel_max = address.channel_max
         self.blocked = False
         """Whether the server is blocking publishers because it is short of memory or disk."""
@@ -67,7 +67,8 @@ class RabbitMQConnection:
         except _CONNECTION_ERRORS as error:
             with contextlib.suppress(Exception):
                 self._connection.collect()
-            raise RabbitMQLost(f"cannot connect: {error}", reason=str(error)) from error
+            failure = tls.with_advice(str(error)) if address.tls else error
+            raise RabbitMQLost(f"cannot connect: {failure}", reason=str(error)) from error
         self._socket: socket.socket = self._connection.sock
         self._socket.setblocking(False)
         self._connection.frame_writer = frame_writer(self._connection, self)

@@ -8,6 +8,7 @@ from urllib.parse import SplitResult, parse_qsl, quote, urlencode
 
 from redis.connection import parse_url, to_bool
 
+from coordination.connections.redis.options import TLS_FILE_OPTIONS
 from coordination.kernel.settings.values import REDIS_SCHEMES
 from coordination.kernel.urls import MALFORMED, canonical
 
@@ -123,9 +124,10 @@ def _sentinel_urls(scheme: str, hosts: str, params: Mapping[str, str]) -> tuple[
 
 def tls_files_of(location: str) -> list[str]:
     """Return the certificate and key files that a URL names, for its server or its Sentinels."""
-    names = ("ssl_ca_certs", "ssl_ca_path", "ssl_certfile", "ssl_keyfile")
     query = parse_qsl(_split(location).query)
-    return sorted({path for name, path in query if name.removeprefix(_SENTINEL_PREFIX) in names})
+    return sorted(
+        {path for name, path in query if name.removeprefix(_SENTINEL_PREFIX) in TLS_FILE_OPTIONS}
+    )
 
 
 def is_redis(location: str) -> bool:

@@ -13,6 +13,7 @@ from redis.asyncio.connection import (
 )
 from redis.exceptions import RedisError, ResponseError
 
+from coordination.connections import tls
 from coordination.connections.redis.address import address_of
 from coordination.connections.redis.cluster import is_redirect
 from coordination.connections.redis.errors import RedisReplyError, translate_reply
@@ -114,9 +115,11 @@ class AsyncRedisConnection:
             driver_info=None,
         )
         await connection.connect()  # type: ignore[no-untyped-call]
-        if options.client_name:
-            await connection.send_command("CLIENT", "SETNAME", options.client_name)
-            # The name is only a label: an account that may not set it can still work.
+        if options.client_name or options.scheme == "rediss":
+            # In TLS 1.3, only a reply shows that the server has accepted the client certificate.
+            name = options.client_name
+            await connection.send_command(*(("CLIENT", "SETNAME", name) if name else ("PING",)))
+            # An account that may not run these commands can still work.
             with contextlib.suppress(ResponseError):
                 await connection.read_response()
         return connection
@@ -124,6 +127,8 @@ class AsyncRedisConnection:
     def _resolve(self, key: Argument) -> tuple[ConnectionOptions, tuple[str, ...]]:
         """Return the options and the current credentials for the key's server. May block."""
         options = parse_options(self._location_of(key), self._objects)
+        if problem := options.tls_file_problem():
+            raise RedisError(problem)
         try:
             return options, options.credentials()
         except Exception as error:
@@ -140,6 +145,8 @@ class AsyncRedisConnection:
                 store=self.alias,
                 reason=reason,
             )
+        if self.address.startswith("rediss"):
+            reason = tls.with_advice(reason)
         return StoreUnavailable(f"{where} was not sent: {reason}", store=self.alias, reason=reason)
 
 

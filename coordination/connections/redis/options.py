@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 from redis.connection import parse_url
 from redis.credentials import CredentialProvider
 
+from coordination.connections import tls
 from coordination.kernel.suggestions import unknown_message
 from coordination.kernel.urls import MALFORMED, is_well_formed, validate_host
 
@@ -18,6 +19,7 @@ TLS_OPTIONS = (
     *("ssl_check_hostname", "ssl_ciphers", "ssl_exclude_verify_flags"),
     *("ssl_include_verify_flags", "ssl_keyfile", "ssl_min_version", "ssl_password"),
 )
+TLS_FILE_OPTIONS = ("ssl_ca_certs", "ssl_ca_path", "ssl_certfile", "ssl_keyfile")
 IGNORED_OPTIONS = (
     *("socket_timeout", "socket_connect_timeout", "timeout", "health_check_interval"),
     *("retry", "retry_on_error", "retry_on_timeout", "protocol", "legacy_responses"),
@@ -68,6 +70,11 @@ class ConnectionOptions:
         if self.username:
             return self.username, self.password
         return (self.password,) if self.password else ()
+
+    def tls_file_problem(self) -> str | None:
+        """Describe the first TLS file that cannot be used, or return None."""
+        paths = [self.socket[name] for name in TLS_FILE_OPTIONS if self.socket.get(name)]
+        return tls.file_problem(paths, has_password="ssl_password" in self.socket)
 
 
 def parse_options(location: str, objects: Mapping[str, Any] | None = None) -> ConnectionOptions:

@@ -13,6 +13,7 @@ from redis.connection import (
 )
 from redis.exceptions import RedisError
 
+from coordination.connections import tls
 from coordination.connections.idle_pool import AbandonedCall, IdlePool, drop_abandoned
 from coordination.connections.redis.address import address_of, moved_to
 from coordination.connections.redis.connection import (
@@ -107,6 +108,8 @@ class RedisPool(IdlePool[RedisConnection, AbandonedCall]):
         self.drop()
 
     def _open(self, until: float) -> RedisConnection:
+        if problem := self._options.tls_file_problem():
+            raise RedisConnectionLost(problem)
         handshake = _handshake_commands(self._options, protocol=self._protocol)
         try:
             address = self._resolve_address(until)
@@ -114,7 +117,7 @@ class RedisPool(IdlePool[RedisConnection, AbandonedCall]):
             raw = self._make_raw_connection(timeout_s=timeout_s, **address)
             raw.connect()  # type: ignore[no-untyped-call]
         except (RedisError, OSError) as error:
-            raise RedisConnectionLost(describe_failure(error, "connecting")) from error
+            raise self._setup_error(describe_failure(error, "connecting")) from error
         connection = RedisConnection(raw)
         try:
             connection.send(b"".join(map(hiredis.pack_command, handshake)), until)
@@ -123,10 +126,17 @@ class RedisPool(IdlePool[RedisConnection, AbandonedCall]):
                 # The name is only a label: an account that may not set it can still work.
                 if isinstance(reply, RedisReplyError) and command[0] != "CLIENT":
                     raise reply
+        except RedisConnectionLost as lost:
+            connection.close()
+            raise self._setup_error(str(lost)) from lost
         except BaseException:
             connection.close()
             raise
         return connection
+
+    def _setup_error(self, reason: str) -> RedisConnectionLost:
+        uses_tls = self._options.scheme == "rediss"
+        return RedisConnectionLost(tls.with_advice(reason) if uses_tls else reason)
 
     def _resolve_address(self, until: float) -> Mapping[str, object]:
         """Return redis-py options that replace the URL's host and port for a new connection.

@@ -45,11 +45,13 @@ After any other error, the caller can conclude nothing about the node.
 """
 _DENIALS = {
     "NoAuth": (
-        "An ACL denies access. Concord does not authenticate: grant cdrw on the store's nodes to "
-        "world:anyone, or to the addresses of its hosts."
+        "An ACL denies access. Check USERNAME and PASSWORD in the store's OPTIONS, because a "
+        "digest login succeeds even with a wrong password, or grant cdrw on the node to this user."
     ),
-    "InvalidACL": "The server must allow new nodes with the ACL world:anyone.",
-    "SessionClosedRequireSasl": "The server requires authentication, which Concord cannot do.",
+    "InvalidACL": "The server rejects the ACL of new nodes. Check AUTH and ACL in the OPTIONS.",
+    "SessionClosedRequireSasl": (
+        "The server requires authentication. Set USERNAME, PASSWORD and AUTH in the OPTIONS."
+    ),
     "QuotaExceeded": "Raise the quota of the store's nodes.",
     "ThrottledOp": "The server is overloaded; try again later.",
     "NotReadOnlyCall": "The server is read-only, because it has lost its quorum.",

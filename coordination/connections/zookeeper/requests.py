@@ -11,7 +11,7 @@ from typing import Any, NamedTuple, Protocol
 
 from kazoo.exceptions import EXCEPTIONS, NoAuthError, RolledBackError, SystemZookeeperError
 from kazoo.protocol import serialization as wire
-from kazoo.security import OPEN_ACL_UNSAFE
+from kazoo.security import ACL
 
 from coordination.connections.zookeeper.errors import CONNECTION_ERRORS, translate_error
 
@@ -87,6 +87,13 @@ class Sync:
     path: str
 
 
+@dataclass(frozen=True, slots=True)
+class SetAcl:
+    """Replace a node's ACL with the one that the store gives to new nodes."""
+
+    path: str
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Create:
     """An operation in a ZooKeeper transaction (`Multi`) that creates a node.
@@ -142,7 +149,7 @@ class Multi:
     steps: Sequence[Step]
 
 
-Request = GetData | GetChildren | Exists | Sync | Multi
+Request = GetData | GetChildren | Exists | Sync | SetAcl | Multi
 
 
 class _MultiRequest:
@@ -150,13 +157,13 @@ class _MultiRequest:
 
     type = wire.Transaction.type
 
-    def __init__(self, steps: Sequence[Step]) -> None:
-        self._steps = steps
+    def __init__(self, steps: Sequence[Step], acl: Sequence[ACL]) -> None:
+        self._steps, self._acl = steps, acl
 
     def serialize(self) -> bytearray:
         out = bytearray()
         for step in self._steps:
-            code, body = _encode_step(step)
+            code, body = _encode_step(step, self._acl)
             out += wire.MultiHeader(code, False, -1).serialize() + body.serialize()
         out += wire.MultiHeader(-1, True, -1).serialize()
         return out
@@ -172,7 +179,7 @@ class _MultiRequest:
             results.append(result)
 
 
-def _encode_step(step: Step) -> tuple[int, Any]:
+def _encode_step(step: Step, acl: Sequence[ACL]) -> tuple[int, Any]:
     match step:
         case Create():
             flags = (
@@ -181,7 +188,7 @@ def _encode_step(step: Step) -> tuple[int, Any]:
                 | (_CONTAINER if step.container else 0)
             )
             code = _CREATE_CONTAINER if step.container else _CREATE
-            return code, wire.Create(step.path, step.data, OPEN_ACL_UNSAFE, flags)
+            return code, wire.Create(step.path, step.data, acl, flags)
         case Delete():
             return _DELETE, wire.Delete(step.path, step.version)
         case SetData():
@@ -204,8 +211,8 @@ def _decode_result(code: int, data: bytes, offset: int) -> tuple[Any, int]:
     return result, offset
 
 
-def encode_request(request: Request) -> Any:
-    """Return the kazoo object for a request."""
+def encode_request(request: Request, acl: Sequence[ACL]) -> Any:
+    """Return the kazoo object for a request. New nodes get the ACL `acl`."""
     match request:
         case GetData():
             return wire.GetData(request.path, request.watch)
@@ -215,8 +222,10 @@ def encode_request(request: Request) -> Any:
             return wire.Exists(request.path, None)
         case Sync():
             return wire.Sync(request.path)
+        case SetAcl():
+            return wire.SetACL(request.path, acl, -1)
         case Multi():
-            return _MultiRequest(request.steps)
+            return _MultiRequest(request.steps, acl)
 
 
 def decode_reply(request: Request, raw: Any, *, store: str) -> Any:

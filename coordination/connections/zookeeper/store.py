@@ -10,6 +10,7 @@ import contextlib
 import logging
 import math
 import os
+import socket
 import sys
 import threading
 import time
@@ -47,16 +48,26 @@ from coordination.connections.zookeeper.requests import (
     decode_reply,
     encode_request,
 )
+from coordination.connections.zookeeper.security import (
+    LOGIN_FAILED,
+    ZooKeeperConnector,
+    has_no_credentials,
+    login_arguments,
+    node_acl,
+    require_sasl_package,
+)
 from coordination.exceptions import (
     CoordinationError,
     InvalidArgument,
     OutcomeUnknown,
     StoreUnavailable,
 )
+from coordination.kernel.settings.zookeeper import ZooKeeperSecurity
 from coordination.kernel.urls import redact
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
+logger.addFilter(has_no_credentials)
 
 CONNECT_MS = 1_000
 DEADLINE_MS = 2_000
@@ -101,8 +112,8 @@ class ZooKeeperStore:
             alias: the store's name in COORDINATION, for error messages.
             location: a comma-separated list of ``host:port``, optionally followed by the path of
                 the store's root node: ``a:2181,b:2181/shop``.
-            options: ``connect_ms`` and ``deadline_ms``, the default timeouts, and ``session_ms``,
-                the session timeout to request.
+            options: ``connect_ms`` and ``deadline_ms``, the default timeouts; ``session_ms``, the
+                session timeout to request; and ``security``, a `ZooKeeperSecurity`.
         """
         limits: Mapping[str, Any] = options or {}
         self.alias = alias
@@ -127,6 +138,8 @@ class ZooKeeperStore:
         self.address = redact(self.hosts)
         """The servers' addresses without credentials, for error and log messages."""
         self._connect_ms: int = limits.get("connect_ms", CONNECT_MS)
+        self.security: ZooKeeperSecurity = limits.get("security", ZooKeeperSecurity())
+        require_sasl_package(self.security, store=alias)
         self._listeners: list[SessionListener] = []
         self._reset()
         _stores.add(self)
@@ -257,16 +270,18 @@ class ZooKeeperStore:
         # Do not wait on the shared event: an interruption could leave it locked and hang every
         # thread. See `BlockingReplySlot`.
         pause = threading.Event()
-        while not session_client.connected.is_set():
+        connector = session_client.connector
+        while not (session_client.connected.is_set() and connector.is_logged_in):
             left_s = until - clock.monotonic()
-            if left_s <= 0:
-                raise self._not_connected()
+            if left_s <= 0 or connector.login_failed:
+                raise self._not_connected(connector.failure)
             pause.wait(min(left_s, CONNECT_POLL_S))
         return session_client
 
-    def _not_connected(self) -> StoreUnavailable:
+    def _not_connected(self, failure: str = "") -> StoreUnavailable:
+        detail = f": {failure}" if failure else ""
         return StoreUnavailable(
-            f"ZooKeeper store {self.alias!r} at {self.address}: not connected.",
+            f"ZooKeeper store {self.alias!r} at {self.address}: not connected{detail}.",
             store=self.alias,
             reason="not connected",
         )
@@ -294,7 +309,7 @@ class ZooKeeperStore:
             raise
         except AuthFailedError as error:
             raise StoreUnavailable(
-                f"ZooKeeper store {self.alias!r}: authentication failed.", store=self.alias
+                f"ZooKeeper store {self.alias!r}: {LOGIN_FAILED}.", store=self.alias
             ) from error
         except ZookeeperError as error:
             raw = error
@@ -367,7 +382,10 @@ class _SessionClient:
             command_retry={"sleep_func": time.sleep},
             logger=logger,
             handler=_KazooHandler(),
+            **login_arguments(store.security),
         )
+        self.connector = ZooKeeperConnector(self.client, store.security, store._connect_ms / 1000)
+        self._acl = node_acl(store.security)
         self._session_s = store.session_ms / 1000
         self._store = weakref.ref(store)
         self._retired = False
@@ -405,7 +423,7 @@ class _SessionClient:
             namespace.zookeeper_stores.add(store)
             request = namespaced(request, root=store.root, name=namespace.name)
         # kazoo's own methods make this call. It has no method for some of these requests.
-        self.client._call(encode_request(request), pending)
+        self.client._call(encode_request(request, self._acl), pending)
 
     def wait_for(self, pending: BlockingReplySlot, *, sent_at: float, until: float) -> None:
         """Wait for one reply. Raises KazooTimeoutError at `until`.
@@ -462,8 +480,11 @@ class _SessionClient:
         if clock.monotonic() > max(self._contact_at, since - third_s) + 2 * third_s:
             self._silent_since = None
             with contextlib.suppress(OSError, AttributeError):
-                # kazoo's thread reads the EOF and reconnects with the same session.
-                self.client._connection._socket.shutdown(2)
+                # kazoo's thread reads the EOF and reconnects with the same session. A TLS socket's
+                # own `shutdown` would turn encryption off while that thread may still be writing.
+                descriptor = os.dup(self.client._connection._socket.fileno())
+                with socket.socket(fileno=descriptor) as duplicate:
+                    duplicate.shutdown(socket.SHUT_RDWR)
 
     def _wrap_handshake(self, *, connect_s: float) -> None:
         """Patch kazoo's handshake to time out sooner, and to record the granted session timeout.

@@ -6,6 +6,7 @@ from types import MappingProxyType
 from urllib.parse import quote
 
 from coordination.kernel.settings import validators
+from coordination.kernel.settings.logins import login_part
 from coordination.kernel.settings.validators import SettingsError
 from coordination.kernel.settings.values import (
     DATABASE,
@@ -15,6 +16,7 @@ from coordination.kernel.settings.values import (
     ZOOKEEPER,
     StoreSettings,
 )
+from coordination.kernel.settings.zookeeper import SECURITY_OPTIONS, parse_security
 from coordination.kernel.urls import canonical, redact, safe_repr, wrong_scheme
 
 BACKENDS = (REDIS, DATABASE, ZOOKEEPER, RABBITMQ)
@@ -23,7 +25,7 @@ _TIMEOUTS = ("CONNECT", "DEADLINE")
 STORE_OPTIONS: Mapping[str, tuple[str, ...]] = {
     REDIS: (*_TIMEOUTS, "USERNAME", "PASSWORD"),
     DATABASE: (*_TIMEOUTS, "LOCATION"),
-    ZOOKEEPER: (*_TIMEOUTS, "SESSION"),
+    ZOOKEEPER: (*_TIMEOUTS, "SESSION", *SECURITY_OPTIONS),
     RABBITMQ: (*_TIMEOUTS, "USERNAME", "PASSWORD"),
 }
 CACHE_SERVER_OPTIONS = (*_TIMEOUTS, "DB")
@@ -100,9 +102,11 @@ def _store(
     if backend not in BACKENDS:
         return _custom_store(alias, backend, table, where)
     options = validators.section(table, "OPTIONS", where, STORE_OPTIONS[backend])
-    location = ""
+    location, parsed = "", _client_options(options, f"{where}['OPTIONS']")
     if backend == ZOOKEEPER:
         location = _zookeeper_location(table, where)
+        if options.keys() & SECURITY_OPTIONS:
+            parsed["security"] = parse_security(options, f"{where}['OPTIONS']")
     elif backend != DATABASE:
         location = _with_login(_url(table, backend, where), options, where)
     return StoreSettings(
@@ -110,7 +114,7 @@ def _store(
         backend=backend,
         location=location,
         using=validators.text(table, "USING", "default", where) if backend == DATABASE else "",
-        options=MappingProxyType(_client_options(options, f"{where}['OPTIONS']")),
+        options=MappingProxyType(parsed),
     )
 
 
@@ -232,11 +236,8 @@ def _with_login(url: str, options: Mapping[str, object], where: str) -> str:
     given = {key: options[key] for key in parts if options.get(key) not in (None, "")}
     if not given or not separator:
         return url
-    for key, value in given.items():
-        if not isinstance(value, str):
-            raise SettingsError(
-                f"{where}['OPTIONS'][{key!r}] must be a str, not a {type(value).__name__}."
-            )
+    for key in given:
+        value = login_part(given, key, f"{where}['OPTIONS']")
         if parts[key]:
             raise SettingsError(
                 f"{where} has a {key.lower()} in both 'LOCATION' and 'OPTIONS'. Remove one."

@@ -26,12 +26,20 @@ _COMMIT = 14
 class OwnZooKeeper:
     """One private server, or one of an ensemble, on a loopback port."""
 
-    def __init__(self, folder: Path, *, number: int = 1, peers: tuple[str, ...] = ()) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        *,
+        number: int = 1,
+        peers: tuple[str, ...] = (),
+        java_options: tuple[str, ...] = (),
+    ) -> None:
         self.folder = folder / f"zookeeper-{number}"
         self.port = free_port()
         self.hosts = f"127.0.0.1:{self.port}"
         self._number = number
         self._peers = peers
+        self._java_options = java_options
 
     def start(self) -> None:
         """Start the server with its existing data, and wait until it serves requests."""
@@ -64,6 +72,7 @@ class OwnZooKeeper:
                     *(java, "-Xms32m", "-Xmx128m", "-Xss512k", "-XX:+UseSerialGC"),
                     *("-XX:TieredStopAtLevel=1", "-Dzookeeper.jmx.log4j.disable=true"),
                     *("-Dzookeeper.fastleader.maxNotificationInterval=1000",),
+                    *self._java_options,
                     *("-cp", classes, "org.apache.zookeeper.server.quorum.QuorumPeerMain"),
                     str(self.folder / "zoo.cfg"),
                 ],

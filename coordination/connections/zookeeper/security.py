@@ -1,0 +1,134 @@
+"""Adds TLS and a login to a kazoo client, and builds the ACL of a store's nodes."""
+
+import contextlib
+import importlib.util
+import logging
+import socket
+import ssl
+from typing import Any
+
+from kazoo.client import KazooClient
+from kazoo.exceptions import (
+    AuthFailedError,
+    ConnectionDropped,
+    SASLException,
+    SessionClosedRequireSaslError,
+)
+from kazoo.protocol import serialization as wire
+from kazoo.security import ACL, OPEN_ACL_UNSAFE, make_acl, make_digest_acl_credential
+
+from coordination.connections import tls
+from coordination.exceptions import NotSupportedByStore
+from coordination.kernel.settings.zookeeper import SASL, ZooKeeperSecurity
+
+LOGIN_FAILED = "authentication failed; check USERNAME, PASSWORD and AUTH in the store's OPTIONS"
+
+
+def require_sasl_package(security: ZooKeeperSecurity, *, store: str) -> None:
+    """Raise NotSupportedByStore if the store logs in with SASL and pure-sasl is not installed."""
+    if security.auth == SASL and importlib.util.find_spec("puresasl") is None:
+        raise NotSupportedByStore(
+            f"ZooKeeper store {store!r} logs in with SASL, which needs the package pure-sasl. "
+            "Install django-concord[zookeeper-sasl].",
+            store=store,
+        )
+
+
+def node_acl(security: ZooKeeperSecurity) -> list[ACL]:
+    """Return the ACL of the store's nodes: every right for its identities, and none for others.
+
+    ZooKeeper's scheme `auth` is not used. It would also admit each client that has the same client
+    certificate.
+    """
+    identities = list(security.acl)
+    if security.auth == SASL:
+        identities.append(f"sasl:{security.username}")
+    elif security.username:
+        identities.append(
+            f"digest:{make_digest_acl_credential(security.username, security.password)}"
+        )
+    acl = [make_acl(*identity.split(":", 1), all=True) for identity in identities]
+    return acl or list(OPEN_ACL_UNSAFE)
+
+
+def login_arguments(security: ZooKeeperSecurity) -> dict[str, Any]:
+    """Return the arguments with which `KazooClient` logs in on each new connection."""
+    username, password = security.username, security.password
+    if security.auth == SASL:
+        return {
+            "sasl_options": {"mechanism": "DIGEST-MD5", "username": username, "password": password}
+        }
+    return {"auth_data": [("digest", f"{username}:{password}")]} if username else {}
+
+
+def has_no_credentials(record: logging.LogRecord) -> bool:
+    """Return False for kazoo's debug messages that show a request with a password or its hash."""
+    secret = wire.Auth | wire.SASL | wire.SetACL | wire.Connect
+    return not any(isinstance(argument, secret) for argument in record.args or ())
+
+
+class ZooKeeperConnector:
+    """Opens each connection of one kazoo client, and records why attempts fail.
+
+    kazoo only logs these reasons. Its own TLS is not used, because that trusts the system's CAs in
+    addition to the configured one, and cannot verify host names before kazoo 2.11.
+    """
+
+    def __init__(self, client: KazooClient, security: ZooKeeperSecurity, connect_s: float) -> None:
+        """Patch the client, which must not have been started yet."""
+        self.is_logged_in = False
+        """Whether the latest connection has logged in. kazoo reports CONNECTED before that."""
+        self.login_failed = False
+        """Whether the server rejected the login. kazoo does not reconnect after that."""
+        self._security, self._connect_s = security, connect_s
+        self._host = ""
+        self._failures: dict[tuple[str, int], str] = {}
+        connection, handler = client._connection, client.handler
+        self._kazoo_connect, connection._connect = connection._connect, self._connect
+        if security.tls:
+            self._open_plain, handler.create_connection = handler.create_connection, self._open_tls
+            self._kazoo_select, handler.select = handler.select, self._select
+
+    @property
+    def failure(self) -> str:
+        """Why the client could not connect to each server, or "" if no attempt has failed."""
+        return LOGIN_FAILED if self.login_failed else "; ".join(sorted({*self._failures.values()}))
+
+    def _connect(self, host: str, address: str, port: int) -> Any:
+        self.is_logged_in, self._host = False, host
+        try:
+            timeouts = self._kazoo_connect(host, address, port)
+        except (AuthFailedError, SASLException, SessionClosedRequireSaslError) as error:
+            self.login_failed = True
+            # kazoo handles only AuthFailedError. The others would kill its thread.
+            raise AuthFailedError(LOGIN_FAILED) from error
+        except ConnectionDropped as error:
+            reason = str(error.__context__ or error)
+            self._failures[address, port] = (
+                tls.with_advice(reason) if self._security.tls else reason
+            )
+            raise
+        self._failures.clear()
+        self.is_logged_in = True
+        return timeouts
+
+    def _open_tls(self, *, address: tuple[str, int], timeout: float, **_: object) -> socket.socket:
+        # The files are read for each connection, so a renewed certificate needs no restart.
+        security = self._security
+        if problem := tls.file_problem(security.files):
+            raise ConnectionDropped(problem)
+        context = ssl.create_default_context(cafile=security.ca or None)
+        if security.certificate:
+            context.load_cert_chain(security.certificate, security.key or None)
+        with contextlib.closing(self._open_plain(address=address, timeout=timeout)) as plain:
+            # Leave time to try another server before the session expires.
+            plain.settimeout(max(self._connect_s, timeout / 3))
+            return context.wrap_socket(plain, server_hostname=self._host)
+
+    def _select(self, readers: list[Any], *arguments: Any) -> Any:
+        """Like `select`, but also report data that TLS has already decrypted.
+
+        kazoo would leave a reply unread if it arrived in one TLS record with the previous reply.
+        """
+        decrypted = [each for each in readers if hasattr(each, "pending") and each.pending()]
+        return (decrypted, [], []) if decrypted else self._kazoo_select(readers, *arguments)

@@ -1,0 +1,27 @@
+"""Apply a ZooKeeper store's ACL to the nodes that already exist."""
+
+import sys
+from argparse import ArgumentParser
+from collections.abc import Mapping
+from typing import Any
+
+from coordination import registry
+
+
+def add_arguments(parser: ArgumentParser) -> None:
+    """Add the command's options."""
+    parser.add_argument("store", metavar="STORE", help="Alias of a ZooKeeper store.")
+
+
+def handle(options: Mapping[str, Any]) -> None:
+    """Change the ACLs, and print how many nodes were changed and which were not."""
+    store = registry.zookeeper_store(options["store"])
+    # kazoo is optional. The call above raises NotSupportedByStore if it is not installed.
+    from coordination.connections.zookeeper.existing_nodes import apply_acl
+
+    change = apply_acl(store)
+    sys.stdout.write(f"Nodes that now have the ACL of store {store.alias!r}: {change.nodes}.\n")
+    if "world:anyone" in store.security.acl:
+        sys.stdout.write("The ACL includes world:anyone, so every client still has access.\n")
+    for path in change.skipped:
+        sys.stdout.write(f"{path} is unchanged, because it is shared with other applications.\n")

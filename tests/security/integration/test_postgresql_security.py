@@ -1,0 +1,114 @@
+"""Concord's own PostgreSQL connections use the TLS options and the password in DATABASES."""
+
+import shutil
+import threading
+from urllib.parse import urlsplit
+
+import pytest
+from django.db import connections
+
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
+from coordination.connections.postgresql import pool
+from coordination.connections.postgresql.listener import PostgreSQLListener
+from coordination.connections.postgresql.pool import PostgreSQLPool
+from coordination.exceptions import StoreUnavailable
+from tests.support.connections.certificates import MISTAKES, certificates
+from tests.support.connections.postgresql_pair import pair
+from tests.support.stack import wait_until
+
+__all__ = ["certificates"]
+
+ALIAS = "secure"
+CLIENTS = """
+host all postgres 127.0.0.1/32 scram-sha-256
+hostssl all concord 127.0.0.1/32 scram-sha-256 clientcert=verify-full
+"""
+OWN_SUBJECT = "SELECT client_dn FROM pg_stat_ssl WHERE pid = pg_backend_pid()"
+
+
+@pytest.fixture(scope="module")
+def url(certificates):
+    """Start a server that requires TLS, a client certificate and a password."""
+    with pair() as servers:
+        server = servers.primary
+        owner = server.data.stat()
+        files = {"ca": certificates.ca, "cert": certificates.server, "key": certificates.server_key}
+        for name, path in files.items():
+            shutil.chown(shutil.copy(path, server.data), owner.st_uid, owner.st_gid)
+            server.set(f"ssl_{name}_file", path.name)
+        (server.data / "pg_hba.conf").write_text(CLIENTS)
+        server.set("ssl", "on")
+        server.stop()
+        server.start()
+        yield urlsplit(servers.url)
+
+
+@pytest.fixture
+def secure(url, certificates, django_db_blocker):
+    """Return a function that adds the database alias and returns a pool for it."""
+
+    def secure(*, mistake=None, host="store.test", password=url.password):
+        ca, certificate, key = certificates.client_files(mistake)
+        connections.settings[ALIAS] = connections.settings["default"] | {
+            "NAME": "concord",
+            "USER": "concord",
+            "PASSWORD": password,
+            "HOST": host,
+            "PORT": url.port,
+            "OPTIONS": {
+                "hostaddr": "127.0.0.1",
+                "sslmode": "verify-full",
+                "channel_binding": "require",
+                "sslrootcert": ca,
+                **({"sslcert": certificate, "sslkey": key} if certificate else {}),
+            },
+        }
+        return PostgreSQLPool(ALIAS, store=ALIAS, connect_ms=30_000)
+
+    with django_db_blocker.unblock():
+        yield secure
+        connections[ALIAS].close()
+    pool.drop_all()
+    del connections[ALIAS], connections.settings[ALIAS]
+
+
+def test_private_and_pipelined_connections_present_the_client_certificate(secure):
+    own, large = secure(), "x" * 500_000
+
+    assert own.run(OWN_SUBJECT, (), deadline_ms=30_000) == [("/CN=concord",)]
+    assert own.run("SELECT $1::text", (large,), deadline_ms=30_000) == [(large,)]
+    assert database.run(ALIAS, Statement(OWN_SUBJECT))[0].status == "SELECT 1"
+
+
+def test_listener_receives_notifications(secure):
+    own, received = secure(), threading.Event()
+    listener = PostgreSQLListener(
+        own, on_notify=lambda _: received.set(), on_missed=lambda: None, waiter_count=lambda: 1
+    )
+
+    def arrives():
+        own.run("SELECT pg_notify($1, 'hello')", (listener.channel,), deadline_ms=30_000)
+        return received.is_set()
+
+    listener.start()
+    try:
+        wait_until("a notification arrives", arrives)
+    finally:
+        listener.stop()
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"password": "hunter2"}, "password authentication failed"),
+        ({"host": "other.test"}, "wrong host name"),
+        # For an encrypted key, libpq prompts for the password, also on Django's own connection.
+        *(({"mistake": key}, text) for key, text in MISTAKES.items() if key != "encrypted key"),
+    ],
+)
+def test_mistake_is_named_without_the_password(url, secure, options, message):
+    with pytest.raises(StoreUnavailable, match=message) as caught:
+        secure(**options).run("SELECT 1", (), deadline_ms=30_000)
+
+    assert options.get("password", url.password) not in str(caught.value)

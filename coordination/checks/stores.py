@@ -98,7 +98,7 @@ def check_acceptors(settings: Settings) -> Iterator[CheckMessage]:
 
 @register(TAG)
 def check_server_settings(app_configs: object, **_: Any) -> list[CheckMessage]:
-    """Check the stores' addresses (E150, W151) and Celery's queues (W152) without connecting."""
+    """Check the stores' addresses (E150, W151, W220) and Celery's queues (W152), without I/O."""
     try:
         settings = conf.current()
     except ImproperlyConfigured:
@@ -113,8 +113,15 @@ def _check_location(store: StoreSettings) -> Iterator[CheckMessage]:
             registry.zookeeper_store(store.alias)
         except InvalidArgument as error:
             yield Error(str(error), id="concord.E150")
+            return
         except NotSupportedByStore:
             return  # kazoo or pure-sasl is not installed: E019 or W019 reports it
+        if "@" in store.location.partition("/")[0]:
+            yield Warning(
+                f"The LOCATION of ZooKeeper store {store.alias!r} has a login, which is ignored.",
+                hint="Remove it. To log in, set USERNAME and PASSWORD in the store's OPTIONS.",
+                id="concord.W220",
+            )
     elif store.backend == RABBITMQ:
         try:
             ignored = address_of(store.location).ignored

@@ -17,6 +17,7 @@ from coordination.kernel.urls import MALFORMED, is_well_formed, validate_host
 PORT, PORT_TLS = 5672, 5671
 HEARTBEAT_S = 20
 _UNSIGNED_SHORT_MAX = 65_535
+_TIMEOUT_MAX = 2**32
 
 _TLS_NAMES = {
     "cacertfile": "ssl_ca_certs",
@@ -173,7 +174,10 @@ def _connect_ms(query: dict[str, str]) -> int | None:
     for name, unit, ms in (("connection_timeout", "ms", 1), ("connect_timeout", "seconds", 1000)):
         if name in query:
             value = query.pop(name)
-            if not value.replace(".", "", 1).isdecimal() or not 0 < float(value) < math.inf:
-                raise ValueError(f"The parameter {name!r} must be a positive number of {unit}.")
+            if not value.replace(".", "", 1).isdecimal() or not 0 < float(value) < _TIMEOUT_MAX:
+                raise ValueError(
+                    f"The parameter {name!r} must be a positive number of {unit}, below "
+                    f"{_TIMEOUT_MAX}."
+                )
             return math.ceil(float(value) * ms)
     return None

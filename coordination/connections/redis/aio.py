@@ -77,7 +77,7 @@ class AsyncRedisConnection:
                 if not sent or is_redirect(reply):
                     await self.aclose()  # the next connection goes to the key's new server
                 raise translate_reply(reply, self.alias) from error
-            except (RedisError, OSError) as error:
+            except (RedisError, OSError, ValueError) as error:  # ValueError: a host such as a..b
                 await self.aclose()
                 raise self._connection_error(error, command, sent=sent) from error
             except BaseException:

@@ -116,7 +116,7 @@ class RedisPool(IdlePool[RedisConnection, AbandonedCall]):
             timeout_s = min(seconds_left(until), self._connect_ms / 1000)
             raw = self._make_raw_connection(timeout_s=timeout_s, **address)
             raw.connect()  # type: ignore[no-untyped-call]
-        except (RedisError, OSError) as error:
+        except (RedisError, OSError, ValueError) as error:  # ValueError: a host such as a..b
             raise self._setup_error(describe_failure(error, "connecting")) from error
         connection = RedisConnection(raw)
         try:

@@ -63,7 +63,7 @@ from coordination.exceptions import (
     StoreUnavailable,
 )
 from coordination.kernel.settings.zookeeper import ZooKeeperSecurity
-from coordination.kernel.urls import redact
+from coordination.kernel.urls import MALFORMED, redact
 from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
@@ -128,7 +128,7 @@ class ZooKeeperStore:
         self.root = f"/{path.strip('/')}" if path.strip("/") else ""
         """The path of the store's root node, or "" for ZooKeeper's own root."""
         try:
-            collect_hosts(self.hosts)
+            _validate_hosts(self.hosts, self.root)
         except ValueError:
             raise InvalidArgument(
                 f"ZooKeeper store {alias!r}: LOCATION must be host:port, or a comma-separated "
@@ -252,7 +252,8 @@ class ZooKeeperStore:
             self._notify_listeners(SessionState.LOST)
 
     def __repr__(self) -> str:
-        return f"<ZooKeeperStore {self.alias} at {self.address}{self.root}>"
+        root = "/…" if "@" in self.root else self.root  # it may be the rest of a password
+        return f"<ZooKeeperStore {self.alias} at {self.address}{root}>"
 
     def _connected_client(self, until: float, *, may_connect: bool) -> "_SessionClient":
         """Return a connected client. Raises StoreUnavailable if connecting times out."""
@@ -354,6 +355,14 @@ class ZooKeeperStore:
         self._reset()
         if session_client is not None:
             session_client.abandon_after_fork()
+
+
+def _validate_hosts(hosts: str, root: str) -> None:
+    """Raise ValueError unless kazoo can look up each host, and none may be part of a password."""
+    if "@" in hosts and ("@" in root or "?" in hosts or "#" in hosts):
+        raise ValueError(MALFORMED)
+    for host, _ in collect_hosts(hosts)[0]:
+        host.encode("idna")  # this error would kill kazoo's thread
 
 
 class _KazooHandler(SequentialThreadingHandler):

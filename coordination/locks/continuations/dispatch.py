@@ -4,7 +4,6 @@ A duplicate of any of these messages is harmless.
 """
 
 from coordination.celery_support import routing
-from coordination.kernel import typed_values
 from coordination.locks.continuations import repository
 from coordination.locks.continuations.runner import run_granted
 from coordination.locks.continuations.tables import Continuation
@@ -34,5 +33,5 @@ def send(row: Continuation) -> None:
         # CELERY_TASK_ALWAYS_EAGER only in a process that has imported the task.
         run_granted.apply_async((row.id, row.attempt), ignore_result=True)
     elif row.on_timeout is not None:
-        routing.send_signature(typed_values.unwrap(row.on_timeout), task_id=f"{row.id}-timeout")
+        routing.send_signature(row.decrypted("on_timeout"), task_id=f"{row.id}-timeout")
     repository.mark_sent(row)

@@ -8,12 +8,12 @@ import time
 from contextlib import suppress
 from typing import Any
 
-from celery import Signature, current_app, shared_task
+from celery import Signature, current_app
 from django.db import connections
 
 from coordination import conf
 from coordination.celery_support import routing
-from coordination.celery_support.json_tasks import DURABLE_TASK_OPTIONS
+from coordination.celery_support.json_tasks import internal_task
 from coordination.connections.django_db.deadlines import translate_connection_errors
 from coordination.exceptions import (
     CoordinationError,
@@ -45,7 +45,7 @@ If that is never saved, the task runs again.
 """
 
 
-@shared_task(name=RUN_TASK_NAME, ignore_result=True, **DURABLE_TASK_OPTIONS)
+@internal_task(RUN_TASK_NAME)
 def run_granted(continuation: str, attempt: int) -> str:
     """Run a task that was waiting for a lock (a continuation) and has now been granted it.
 

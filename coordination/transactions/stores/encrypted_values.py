@@ -41,4 +41,4 @@ def _display(stored: Any, context: str) -> Any:
     try:
         return encryption.decrypt_json(stored, context)
     except DecryptionFailed as error:
-        return str(error)
+        return encryption.placeholder(error)

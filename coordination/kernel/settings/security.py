@@ -11,7 +11,7 @@ from coordination.kernel.settings.validators import SettingsError
 from coordination.kernel.settings.values import EncryptionSettings
 from coordination.kernel.urls import safe_repr
 
-ENCRYPTION_KEYS = ("KEYS", "ENCRYPT")
+ENCRYPTION_KEYS = ("KEYS", "ENCRYPT", "PEERS")
 KEY_BYTES = 32
 KEY_ID = re.compile(r"[A-Za-z0-9_.-]{1,32}")
 DEFAULT_REDACT = (
@@ -28,7 +28,23 @@ def parse_encryption(top: Mapping[str, object], root: str) -> EncryptionSettings
         return EncryptionSettings(keys=MappingProxyType({}), current_key=None)
     keys = _encryption_keys(options.get("KEYS"), f"{where}['KEYS']")
     encrypts = validators.flag(options, "ENCRYPT", default=True, where=where)
-    return EncryptionSettings(keys=keys, current_key=next(iter(keys)) if encrypts else None)
+    return EncryptionSettings(
+        keys=keys,
+        current_key=next(iter(keys)) if encrypts else None,
+        peers=_encrypted_peers(top, options.get("PEERS"), root),
+    )
+
+
+def _encrypted_peers(top: Mapping[str, object], raw: object, root: str) -> frozenset[str]:
+    where = f"{root}['ENCRYPTION']['PEERS']"
+    peers = frozenset(validators.texts(raw, where))
+    known = validators.by_node(top.get("PEERS"), f"{root}['PEERS']", own="") if peers else {}
+    if unknown := sorted(peers - known.keys()):
+        raise SettingsError(
+            f"{where} names {safe_repr(unknown[0])}, which {root}['PEERS'] does not list. Add the "
+            "peer there, or remove it."
+        )
+    return peers
 
 
 def _encryption_keys(raw: object, where: str) -> Mapping[str, bytes]:

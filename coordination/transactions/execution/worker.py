@@ -23,7 +23,7 @@ from coordination.transactions.execution import action_runner, branch_group, com
 from coordination.transactions.execution.branch_group import BranchGroup
 from coordination.transactions.execution.saga_runner import SagaRunner, with_local_route
 from coordination.transactions.execution.worker_batch import WorkerBatch
-from coordination.transactions.messaging import dispatch, peer_signatures
+from coordination.transactions.messaging import dispatch, peer_encryption, peer_signatures
 from coordination.transactions.stores.backends import store
 
 logger = logging.getLogger(__name__)
@@ -84,7 +84,10 @@ def handle_peer_message(phase: Phase, message: object) -> str:
         )
         return "refused"
     spans.remember({gid: envelope.arguments.get("traceparent")})
-    return _run_phase(phase, {gid: seqs}, envelope.arguments["brief"])
+    brief = peer_encryption.decrypt_brief(
+        envelope.arguments["brief"], gid=gid, peer=envelope.sender
+    )
+    return _run_phase(phase, {gid: seqs}, brief)
 
 
 def _run_phase(

@@ -19,7 +19,7 @@ from coordination.transactions.core.types import (
     Phase,
     TransactionSnapshot,
 )
-from coordination.transactions.messaging import dispatch, peer_signatures
+from coordination.transactions.messaging import dispatch, peer_encryption, peer_signatures
 from coordination.transactions.messaging.backpressure import worker_backlog
 from coordination.transactions.stores.backends import identity, store
 
@@ -132,7 +132,12 @@ def _send(
         return dispatch.send(phase, by_gid, node=node)
     # Each transaction is signed separately for a peer.
     sent = [
-        dispatch.send(phase, {gid: by_gid[gid]}, node=node, brief=brief(gid, branches))
+        dispatch.send(
+            phase,
+            {gid: by_gid[gid]},
+            node=node,
+            brief=peer_encryption.encrypt_brief(brief(gid, branches), gid=gid, peer=node),
+        )
         for gid, branches in message.items()
     ]
     return all(sent)

@@ -101,7 +101,8 @@ def their_project(**peers: dict[str, str]) -> Iterator[None]:
     transactions = settings["TRANSACTIONS"] | {"USING": "bank_b"}
     known = peers or {settings["NODE"]: KEYS}
     changes = {"NODE": "far", "TRANSACTIONS": transactions, "PARTICIPANTS": [], "PEERS": known}
-    with override_settings(COORDINATION=settings | changes):
+    # The peer does not have this project's encryption keys.
+    with override_settings(COORDINATION=settings | changes | {"ENCRYPTION": {}}):
         yield
 
 

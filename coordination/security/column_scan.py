@@ -1,0 +1,84 @@
+"""Re-encrypts the JSON values in one column of a Django model, for `concord reencrypt`."""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Any
+
+from django.db.models import QuerySet, TextField
+from django.db.models.functions import Cast
+
+from coordination.connections.django_db.deadlines import translate_connection_errors
+from coordination.connections.django_db.introspection import has_table
+from coordination.connections.django_db.orm_isolation import retry_read_committed
+from coordination.exceptions import DecryptionFailed
+from coordination.security import encryption
+from coordination.security.reencryption import ScannedBatch, ValueLocation
+
+BATCH_ROWS = 200
+
+Row = dict[str, Any]
+ValueSlot = tuple[dict[str, Any], str, str]
+"""Where one value is in a row: the dict that holds it, its key there, and its context."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class EncryptedColumn:
+    """A JSON column that holds encrypted values, in the selected rows of one database."""
+
+    rows: "QuerySet[Any]"
+    column: str
+    slots: Callable[[Row], Iterable[ValueSlot]]
+    """Finds the values in a row, which has "pk", the column and `context_fields`."""
+    context_fields: tuple[str, ...] = ()
+
+    def location(self) -> ValueLocation:
+        """Return the column as a place for `concord reencrypt` to visit."""
+        name = f"{self.rows.model._meta.db_table}.{self.column} in database {self.rows.db}"
+        return ValueLocation(name=name, scan=self.scan)
+
+    def scan(self, cursor: str | None, rewrite: bool) -> ScannedBatch:
+        """Visit the rows after the primary key `cursor`. A missing table has no values."""
+        using, table = self.rows.db, self.rows.model._meta.db_table
+        batch = ScannedBatch()
+        page = self._with_text().filter(**{f"{self.column}__isnull": False}).order_by("pk")
+        if cursor is not None:
+            page = page.filter(pk__gt=cursor)
+        with translate_connection_errors(using):
+            if cursor is None and not has_table(using, table):
+                return batch
+            rows = list(page.values("pk", "text", self.column, *self.context_fields)[:BATCH_ROWS])
+            for row in rows:
+                self._visit(row, batch, rewrite=rewrite)
+        batch.cursor = str(rows[-1]["pk"]) if len(rows) == BATCH_ROWS else None
+        return batch
+
+    def _visit(self, row: Row, batch: ScannedBatch, *, rewrite: bool) -> None:
+        current_key, replaced_keys = encryption.current_key_id(), []
+        for holder, name, context in self.slots(row):
+            key_id = encryption.key_id_of(holder[name])
+            try:
+                value = encryption.decrypt_json(holder[name], context)
+            except DecryptionFailed:
+                batch.unreadable += 1
+            else:
+                if rewrite and key_id != current_key:
+                    holder[name] = encryption.encrypt_json(value, context)
+                    replaced_keys.append(key_id)
+                    continue
+            batch.by_key[key_id] += 1
+        if replaced_keys and self._save(row):
+            batch.rewritten += len(replaced_keys)
+            batch.by_key[current_key] += len(replaced_keys)
+        else:
+            batch.by_key.update(replaced_keys)
+
+    def _save(self, row: Row) -> bool:
+        # One row at a time, so that this never holds a row lock while it waits for another.
+        unchanged = self._with_text().filter(pk=row["pk"], text=row["text"])
+        changes = {self.column: row[self.column]}
+        return retry_read_committed(lambda: unchanged.update(**changes), using=self.rows.db) > 0
+
+    def _with_text(self) -> "QuerySet[Any]":
+        # SQLite compares JSON as text, so a compare-and-set needs the exact stored text.
+        rows: QuerySet[Any] = self.rows.annotate(text=Cast(self.column, TextField()))
+        return rows

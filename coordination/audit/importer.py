@@ -13,6 +13,7 @@ from coordination.audit.api import new_entry
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.exceptions import CoordinationError
+from coordination.kernel.names import split_quoted_name
 
 logger = logging.getLogger("coordination.audit")
 
@@ -96,6 +97,8 @@ def _entry(source: str, at: str, *texts: str) -> dict[str, object]:
     kind, action, key, actor, reason = texts
     prefixes = _KEY_PREFIXES.get(kind, ())
     *values, name = key.split(" ", len(prefixes))
+    if name.startswith("{"):  # a counter's name is quoted if it has a space
+        name, _ = split_quoted_name(name)
     before = dict(zip(prefixes, values, strict=False))
     if action in _REQUESTED:
         before["requested"] = _REQUESTED[action]

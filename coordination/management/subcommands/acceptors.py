@@ -72,7 +72,7 @@ def handle(options: Mapping[str, Any]) -> int:
 
 
 def _run_action(registers: PaxosRegisters, options: Mapping[str, Any]) -> None:
-    reason = options["reason"]
+    reason = options.get("reason", "")
     if options["found"]:
         bootstrap(registers, deadline_ms=DEADLINE_MS, reason=reason)
     elif alias := options["retire"]:

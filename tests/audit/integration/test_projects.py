@@ -34,6 +34,7 @@ Intervention.objects.create(
     event_id=1, object="lock", action="force_release", name="redis lock order", **old)
 Intervention.objects.create(event_id=2, object="queue", action="move", name="redis a.dlq", **old)
 Intervention.objects.create(event_id=3, object="queue", action="redrive", name="redis a", **old)
+Intervention.objects.create(event_id=4, object="counter", action="reset", name="redis {a b}", **old)
 Violation.objects.create(id=5, acknowledged_at="2026-01-02T10:00Z", acknowledged_by="carol")
 with override_settings(SECRET_KEY=""):
     call_command("migrate", "coordination", verbosity=0)
@@ -47,13 +48,14 @@ imported = [(each.status, each.action, each.name, each.actor, each.before) for e
 assert imported == [
     ("imported", "force_release_lock", "order", "bob", {"store": "redis", "kind": "lock"}),
     ("imported", "redrive_queue", "a", "bob", {"store": "redis"}),
+    ("imported", "reset_counter", "a b", "bob", {"store": "redis"}),
     ("imported", "acknowledge_violation", "5", "carol", {}),
 ], imported
-assert Intervention.objects.count() == 3
+assert Intervention.objects.count() == 4
 
 force_release()
 before = verify()
-assert (before.entries, before.problems) == (5, ())
+assert (before.entries, before.problems) == (6, ())
 call_command("dumpdata", "coordination", output="all.json", verbosity=0)
 call_command("loaddata", "all.json", verbosity=0)
 call_command("flush", interactive=False, verbosity=0)
@@ -61,6 +63,34 @@ assert verify().entries == 0
 call_command("loaddata", "all.json", verbosity=0)
 assert verify() == before
 """
+IN_TESTS = """
+from django.test.utils import setup_test_environment
+call_command("migrate", verbosity=0)
+setup_test_environment()
+force_release()
+assert not AuditEntry.objects.exists()
+"""
+IN_TENANT = """
+from django_tenants.utils import get_tenant_model, schema_context
+call_command("makemigrations", "shop", "tenants", verbosity=0)
+call_command("migrate_schemas", shared=True, verbosity=0)
+get_tenant_model()(schema_name="acme").save(verbosity=0)
+with schema_context("acme"):
+    force_release()
+assert (AuditEntry.objects.count(), verify().problems) == (2, ())
+"""
+
+
+@pytest.mark.slow
+def test_run_without_a_test_database_leaves_the_development_log_alone(project):
+    project.python("-c", SETUP + IN_TESTS)
+
+
+@pytest.mark.slow
+def test_tenants_share_one_log(project):
+    project.use_tenants()
+
+    project.python("-c", SETUP + IN_TENANT)
 
 
 @pytest.mark.slow

@@ -36,8 +36,10 @@ class CoordinationConfig(AppConfig):
         from coordination.management import dump_and_flush_hooks
         from coordination.queues.stores import loaddata  # noqa: F401
         from coordination.runtime import testmode
+        from coordination.security import telemetry
         from coordination.workers import celery_heartbeat, celery_worker, connection_reuse  # noqa: F401
 
+        telemetry.install()
         dump_and_flush_hooks.install(self)
         post_migrate.connect(groups.create_permissions_and_groups, sender=self)
         testmode.remember_development_databases()

@@ -14,6 +14,7 @@ from .lab import urls as lab_urls
 from .locks import urls as lock_urls
 from .overview import views as overview_views
 from .package import PACKAGE, route_name
+from .payloads import urls as payload_urls
 from .queues import urls as queue_urls
 from .search import urls as search_urls
 from .task_results import urls as task_result_urls
@@ -51,6 +52,7 @@ urlpatterns = [
     *lab_urls.urlpatterns,
     *search_urls.urlpatterns,
     *lock_urls.urlpatterns,
+    *payload_urls.urlpatterns,
     *queue_urls.urlpatterns,
     *task_result_urls.urlpatterns,
     *transaction_urls.urlpatterns,

@@ -13,6 +13,7 @@ from django.utils import timezone
 from django.utils.html import format_html
 from django.utils.translation import gettext
 
+from coordination.security.redaction import redact_record
 from coordination.translatable import Text
 
 EMPTY: Final = "\N{EN DASH}"
@@ -28,12 +29,17 @@ class AdminColumns:
     Args:
         titles: the title of each field, by its name.
         labels: for fields with a fixed set of values, the label of each value.
+        readers: for fields that may be encrypted, a function that returns a row's clear value.
     """
 
     def __init__(
-        self, titles: Mapping[str, Text], labels: Mapping[str, Mapping[str, Text]] | None = None
+        self,
+        titles: Mapping[str, Text],
+        labels: Mapping[str, Mapping[str, Text]] | None = None,
+        readers: Mapping[str, Callable[[Any], object]] | None = None,
     ) -> None:
         self._titles, self._labels = titles, labels or {}
+        self._readers = readers or {}
         self._columns = {name: self._column(name) for name in titles}
 
     def pick(self, *names: str) -> tuple[Any, ...]:
@@ -59,10 +65,13 @@ class AdminColumns:
         return name, TitledFilter
 
     def text(self, row: Any, name: str) -> Text:
-        """Return the displayed value of a row's field."""
-        value = getattr(row, name)
+        """Return the displayed value of a row's field, with secrets masked."""
+        value = _masked(name, self._value(row, name))
         labels = self._labels.get(name)
         return labels[value] if labels and value in labels else display_value(value)
+
+    def _value(self, row: Any, name: str) -> Any:
+        return self._readers[name](row) if name in self._readers else getattr(row, name)
 
     def _column(self, name: str) -> ColumnFunction:
         @admin.display(description=self._titles[name], ordering=name)
@@ -70,7 +79,20 @@ class AdminColumns:
             return self.text(row, name)
 
         column.__name__ = name
+        vars(column)["read"] = lambda row: self._value(row, name)
         return column
+
+
+def unmasked_value(column: Any, row: Any) -> Text | None:
+    """Return the real value of an entry in a fieldset, or None if no part of it is masked."""
+    if (read := getattr(column, "read", None)) is None:
+        return None
+    value = read(row)
+    return None if _masked(column.__name__, value) == value else display_value(value)
+
+
+def _masked(name: str, value: Any) -> Any:
+    return redact_record({name: value})[name]
 
 
 def display_value(value: object) -> Text:

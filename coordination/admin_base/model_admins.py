@@ -32,6 +32,7 @@ from coordination.admin_base.access import (
 from coordination.admin_base.columns import EMPTY, time_element
 from coordination.admin_base.error_messages import describe_error
 from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
+from coordination.admin_base.reveal import RevealMixin
 from coordination.audit.actions import Action
 from coordination.audit.permissions import VIEW_DASHBOARD, has_permission
 from coordination.connections.django_db import tenants
@@ -149,7 +150,7 @@ class StatusFilter(admin.SimpleListFilter):
         return queryset.filter(**chosen[1]) if chosen else queryset
 
 
-class ReadOnlyAdmin(ModelAdmin):
+class ReadOnlyAdmin(RevealMixin, ModelAdmin):
     """An admin page whose rows can be viewed but not added, edited or deleted.
 
     The data is changed only through Concord's operations, such as force-releasing a lock.

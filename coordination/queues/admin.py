@@ -475,7 +475,14 @@ class MessageRecordAdmin(InterventionAdmin):
         return name, {"store": store, "message_id": row.message}
 
     def confirmation_rows(self, rows: list[Any]) -> Iterable[Any]:
-        return [{"record": row, "state": MESSAGE.text(row, "state")} for row in rows]
+        return [
+            {
+                "record": row,
+                "state": MESSAGE.text(row, "state"),
+                "error": MESSAGE.text(row, "error"),
+            }
+            for row in rows
+        ]
 
 
 @admin.register(QueueSweep)

@@ -7,6 +7,8 @@ from functools import cache
 from typing import Any, Final
 
 from coordination.connections import tracing
+from coordination.exceptions import CoordinationError
+from coordination.security import encryption
 from coordination.security.redaction import redact, redact_text
 
 _PACKAGES: Final = frozenset({"coordination", "concord_dashboard", "dashboard"})
@@ -34,7 +36,12 @@ def install() -> None:
         return record
 
     logging.setLogRecordFactory(create_redacted)
-    tracing.set_redaction(redact_text, redact_exception)
+    tracing.set_redaction(redact_text, _exception_for_span)
+
+
+def _exception_for_span(error: BaseException) -> BaseException:
+    is_own = isinstance(error, CoordinationError)
+    return redact_exception(error if is_own else encryption.for_logging(error))
 
 
 class RedactingFilter(logging.Filter):

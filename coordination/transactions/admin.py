@@ -26,6 +26,7 @@ from coordination.audit.permissions import VIEW_DASHBOARD
 from coordination.transactions import operations
 from coordination.transactions.core.types import Outcome
 from coordination.transactions.stores.backends import store
+from coordination.transactions.stores.encrypted_values import display_arguments, display_then
 from coordination.transactions.stores.tables import Branch, Transaction
 
 if TYPE_CHECKING:
@@ -69,6 +70,7 @@ TRANSACTION = AdminColumns(
             "hazard": _("heuristic hazard"),
         },
     },
+    readers={"then_signature": lambda row: display_then(row.gid, row.then_signature)},
 )
 BRANCH = AdminColumns(
     {
@@ -114,6 +116,7 @@ BRANCH = AdminColumns(
             "heuristic_hazard": _("heuristic hazard"),
         },
     },
+    readers={"args": lambda row: display_arguments(row.transaction_id, row.participant, row.args)},
 )
 
 

@@ -6,6 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from coordination.security.redaction import redact_record
+from coordination.transactions.stores.encrypted_values import display_arguments
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EventRow:
@@ -22,7 +25,7 @@ class EventRow:
     data: Mapping[str, Any]
 
     def to_json(self) -> dict[str, Any]:
-        """Return the event, including its data, as JSON-serializable data."""
+        """Return the event, including its data with secrets masked, as JSON-serializable data."""
         return {
             "seq": self.seq,
             "kind": self.kind,
@@ -32,8 +35,20 @@ class EventRow:
             "at": self.at_ms,
             "node": self.node,
             "actor": self.actor,
-            "data": self.data,
+            "data": redact_record(self.decrypted_data()),
         }
+
+    def decrypted_data(self) -> Mapping[str, Any]:
+        """Return the data with the branches' arguments decrypted. Secrets are not masked."""
+        if self.object != "transaction" or "branches" not in self.data:
+            return self.data
+        branches = [
+            each | {"args": display_arguments(self.name, each["participant"], each["args"])}
+            if "args" in each
+            else each
+            for each in self.data["branches"]
+        ]
+        return {**self.data, "branches": branches}
 
     @property
     def abridged(self) -> bool:

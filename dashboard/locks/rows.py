@@ -17,6 +17,7 @@ from django.utils.translation import pgettext_lazy
 
 from coordination.locks.core.types import ResourceKind
 from coordination.locks.observe.records import LockGrant, LockRefusal
+from coordination.security.redaction import redact
 from coordination.translatable import Text
 
 from ..format import labels
@@ -96,7 +97,7 @@ class LockClaimRow:
             owner=data.get("owner") or "",
             context=data.get("context") or "",
             node=data.get("node") or "",
-            metadata=data.get("metadata") or {},
+            metadata=redact(data.get("metadata") or {}),
             token=None if data.get("token") is None else int(data["token"]),
             since_ms=epoch_ms(data.get("since")),
             until_ms=epoch_ms(data.get("until")),

@@ -8,7 +8,9 @@ from typing import Any, Self
 
 from coordination.queues.bulk.tables import QueueSweep
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
+from coordination.queues.observe.projection import MessageRecordState
 from coordination.queues.observe.records import MessageRecord
+from coordination.security.redaction import redact_record, redact_text
 
 from ..format.timestamps import epoch_ms
 
@@ -50,10 +52,10 @@ class MessageRow:
             taken_ms=epoch_ms(row.taken_at),
             until_ms=epoch_ms(row.until),
             ended_ms=epoch_ms(row.ended_at),
-            error=row.error,
+            error=redact_text(row.error),
             source=row.source,
             changed_ms=epoch_ms(row.changed_at) or 0,
-            life=tuple(row.life),
+            life=tuple(redact_record(row.life)),
         )
 
     @property
@@ -65,6 +67,11 @@ class MessageRow:
     def queue(self) -> str:
         """The name of the queue that the message is or was in."""
         return self.key.partition(" ")[2]
+
+    @property
+    def is_in_queue(self) -> bool:
+        """Whether the message is waiting or in flight in this queue."""
+        return self.state in {MessageRecordState.WAITING, MessageRecordState.IN_FLIGHT}
 
     @property
     def display_state(self) -> str:
@@ -130,7 +137,7 @@ class BulkOperationRow:
             at_most=row.at_most,
             done=row.done,
             state=row.state,
-            error=row.error,
+            error=redact_text(row.error),
             actor=row.actor,
             reason=row.reason,
             ended_by=row.ended_by,

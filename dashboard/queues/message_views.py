@@ -32,9 +32,9 @@ from ..web.page import render_page
 from ..web.permissions import ViewFunction, may, viewer_required
 from . import detail_queries
 from .action_views import resample
+from .message_content import masked_message
 from .message_rows import MessageRow
 
-_PRESENT_STATES: Final = {MessageRecordState.WAITING, MessageRecordState.IN_FLIGHT}
 _STATE_LABELS: Final = {
     "ready": gettext_lazy("Ready"),
     "delayed": gettext_lazy("Delayed"),
@@ -55,6 +55,8 @@ class MessageBody:
     text: str = ""
     headers: str = ""
     state: str = ""
+    last_error: str = ""
+    """The error of the last attempt. The observer's record lacks its text if it is encrypted."""
     cut: bool = False
     error: str = ""
     """Why the body is unavailable, for example because the store cannot be reached."""
@@ -97,7 +99,7 @@ def _not_found(store: str, message_id: str) -> Http404:
 
 def _current_row(rows: tuple[MessageRow, ...]) -> MessageRow:
     """Return the row of the queue that holds the message now, or that held it last."""
-    present = [each for each in rows if each.state in _PRESENT_STATES]
+    present = [each for each in rows if each.is_in_queue]
     return max(present or rows, key=lambda each: each.changed_ms)
 
 
@@ -113,7 +115,7 @@ def _history(rows: tuple[MessageRow, ...]) -> list[dict[str, Any]]:
 
 def _fetch_body(row: MessageRow) -> MessageBody:
     """Fetch the message's body from its store, if the message is still in a queue."""
-    if row.state not in _PRESENT_STATES:
+    if not row.is_in_queue:
         return MessageBody(error=str(_HAS_LEFT))
     queue = QueueRef(store=row.store, name=row.queue)
     try:
@@ -127,7 +129,7 @@ def _fetch_body(row: MessageRow) -> MessageBody:
         return MessageBody(
             error=_("The message is not among the first 1,000 in its queue, or has left the queue.")
         )
-    return _format_body(stored)
+    return _format_body(masked_message(stored))
 
 
 def _format_body(stored: PeekedMessage) -> MessageBody:
@@ -138,6 +140,7 @@ def _format_body(stored: PeekedMessage) -> MessageBody:
         if stored.headers
         else "",
         state=str(_STATE_LABELS[stored.state]),
+        last_error=stored.error or "",
         cut=len(text) > BODY_CHARS,
     )
 
@@ -149,9 +152,7 @@ def _actions_context(request: HttpRequest, row: MessageRow, *, has_left: bool) -
         else ""
     )
     unavailable = reserved or (
-        ""
-        if row.state in _PRESENT_STATES and not has_left
-        else _("The message is no longer in a queue")
+        "" if row.is_in_queue and not has_left else _("The message is no longer in a queue")
     )
     not_dead = unavailable or ("" if row.source else _("The message is not a dead letter"))
     return {

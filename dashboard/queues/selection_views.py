@@ -99,7 +99,7 @@ def export_view(request: HttpRequest, store: str, name: str = "") -> HttpRespons
     """Download the selected messages with their bodies and headers."""
     queue = _queue(request, store, name)
     try:
-        return export_response(_posted_selection(request, queue))
+        return export_response(_posted_selection(request, queue), request)
     except CoordinationError as error:
         text = _("Nothing was exported: {error}").format(error=error)
         return redirect_with_message(request, queue_url(store, queue.name), text, failed=True)

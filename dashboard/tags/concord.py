@@ -10,6 +10,8 @@ from django import template
 from django.utils.html import format_html, format_html_join
 from django.utils.safestring import SafeString, mark_safe
 
+from coordination import conf
+from coordination.admin_base.reveal import reveal_refusal
 from coordination.translatable import Text
 
 from ..database import QueryTimeoutError
@@ -33,6 +35,7 @@ _TOKEN_TAIL = 7
 register.filter("duration", humanize.duration)
 register.filter("key_url", links.lock_key_url)
 register.filter("rate", humanize.rate)
+register.filter("reveal_refusal", reveal_refusal)
 register.filter("route", route_name)
 register.filter("thousands", humanize.number)
 register.simple_tag(asset_url, name="asset")
@@ -64,6 +67,12 @@ def navigation_counts(context: dict[str, Any]) -> dict[str, int]:
         return navigation.navigation_counts(freshness.as_of_ms)
     except QueryTimeoutError:
         return dict.fromkeys(navigation.NAVIGATION_COUNT_KEYS, 0)
+
+
+@register.simple_tag
+def is_masking_on() -> bool:
+    """Return whether COORDINATION["REDACT"] masks secrets."""
+    return conf.current().redact is not None
 
 
 @register.simple_tag

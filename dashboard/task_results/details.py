@@ -8,8 +8,10 @@ from typing import Any
 
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.django_tasks import value_encoding
+from coordination.django_tasks.row_encryption import decrypt_for_display
 from coordination.django_tasks.tables import TaskRow
 from coordination.kernel.text_sanitizer import storable
+from coordination.security.redaction import redact, redact_text
 
 from ..format.timestamps import epoch_ms
 from ..limits import BODY_CHARS
@@ -51,17 +53,44 @@ class TaskResultDetail:
     """The most recent failures, newest first."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TaskValues:
+    """The application's data in a task's result: decrypted and decoded, but not masked."""
+
+    args: Any
+    kwargs: Any
+    value: Any
+    errors: list[dict[str, str]]
+
+
 def find_task_result(backends: TaskBackends, result_id: str) -> TaskResultDetail | None:
     """Return a task's result, or None if it is unknown or was pruned. Raises DatabaseError.
 
     The task is not imported, so the result of a task that was renamed or removed still opens.
     """
+    stored = find_stored_task(backends, result_id)
+    return None if stored is None else _detail(stored)
+
+
+def find_stored_task(backends: TaskBackends, result_id: str) -> TaskRow | None:
+    """Return a task's row, decrypted for display. Raises DatabaseError."""
     for using in backends.databases:
         with statement_deadline(using):
             stored = TaskRow.objects.using(using).filter(pk=storable(result_id)).first()
         if stored is not None:
-            return _detail(stored)
+            decrypt_for_display(stored)
+            return stored
     return None
+
+
+def task_values(stored: TaskRow) -> TaskValues:
+    """Return the arguments, return value and errors of a task."""
+    return TaskValues(
+        args=value_encoding.decode(stored.call["args"]),
+        kwargs=value_encoding.decode(stored.call["kwargs"]),
+        value=value_encoding.decode(stored.value),
+        errors=stored.errors,
+    )
 
 
 def _detail(stored: TaskRow) -> TaskResultDetail:
@@ -72,7 +101,7 @@ def _detail(stored: TaskRow) -> TaskResultDetail:
     attempted, finished = stored.last_attempted_at, stored.finished_at
     duration = finished - attempted if finished and attempted else None
     results.fail_if_worker_lost(stored)
-    call = stored.call
+    call, values = stored.call, task_values(stored)
     return TaskResultDetail(
         row=TaskResultRow(
             id=stored.id,
@@ -91,18 +120,20 @@ def _detail(stored: TaskRow) -> TaskResultDetail:
         last_attempted_ms=epoch_ms(stored.last_attempted_at),
         pruned_ms=epoch_ms(stored.forget_at),
         workers=tuple(stored.workers),
-        args=_format_value(call["args"]),
-        kwargs=_format_value(call["kwargs"]),
-        value=_format_value(stored.value),
+        args=_format_value(values.args),
+        kwargs=_format_value(values.kwargs),
+        value=_format_value(values.value),
         errors=tuple(
-            FailedAttempt(exception=error["exception_class_path"], traceback=error["traceback"])
-            for error in reversed(stored.errors)
+            FailedAttempt(
+                exception=error["exception_class_path"], traceback=redact_text(error["traceback"])
+            )
+            for error in reversed(values.errors)
         ),
     )
 
 
-def _format_value(stored: Any) -> FormattedValue:
-    text = json.dumps(value_encoding.decode(stored), ensure_ascii=False, indent=2)
+def _format_value(value: Any) -> FormattedValue:
+    text = json.dumps(redact(value), ensure_ascii=False, indent=2)
     # A lone surrogate cannot be sent in a response.
     printable = text[:BODY_CHARS].encode(errors="backslashreplace").decode()
     return FormattedValue(text=printable, is_cut=len(text) > BODY_CHARS)

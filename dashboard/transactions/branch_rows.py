@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from django.utils.translation import gettext, gettext_lazy, pgettext_lazy
 
+from coordination.security.redaction import redact_text
 from coordination.transactions.core.types import SKIPPED_REASON
 from coordination.translatable import Text
 
@@ -61,13 +62,13 @@ class TransactionBranchRow:
             mode=data.get("mode") or "",
             form=data.get("form") or "",
             vote=data.get("vote"),
-            reason=data.get("reason") or "",
+            reason=redact_text(data.get("reason") or ""),
             actual=data.get("actual"),
             attempts=int(data.get("attempts") or 0),
             voted_ms=epoch_ms(data.get("voted_at")),
             finished_ms=epoch_ms(data.get("finished_at")),
             phase=data.get("phase"),
-            error=data.get("error") or "",
+            error=redact_text(data.get("error") or ""),
             retry_ms=epoch_ms(data.get("retry_at")),
         )
 

@@ -15,6 +15,7 @@ from typing import Final, Self
 from django.db.models import BooleanField, Case, F, Func, Q, QuerySet, TextField, Value, When
 from django.db.models.functions import Cast
 
+from coordination import conf
 from coordination.transactions.core.types import Mode
 from coordination.transactions.observe.records import TransactionRecord
 
@@ -178,7 +179,18 @@ def _condition(term: FilterTerm, now_ms: int) -> Q | None:
         case "age":
             return _age(term, now_ms)
         case _:
-            return any_of(_text(value) for value in term.values)
+            return _free_text(term)
+
+
+def _free_text(term: FilterTerm) -> Q | None:
+    """Preselect the records for a free-text term, or return None to test it only in memory.
+
+    The stored reasons are not masked. With a negation, a match inside a masked value would remove
+    the row, and so let a viewer guess that value.
+    """
+    if conf.current().redact is not None and term.negated:
+        return None
+    return any_of(_text(value) for value in term.values)
 
 
 def _state(term: FilterTerm) -> Q | None:

@@ -13,6 +13,7 @@ from typing import Any, Final
 from django.utils.functional import lazy
 
 from coordination import conf
+from coordination.security.redaction import MASK, redact_text
 from coordination.translatable import Text
 
 from ..format.timestamps import epoch_ms, epoch_us
@@ -84,14 +85,14 @@ class TransactionDisplayRow:
             key=row["key"],
             state=row["state"],
             outcome=row["outcome"],
-            reason=row["reason"],
+            reason=redact_text(row["reason"]),
             heuristic=row["heuristic"],
             branches=tuple(TransactionBranchRow.from_record(branch) for branch in row["branches"]),
             begun_us=epoch_us(row["begun_at"]) or 0,
             deadline_ms=epoch_ms(row["deadline_at"]),
             decided_ms=epoch_ms(row["decided_at"]),
             ended_ms=epoch_ms(row["ended_at"]),
-            waits_for=row["waits_for"],
+            waits_for=redact_text(row["waits_for"]),
             gap=bool(row["gap"]),
         )
 
@@ -124,7 +125,9 @@ class TransactionDisplayRow:
     def search_text(self) -> str:
         """The text that free-text filter terms are matched against."""
         names = (branch.participant for branch in self.branches)
-        return " ".join((self.gid, self.name, self.key or "", self.reason, *names)).casefold()
+        # Without the mask, so that a match never depends on the value that the mask replaced.
+        reason = self.reason.replace(MASK, "\0")
+        return " ".join((self.gid, self.name, self.key or "", reason, *names)).casefold()
 
     @property
     def marks(self) -> str:

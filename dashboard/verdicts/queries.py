@@ -16,6 +16,7 @@ from django.utils.translation import ngettext_lazy
 
 from coordination.observing.records import Verdict, Violation
 from coordination.observing.verdict_state import VerdictState
+from coordination.security.redaction import redact_record
 from coordination.translatable import Text
 
 from ..database import records_alias
@@ -246,7 +247,7 @@ def _violation(row: Violation) -> ViolationDisplayRow:
         kind=row.kind,
         sentence=row.sentence,
         found_ms=epoch_ms(row.found_at) or 0,
-        evidence=row.evidence,
+        evidence=redact_record(row.evidence),
         acknowledged_ms=epoch_ms(row.acknowledged_at),
         acknowledged_by=row.acknowledged_by,
         acknowledged_reason=row.acknowledged_reason,

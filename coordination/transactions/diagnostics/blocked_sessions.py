@@ -12,6 +12,7 @@ from collections.abc import Sequence
 
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import UNREACHABLE, Statement, StatementError
+from coordination.security.redaction import redact_text
 from coordination.transactions.diagnostics.explanation import BlockedSession, BlockingBranch
 
 logger = logging.getLogger(__name__)
@@ -76,7 +77,7 @@ def read(using: str, branch_gids: Sequence[str]) -> list[BlockingBranch]:
             locks=locks,
             tables=tuple(tables),
             sessions=tuple(
-                BlockedSession(pid=pid, waited_s=waited_s, query=query)
+                BlockedSession(pid=pid, waited_s=waited_s, query=redact_text(query))
                 for pid, waited_s, query in zip(pids, waits, queries, strict=True)
             )[:SESSIONS_MAX],
         )

@@ -15,6 +15,7 @@ from coordination.connections.django_db.database import UNREACHABLE, Statement, 
 from coordination.exceptions import DecryptionFailed, InvalidArgument
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.transaction_ids import QuorumSpec, branch_gid, is_gid
+from coordination.security.redaction import redact_text
 from coordination.transactions.core.types import Form, Mode, Outcome, Vote
 from coordination.transactions.diagnostics import blocked_sessions
 from coordination.transactions.diagnostics.explanation import (
@@ -159,7 +160,7 @@ def _progress(head: tuple[Any, ...], branches: tuple[BranchProgress, ...]) -> Tr
         gid=gid,
         name=name,
         outcome=Outcome(outcome) if outcome else None,
-        reason=reason,
+        reason=redact_text(reason),
         ended=ended,
         heuristic=heuristic,
         acknowledged=acknowledged,
@@ -186,7 +187,7 @@ def _branch(row: tuple[Any, ...]) -> BranchProgress:
         vote=Vote(vote) if vote else None,
         ended=ended,
         attempts=attempts,
-        error=error,
+        error=redact_text(error),
         retry_ms=retry_ms,
         peer=peer_signatures.is_peer(node),
     )

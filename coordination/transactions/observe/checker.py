@@ -14,6 +14,7 @@ from enum import StrEnum
 from typing import Any
 
 from coordination.kernel.transaction_ids import QuorumSpec, branch_gid
+from coordination.security.redaction import redact_text
 from coordination.transactions.core.types import ActualOutcome, Form, Mode, Outcome, Vote
 
 
@@ -219,7 +220,7 @@ def _finding(case: _BranchCase, kind: AtomicityViolationKind, summary: str) -> A
         "decided_at": _iso(transaction.decided_at),
         "vote": branch.vote,
         "actual": branch.actual,
-        "reason": branch.reason,
+        "reason": redact_text(branch.reason),
         "finished_at": _iso(branch.finished_at),
         "witness": case.witness,
         "barrier": dict(case.barrier),

@@ -16,6 +16,7 @@ import { summarize, UNRECORDED_RELEASE } from "../lock/summary.js";
 import { onResize } from "../parts/chart.js";
 import { setUpCopyLink } from "../parts/copy.js";
 import { setUpHoldersDialog } from "../parts/dialog.js";
+import { setUpReveal } from "../parts/reveal.js";
 import { StatusNote, UpdatingBadge, VerdictBadge } from "../parts/status_note.js";
 import { html, Icon, mount, Time } from "../ui.js";
 
@@ -194,6 +195,7 @@ setUpHoldersDialog("ask", held);
 setUpHoldersDialog("force", held);
 
 setUpCopyLink(document.getElementById("copy-link"));
+setUpReveal(() => row.value);
 
 function applyUpdate(rows, agg) {
   if (rows.length) [recorded.value] = rows;

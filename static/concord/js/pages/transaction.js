@@ -12,6 +12,7 @@ import { onResize } from "../parts/chart.js";
 import { setUpCopyLink } from "../parts/copy.js";
 import { setUpResolveDialog } from "../parts/dialog.js";
 import { describeEvent } from "../parts/events.js";
+import { setUpReveal } from "../parts/reveal.js";
 import { StatusNote, UpdatingBadge } from "../parts/status_note.js";
 import { Branches } from "../transaction/branches.js";
 import { layout } from "../transaction/layout.js";
@@ -120,6 +121,7 @@ onResize(document.getElementById("timeline"), (size) => { width.value = size; })
 setUpResolveDialog();
 
 setUpCopyLink(document.getElementById("copy-link"));
+setUpReveal(() => [row.value, events.value]);
 
 // The server already disabled the actions that the user may not perform.
 effect(() => {

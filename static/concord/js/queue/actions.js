@@ -75,7 +75,7 @@ async function openDialog(button, fields) {
   setUpDialog("bulk");
   dialog.querySelector("#bulk-export")?.addEventListener("click", () => {
     const posted = [...new FormData(dialog.querySelector("form"))];
-    download(Object.fromEntries(posted.filter(([name]) => ["scope", "ids", "last_seq"].includes(name))));
+    download(Object.fromEntries(posted.filter(([name]) => ["scope", "ids", "last_seq", "unmasked"].includes(name))));
   });
   dialog.showModal();
 }

@@ -1,0 +1,118 @@
+"""Reveals masked values to an operator who has the permission, and records each request."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Final
+
+from django.contrib import admin, messages
+from django.contrib.admin.utils import flatten_fieldsets, unquote
+from django.core.exceptions import PermissionDenied
+from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
+from django.utils.html import format_html
+from django.utils.translation import gettext, gettext_lazy
+
+from coordination.admin_base.access import RequestedAction, refusal_cause, request_origin
+from coordination.admin_base.columns import unmasked_value
+from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
+from coordination.audit.actions import Action
+from coordination.audit.api import intervention
+from coordination.exceptions import CoordinationError, InvalidArgument
+from coordination.translatable import Text
+
+if TYPE_CHECKING:
+    _Base = admin.ModelAdmin[Any]
+else:
+    _Base = object
+
+_REVEAL_FIELD: Final = "_reveal"
+_REVEALED: Final = "_concord_revealed"
+"""The attribute of a request whose page may show unmasked values."""
+
+
+def reveal_refusal(user: Any) -> Text:
+    """Return why `user` may not see masked values, or an empty string if the user may."""
+    return refusal_cause(user, Action.VIEW_PAYLOAD)
+
+
+@contextmanager
+def audited_reveal(
+    request: HttpRequest, entry_point: str, *, kind: str, name: str, default_reason: str = ""
+) -> Iterator[None]:
+    """Record in the audit log that the block reads the unmasked values of an object.
+
+    Raises:
+        PermissionDenied: the user lacks the permission. The refusal is recorded.
+        CoordinationError: the posted reason is invalid, or the audit log is unavailable.
+    """
+    asked = RequestedAction(request=request, action=Action.VIEW_PAYLOAD, object=kind, name=name)
+    reason = asked.reason or default_reason
+    with request_origin(entry_point, request):
+        if cause := reveal_refusal(request.user):
+            asked.record_refusal(cause)
+            raise PermissionDenied(cause)
+        with intervention(asked.action, object=kind, name=name, actor=asked.actor, reason=reason):
+            if not REASON_LENGTH_MIN <= len(reason) <= REASON_LENGTH_MAX:
+                message = gettext("Enter a reason of {minimum} to {maximum} characters.")
+                raise InvalidArgument(
+                    message.format(minimum=REASON_LENGTH_MIN, maximum=REASON_LENGTH_MAX)
+                )
+            yield
+
+
+class RevealMixin(_Base):
+    """Adds a section to a row's admin page, in which the operator reveals its masked values."""
+
+    def change_view(
+        self, request: HttpRequest, object_id: str, *args: Any, **kwargs: Any
+    ) -> HttpResponse:
+        if request.method != "POST" or _REVEAL_FIELD not in request.POST:
+            return super().change_view(request, object_id, *args, **kwargs)
+        # Django would treat the POST as an edit of the row.
+        page_request = copy.copy(request)
+        page_request.method = "GET"
+        setattr(page_request, _REVEALED, True)
+        kind, name = str(self.opts.model_name), unquote(object_id)
+        try:
+            with audited_reveal(request, "admin", kind=kind, name=name):
+                return super().change_view(page_request, object_id, *args, **kwargs)
+        except CoordinationError as error:
+            self.message_user(request, str(error), messages.ERROR)
+            return HttpResponseRedirect(request.get_full_path())
+
+    def get_fieldsets(self, request: HttpRequest, obj: Any = None) -> Any:
+        fieldsets = super().get_fieldsets(request, obj)
+        columns: list[Any] = [] if obj is None else flatten_fieldsets(fieldsets)
+        unmasked = [
+            _constant_field(f"unmasked_{column.__name__}", column.short_description, value)
+            for column in columns
+            if (value := unmasked_value(column, obj)) is not None
+        ]
+        if not unmasked:
+            return fieldsets
+        if getattr(request, _REVEALED, False):
+            return ((gettext("Revealed values"), {"fields": unmasked}), *fieldsets)
+        control = _constant_field("reveal", gettext_lazy("reveal"), _reveal_control(request))
+        return (*fieldsets, (gettext("Masked values"), {"fields": (control,)}))
+
+
+def _constant_field(name: str, title: Text, value: Text) -> Any:
+    @admin.display(description=title)
+    def field(_row: Any) -> Text:
+        return value
+
+    field.__name__ = name
+    return field
+
+
+def _reveal_control(request: HttpRequest) -> Text:
+    """Return the controls, which submit the admin's own form around the page."""
+    return reveal_refusal(request.user) or format_html(
+        '<input class="vTextField" name="reason" required minlength="{0}" maxlength="{1}" '
+        'autocomplete="off" placeholder="{2}" aria-label="{2}"> '
+        '<input type="submit" name="{3}" value="{4}">',
+        *(REASON_LENGTH_MIN, REASON_LENGTH_MAX, gettext("Reason")),
+        *(_REVEAL_FIELD, gettext("Reveal values")),
+    )

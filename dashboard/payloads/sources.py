@@ -1,0 +1,112 @@
+"""Reads the values that the page of a transaction, lock, message or task shows masked."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from django.utils.translation import gettext as _
+from django.utils.translation import gettext_lazy
+
+from coordination.locks.observe.records import LockRecord
+from coordination.queues import operations
+from coordination.queues.observe.records import MessageRecord
+from coordination.queues.operations import QueueRef
+from coordination.transactions.observe.records import TransactionRecord
+from coordination.translatable import Text
+
+from ..database import records_alias
+from ..event_log.queries import transaction_events
+from ..format.links import lock_key_url, message_url
+from ..package import reverse_page
+from ..queues.detail_queries import message_rows
+from ..queues.message_content import readable_body
+from ..task_results.backends import task_backends
+from ..task_results.details import find_stored_task, task_values
+
+Values = Iterator[tuple[str, Any]]
+"""The label and the unmasked content of each value."""
+
+
+@dataclass(frozen=True, slots=True)
+class PayloadSource:
+    """One kind of object. `url` and `read` take the object's name."""
+
+    list_title: Text
+    list_route: str
+    url: Callable[[str], str]
+    read: Callable[[str], Values]
+
+
+def _transaction(gid: str) -> Values:
+    for event in transaction_events(gid):
+        data = event.decrypted_data()
+        for branch in data.get("branches", ()):
+            label = _("Arguments of branch {seq}, {participant}").format_map(branch)
+            yield label, branch.get("args")
+        yield _("Reason"), data.get("reason")
+        yield _("Error"), data.get("error")
+    # The record outlives the events.
+    for record in TransactionRecord.objects.using(records_alias()).filter(gid=gid):
+        yield _("Reason"), record.reason
+        for branch in record.branches:
+            yield _("Reason"), branch.get("reason")
+            yield _("Error"), branch.get("error")
+
+
+def _lock(key: str) -> Values:
+    for record in LockRecord.objects.using(records_alias()).filter(key=key):
+        for claim in (*record.holders, *record.waiters):
+            yield _("Metadata of {owner}").format(owner=claim.get("owner")), claim.get("metadata")
+
+
+def _message(name: str) -> Values:
+    store, message_id = _split(name)
+    rows = message_rows(store, message_id)
+    for row in rows:
+        queue = QueueRef(store=store, name=row.queue)
+        if row.is_in_queue and (stored := operations.find_message(queue, message_id)):
+            yield _("Body"), readable_body(stored.body)
+            yield _("Headers"), dict(stored.headers)
+            yield _("Error"), stored.error
+    records = MessageRecord.objects.using(records_alias())
+    for record in records.filter(message=message_id, key__in=[row.key for row in rows]):
+        for error in (record.error, *(step.get("error") for step in record.life)):
+            yield _("Error"), error
+
+
+def _split(name: str) -> tuple[str, str]:
+    """Split the name of a message into its store and its id."""
+    store, _space, message_id = name.partition(" ")
+    return store, message_id
+
+
+def _task(result_id: str) -> Values:
+    if (stored := find_stored_task(task_backends(), result_id)) is not None:
+        values = task_values(stored)
+        yield _("Positional arguments"), values.args
+        yield _("Keyword arguments"), values.kwargs
+        yield _("Return value"), values.value
+        for error in reversed(values.errors):
+            yield error["exception_class_path"], error["traceback"]
+
+
+SOURCES: Final[Mapping[str, PayloadSource]] = {
+    "transaction": PayloadSource(
+        gettext_lazy("Transactions"),
+        "transactions",
+        lambda gid: reverse_page("transaction", gid),
+        _transaction,
+    ),
+    "lock": PayloadSource(gettext_lazy("Locks"), "locks", lock_key_url, _lock),
+    "message": PayloadSource(
+        gettext_lazy("Queues"), "queues", lambda name: message_url(*_split(name)), _message
+    ),
+    "task": PayloadSource(
+        gettext_lazy("Task results"),
+        "task-results",
+        lambda result_id: reverse_page("task-result", result_id),
+        _task,
+    ),
+}

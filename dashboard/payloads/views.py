@@ -1,0 +1,63 @@
+"""The page that shows the masked values of one object in clear text."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+from django.core.exceptions import BadRequest
+from django.http import HttpRequest, HttpResponse
+from django.urls import NoReverseMatch
+from django.utils.translation import gettext as _
+
+from coordination.admin_base.reveal import audited_reveal
+from coordination.audit.actions import Action
+from coordination.exceptions import CoordinationError
+from coordination.security.redaction import redact
+
+from ..package import reverse_page
+from ..web.actions import ActionAttempt, action_view, redirect_with_message
+from ..web.page import render_page
+from .sources import SOURCES, PayloadSource
+
+
+@action_view(Action.VIEW_PAYLOAD, lambda request, kind: (kind, request.POST.get("name", "")))
+def reveal(request: HttpRequest, attempt: ActionAttempt, kind: str) -> HttpResponse:
+    """Record the request in the audit log, and show every value that has a masked part."""
+    name = attempt.name
+    source, url = _find_source(kind, name)
+    try:
+        with audited_reveal(request, "dashboard", kind=kind, name=name):
+            values = [
+                (label, _as_text(value))
+                for label, value in source.read(name)
+                if redact(value) != value
+            ]
+    except CoordinationError as error:
+        return redirect_with_message(request, url, str(error), failed=True)
+    return render_page(
+        request,
+        "revealed.html",
+        title=_("Revealed values"),
+        current=source.list_route,
+        crumbs=[(source.list_title, reverse_page(source.list_route)), (name, url)],
+        data={"snapshot": True, "object_url": url},
+        object_url=url,
+        values=list(dict.fromkeys(values)),
+    )
+
+
+def _find_source(kind: str, name: str) -> tuple[PayloadSource, str]:
+    """Return the source of an object's values, and the URL of the object's page."""
+    try:
+        if name.isprintable():
+            return SOURCES[kind], SOURCES[kind].url(name)
+    except (KeyError, NoReverseMatch, ValueError):
+        pass
+    raise BadRequest(f"name must identify one of these kinds of object: {', '.join(SOURCES)}.")
+
+
+def _as_text(value: Any) -> str:
+    if not isinstance(value, str):
+        value = json.dumps(value, ensure_ascii=False, default=str, indent=2)
+    return str(value).encode(errors="backslashreplace").decode()  # for a lone surrogate

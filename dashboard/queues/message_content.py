@@ -1,0 +1,31 @@
+"""Masks secrets in the body, headers and error of a stored message."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+from coordination.django_tasks import value_encoding
+from coordination.queues.core.types import PeekedMessage
+from coordination.security.redaction import redact
+
+
+def masked_message(message: PeekedMessage) -> PeekedMessage:
+    """Return a copy of the message for display or export."""
+    readable = readable_body(message.body)
+    masked = redact(readable)
+    return replace(
+        message,
+        body=message.body if masked == readable else masked,
+        headers=redact(message.headers),
+        error=redact(message.error),
+    )
+
+
+def readable_body(body: Any) -> Any:
+    """Decode the arguments in a Django task's message, whose keys the encoding would hide."""
+    if isinstance(body, dict) and "task" in body:
+        with suppress(KeyError, TypeError, ValueError):  # another program's message
+            return {name: value_encoding.decode(value) for name, value in body.items()}
+    return body

@@ -80,7 +80,7 @@ class InterventionRow:
         if not self.name or self.action in _WITHOUT_PAGE:
             return ""
         match self.object:
-            case "transaction" | "cache":
+            case "transaction" | "cache" if ", " not in self.name:
                 return self.name
             case "lock" if store and kind:
                 return f"{store} {kind} {self.name}"

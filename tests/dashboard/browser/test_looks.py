@@ -7,6 +7,7 @@ from tests.support.dashboard.browser.looks import examine, examine_dialogs, take
 from tests.support.dashboard.browser.pages import MARKS, OpenTab, live
 from tests.support.dashboard.browser.transaction_scenes import broken, lively, verdict
 from tests.support.dashboard.browser.worker_scenes import crew
+from tests.support.dashboard.interventions import every_result
 from tests.support.dashboard.transactions import Story, many, observe
 from tests.support.dashboard.users import Web, operator
 from tests.support.dashboard.workers import tell
@@ -23,6 +24,13 @@ def test_login(web: Web, open_tab: OpenTab) -> None:
     with open_tab(web) as page:
         page.goto("/login/")
         take(page, "login")
+        for _ in range(5):
+            page.locator("#id_username").fill("mistyped")
+            page.locator("#id_password").fill("mistyped")
+            with page.expect_navigation():
+                page.keyboard.press("Enter")
+        expect(page.locator("h1")).to_have_text("Too many failed sign-ins")
+        take(page, "locked-out")
 
 
 def test_pages_while_the_guarantee_holds(web: Web, open_tab: OpenTab, moment) -> None:
@@ -40,6 +48,7 @@ def test_pages_while_the_guarantee_holds(web: Web, open_tab: OpenTab, moment) ->
         examine(page, "transactions that a filter leaves")
         live(page, "/verdicts/atomicity/")
         take(page, "verdict")
+        every_result()
         live(page, "/interventions/")
         take(page, "interventions")
 

@@ -39,3 +39,7 @@ def test_an_action_from_the_list_to_the_history(web, open_tab):
         page.get_by_role("link", name="History").click()
         expect(page.locator("#change-history")).to_contain_text("being replaced")
         looks.take(page, "admin-history")
+
+        page.goto("/admin/coordination/auditentry/")
+        expect(page.locator("#result_list tbody")).to_contain_text("Refused")
+        looks.take(page, "admin-audit-log")

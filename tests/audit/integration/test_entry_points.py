@@ -1,0 +1,304 @@
+"""Every action at every entry point, for every group and permission.
+
+The routes and admin actions are discovered, so a new one fails here until it is in the tables.
+"""
+
+from contextlib import suppress
+
+import pytest
+from django.contrib import admin
+from django.contrib.auth.models import Group, Permission, User
+from django.core.management import CommandError, call_command
+from django.test import Client
+from django.urls import reverse
+
+from coordination import distributed_transaction
+from coordination.audit.actions import Action
+from coordination.audit.groups import GROUPS
+from coordination.audit.permissions import ACTION_PERMISSIONS
+from coordination.audit.tables import AuditEntry
+from coordination.locks import tasks as lock_tasks
+from coordination.transactions.stores.tables import Transaction
+from dashboard import urls
+from tests.support.audit_log import outcomes
+from tests.support.dashboard import caches, counters, locks, queues
+from tests.support.dashboard.users import signed_in
+from tests.support.databases import WITH_LEDGERS
+
+pytestmark = WITH_LEDGERS
+REASON, ADDRESS, NAME = "the incident is OPS-4410", "192.0.2.7", "entry-points"
+OPERATOR, RESOLVER = "concord_operator", "concord_resolver"
+
+# action → the named permission, the permission of earlier releases, and the groups that allow it
+ALLOWED = {
+    "revoke_lock": {"revoke_lock", "change_lockrecord", OPERATOR},
+    "force_release_lock": {"force_release_lock", "delete_lockrecord", OPERATOR},
+    "adjust_counter": {"adjust_counter", "change_counterrecord", OPERATOR},
+    "reset_counter": {"reset_counter", "delete_counterrecord", OPERATOR},
+    "pause_queue": {"pause_queue", "change_queuerecord", OPERATOR},
+    "resume_queue": {"pause_queue", "change_queuerecord", OPERATOR},
+    "redrive_queue": {"redrive_queue", "change_queuerecord", OPERATOR},
+    "requeue_message": {"redrive_queue", "change_queuerecord", OPERATOR},
+    "move_queue": {"move_message", "change_queuerecord", OPERATOR},
+    "move_message": {"move_message", "change_queuerecord", OPERATOR},
+    "purge_queue": {"purge_queue", "delete_queuerecord", OPERATOR},
+    "discard_message": {"purge_queue", "delete_queuerecord", OPERATOR},
+    "stop_bulk": {"control_bulk_operation", "change_queuerecord", OPERATOR},
+    "resume_bulk": {"control_bulk_operation", "change_queuerecord", OPERATOR},
+    "invalidate_cache": {"invalidate_cache", "change_cacherecord", OPERATOR},
+    "flush_cache": {"flush_cache", "change_cacherecord", OPERATOR},
+    "migrate_cache_key": {"migrate_cache_key", "change_cacherecord", OPERATOR},
+    "drain_cache_node": {"migrate_cache_key", "change_cacherecord", OPERATOR},
+    "retry_transaction": {"retry_transaction", "resolve_transaction", OPERATOR, RESOLVER},
+    "retry_all_transactions": {"retry_transaction", "resolve_transaction", OPERATOR, RESOLVER},
+    "resolve_transaction": {"resolve_transaction", RESOLVER},
+    "acknowledge_transaction": {"acknowledge_violation", "resolve_transaction", RESOLVER},
+    "acknowledge_violation": {"acknowledge_violation", "resolve_transaction", RESOLVER},
+    "view_payload": {"view_payload"},
+}
+LEGACY = [
+    *("view_transactionrecord", "resolve_transaction", "change_cacherecord"),
+    *(f"{verb}_{it}record" for verb in ("change", "delete") for it in ("lock", "counter", "queue")),
+]
+NAMED = sorted(set().union(*ALLOWED.values()) - {*LEGACY, *GROUPS})
+LEGACY_VIEWS = [f"view_{it}record" for it in ("transaction", "lock", "counter", "queue", "cache")]
+LEGACY_VIEWS += ["view_messagerecord", "view_transaction"]
+
+# A route or an admin action, with the form's `verb` after a space → the action
+ROUTES = {
+    "lock-ask": "revoke_lock",
+    "locks-ask": "revoke_lock",
+    "lock-force": "force_release_lock",
+    "counter-adjust": "adjust_counter",
+    "counter-reset": "reset_counter",
+    "queue-pause": "pause_queue",
+    "queue-resume": "resume_queue",
+    "queue-go-on": "resume_bulk",
+    "queue-stop": "stop_bulk",
+    **{
+        route: f"{verb}_queue"
+        for verb in ("redrive", "move", "purge")
+        for route in (f"queue-{verb}", f"queue-confirm {verb}", f"queue-apply {verb}")
+    },
+    "message-requeue": "requeue_message",
+    "message-transfer": "move_message",
+    "message-discard": "discard_message",
+    "cache-invalidate": "invalidate_cache",
+    "cache-flush": "flush_cache",
+    "cache-migrate": "migrate_cache_key",
+    "cache-drain": "drain_cache_node",
+    "transaction-retry": "retry_transaction",
+    "transactions-retry": "retry_transaction",
+    "transaction-retry-all": "retry_all_transactions",
+    "transaction-resolve": "resolve_transaction",
+    "transaction-acknowledge": "acknowledge_transaction",
+    "verdict-acknowledge": "acknowledge_violation",
+}
+POSTS_WITHOUT_EFFECT = {
+    *("login", "logout", "language", "verdicts", "queue-export"),
+    # A POST to a list exports the selected rows.
+    *("locks", "counters", "queues", "caches", "transactions", "incidents"),
+    *("interventions", "task-results"),
+}
+ADMIN_ACTIONS = {
+    "lockrecord request_revoke": "revoke_lock",
+    "lockrecord force_release": "force_release_lock",
+    "counterrecord adjust": "adjust_counter",
+    "counterrecord reset": "reset_counter",
+    "queuerecord pause": "pause_queue",
+    "queuerecord resume": "resume_queue",
+    "queuerecord redrive": "redrive_queue",
+    "queuerecord purge": "purge_queue",
+    "queuerecord purge_dead_letters": "purge_queue",
+    "messagerecord requeue": "requeue_message",
+    "messagerecord discard": "discard_message",
+    "cacherecord invalidate": "invalidate_cache",
+    "cacherecord flush": "flush_cache",
+    "cacherecord migrate": "migrate_cache_key",
+    "cacherecord drain": "drain_cache_node",
+    "transaction retry_now": "retry_transaction",
+    "transaction abort_in_doubt": "resolve_transaction",
+    "transaction commit_in_doubt": "resolve_transaction",
+    "transaction acknowledge": "acknowledge_transaction",
+}
+
+
+@pytest.fixture
+def rows():
+    """Create a row of each model that has actions, and return them by model name."""
+    tx = distributed_transaction("stuck", deadline=600, wait=False)
+    tx.enlist("bank.a.deposit", account=2, cents=1)
+    tx.enlist("bank.b.deposit", account=1, cents=1)
+    tx.submit()
+    lock, queue = locks.record(NAME, store="database"), queues.record(NAME, store="database")
+    lock.save()
+    made = [lock, queue, queues.message(queue, "waiting", source=NAME), caches.record(NAME)]
+    made += [counters.record(NAME, 1, store="database"), Transaction.objects.get(gid=tx.gid)]
+    return {row._meta.model_name: row for row in made}
+
+
+def client_with(*names):
+    """Sign in a staff user who has these permissions, or is in this group."""
+    user = User.objects.create(username="ada", is_staff=True)
+    permissions = Permission.objects.filter(content_type__app_label="coordination")
+    if names and names[0] in GROUPS:  # the tests' cleanup deletes the groups of `migrate`
+        group, _created = Group.objects.get_or_create(name=names[0])
+        group.permissions.set(permissions.filter(codename__in=GROUPS[group.name]))
+        user.groups.add(group)
+    else:
+        user.user_permissions.set([permissions.get(codename=each) for each in set(names)])
+    return signed_in(user)
+
+
+def route_url(pattern, rows):
+    values = {
+        "store": "database",
+        "kind": "lock",
+        "gid": rows["transaction"].gid,
+        "message_id": rows["messagerecord"].message,
+        "incident_id": 1,
+    }
+    arguments = {name: values.get(name, NAME) for name in pattern.pattern.regex.groupindex}
+    return reverse(f"dashboard:{pattern.name}", kwargs=arguments)
+
+
+def requests(rows):
+    """Yield the name, entry point, action, URL and form of each action of the pages."""
+    gid, lock = rows["transaction"].gid, rows["lockrecord"].key
+    form = {"reason": REASON, "confirm": "1", "amount": 1, "key": "k", "queue": NAME, "to": "other"}
+    form |= {"tokens": 1, "value": 1, "shown": 1, "consuming": 1, "scope": "messages"}
+    special = {
+        "locks-ask": {"id": lock, "holders": f'{{"{lock}": "1"}}'},
+        "transactions-retry": {"id": gid},
+        "transaction-resolve": {"outcome": "aborted", "confirm": gid[-6:]},
+        "reveal": {"name": lock},
+    }
+    patterns = {each.name: each for each in urls.urlpatterns}
+    for name, action in ROUTES.items():
+        route, _space, verb = name.partition(" ")
+        data = form | {"verb": verb} | special.get(route, {})
+        yield name, "dashboard", action, route_url(patterns[route], rows), data
+    for name, action in ADMIN_ACTIONS.items():
+        model, admin_action = name.split()
+        key = rows[model].pk
+        data = form | {"action": admin_action, "_selected_action": key, "confirmed": 1}
+        data |= {f"shown:{key}": "1,op", f"shown_count:{key}": 1}
+        yield name, "admin", action, reverse(f"admin:coordination_{model}_changelist"), data
+
+
+def check_every_action(client, rows, *, allowed, cause="You need the permission"):
+    """Post each action. Exactly the `allowed` ones must run, and all must be in the audit log."""
+    entries = AuditEntry.objects.filter(intent=None).order_by("number")
+    last = 0
+    for name, entry_point, action, url, data in requests(rows):
+        response = client.post(url, data, REMOTE_ADDR=ADDRESS, HTTP_X_FORWARDED_FOR="192.0.2.99")
+        client.cookies.pop("messages", None)
+        assert (response.status_code != 403) == (action in allowed), name
+        if action in allowed and name.startswith("queue-confirm"):
+            continue  # only a preview
+        found = list(entries.filter(number__gt=last))
+        assert len(found) == 1, name
+        entry, last = found[0], found[0].number
+        recorded = (entry.action, entry.actor, entry.entry_point, entry.address)
+        assert recorded == (action, "ada", entry_point, ADDRESS), name
+        if action in allowed:
+            assert entry.status == "started", (name, entry.error)
+        else:
+            assert (entry.status, entry.reason) == ("refused", REASON), name
+            assert cause in entry.error, name
+
+
+def allowed_for(name):
+    return {action for action, holders in ALLOWED.items() if name in holders}
+
+
+def test_every_action_has_a_permission():
+    assert set(ACTION_PERMISSIONS) == set(Action)
+
+
+def test_every_route_that_accepts_a_post_is_in_the_table(rows):
+    client, accepting = client_with("view_dashboard"), set()
+    for pattern in urls.urlpatterns:
+        route = pattern.name.removesuffix("-odd")
+        if route not in POSTS_WITHOUT_EFFECT:
+            status = client.post(route_url(pattern, rows), {"verb": "purge"}).status_code
+            assert status in {403, 405}, f"{pattern.name} accepts a viewer's POST"
+            accepting |= {route} if status == 403 else set()
+
+    assert accepting == {name.split()[0] for name in ROUTES}
+
+
+def test_every_admin_action_is_in_the_table_and_no_row_can_be_edited(rf):
+    request, found = rf.get("/"), set()
+    request.user = User.objects.create(username="root", is_superuser=True)
+    for model, page in admin.site._registry.items():
+        if model._meta.app_label == "coordination":
+            found |= {f"{model._meta.model_name} {name}" for name in page.get_actions(request)}
+            checks = (page.has_add_permission, page.has_change_permission)
+            assert not any(may(request) for may in (*checks, page.has_delete_permission))
+
+    assert found == set(ADMIN_ACTIONS)
+
+
+@pytest.mark.parametrize("group", GROUPS)
+def test_group(rows, group):
+    check_every_action(client_with(group), rows, allowed=allowed_for(group))
+
+
+@pytest.mark.sample(3)
+@pytest.mark.parametrize("codename", LEGACY)
+def test_permission_of_earlier_releases(rows, codename):
+    check_every_action(client_with(codename, *LEGACY_VIEWS), rows, allowed=allowed_for(codename))
+
+
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("codename", NAMED)
+def test_named_permission(rows, codename):
+    check_every_action(client_with(codename, "view_dashboard"), rows, allowed=allowed_for(codename))
+
+
+def test_user_without_permissions(rows):
+    check_every_action(client_with(), rows, allowed=())
+
+
+def test_actions_also_need_the_permission_to_view(rows):
+    check_every_action(client_with(*NAMED, "resolve_transaction"), rows, allowed=())
+
+
+def test_anonymous_user_is_sent_to_the_login_page(rows):
+    for name, _entry_point, _action, url, data in requests(rows):
+        assert "/login/?next=" in Client().post(url, data)["Location"], name
+
+    assert not AuditEntry.objects.exists()
+
+
+def test_read_only_refuses_a_superuser(rows, settings):
+    settings.COORDINATION = settings.COORDINATION | {"READ_ONLY": True}
+    root = User.objects.create(username="ada", is_staff=True, is_superuser=True)
+
+    check_every_action(signed_in(root), rows, allowed={"view_payload"}, cause="read-only")
+
+
+@pytest.mark.parametrize("read_only", [False, True])
+def test_commands_and_tasks_are_recorded_and_obey_read_only(rows, settings, read_only):
+    settings.COORDINATION = settings.COORDINATION | {"READ_ONLY": read_only}
+    gid = rows["transaction"].gid
+    commands = {
+        "retry_transaction": ("resolve", gid, "--retry"),
+        "retry_all_transactions": ("resolve", "--retry-all"),
+        "resolve_transaction": ("resolve", gid, "--abort"),
+        "acknowledge_transaction": ("resolve", gid, "--acknowledge"),
+        "resolve_orphan": ("resolve", "bank-lost", "--orphan", "--abort"),
+        "move_locks": ("move", "lock", NAME, "--to", "redis", "--from", "redis"),
+    }
+    for arguments in commands.values():
+        with suppress(CommandError):
+            call_command("concord", *arguments, "--reason", REASON)
+    lock_tasks.force_release.apply(kwargs={"name": NAME, "actor": "ada", "reason": REASON})
+
+    entries = outcomes()
+    assert [(each.entry_point, each.action) for each in entries] == [
+        *(("command", action) for action in commands),
+        ("task", "force_release_lock"),
+    ]
+    assert {"read-only" in each.error for each in entries} == {read_only}

@@ -245,7 +245,6 @@ def test_group(rows, group):
     check_every_action(client_with(group), rows, allowed=allowed_for(group))
 
 
-@pytest.mark.sample(3)
 @pytest.mark.parametrize("codename", LEGACY)
 def test_permission_of_earlier_releases(rows, codename):
     check_every_action(client_with(codename, *LEGACY_VIEWS), rows, allowed=allowed_for(codename))

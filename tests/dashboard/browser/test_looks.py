@@ -24,6 +24,8 @@ def test_login(web: Web, open_tab: OpenTab) -> None:
     with open_tab(web) as page:
         page.goto("/login/")
         take(page, "login")
+        # Chromium reports the status 429 as a console error.
+        page.route("**/login/", lambda route: route.fulfill(response=route.fetch(), status=200))
         for _ in range(5):
             page.locator("#id_username").fill("mistyped")
             page.locator("#id_password").fill("mistyped")

@@ -139,7 +139,7 @@ def test_a_resolve_button_is_shown_disabled_with_its_reason() -> None:
     undecided, decided = in_doubt(), Story().voted(1).voted(2).decided("committed")
     observe(undecided, decided)
     for user, story, reason in (
-        (viewer(), undecided, "You need the permission coordination.resolve_transaction"),
+        (viewer(), undecided, "You need the permission coordination.resolve_transaction."),
         (operator(), decided, "The transaction is already decided"),
     ):
         text = signed_in(user).get(f"/transactions/{story.gid}/").content.decode()

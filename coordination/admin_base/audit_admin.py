@@ -53,7 +53,7 @@ class ResultFilter(StatusFilter):
 class AuditEntryAdmin(ReadOnlyAdmin):
     view_permission = VIEW_AUDIT_LOG
     list_display = ENTRY.pick(
-        "at", "actor", "entry_point", "action", "name", "final_status", "reason"
+        "at", "actor", "entry_point", "action", "final_status", "name", "reason"
     )
     list_filter = (ResultFilter, ENTRY.filter("entry_point"), ENTRY.filter("action"))
     fieldsets = (

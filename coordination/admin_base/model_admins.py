@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from django.contrib import admin, messages
 from django.contrib.admin import helpers
-from django.contrib.admin.utils import quote
+from django.contrib.admin.utils import quote, unquote
 from django.core.exceptions import PermissionDenied
 from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
@@ -165,6 +165,21 @@ class ReadOnlyAdmin(RevealMixin, ModelAdmin):
     class Media:
         css = {"all": ("coordination/admin.css",)}
         js = ("coordination/admin.js",)
+
+    def change_view(
+        self, request: HttpRequest, object_id: str, *args: Any, **kwargs: Any
+    ) -> HttpResponse:
+        """Show a row. Refuse to reveal its masked values to a user who may not view it."""
+        if "_reveal" in request.POST and not self.has_view_permission(request):
+            cause = missing_permission(self.view_permission)
+            kind, name = str(self.opts.model_name), unquote(object_id)
+            asked = RequestedAction(
+                request=request, action=Action.VIEW_PAYLOAD, object=kind, name=name
+            )
+            with request_origin("admin", request):
+                asked.record_refusal(cause)
+            raise PermissionDenied(cause)
+        return super().change_view(request, object_id, *args, **kwargs)
 
     def history_view(
         self, request: HttpRequest, object_id: str, extra_context: dict[str, Any] | None = None

@@ -87,7 +87,8 @@ class InterventionRow:
             case "counter" if store:
                 return counter_key(store, self.name)
             case "queue" if store:
-                return f"{store} {self.name}"
+                # Stopping or resuming a bulk operation is recorded under the operation's id.
+                return f"{store} {self.before.get('queue', self.name)}"
         return ""
 
     @property

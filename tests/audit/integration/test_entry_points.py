@@ -7,6 +7,7 @@ from contextlib import suppress
 
 import pytest
 from django.contrib import admin
+from django.contrib.admin.utils import quote
 from django.contrib.auth.models import Group, Permission, User
 from django.core.management import CommandError, call_command
 from django.test import Client
@@ -93,6 +94,7 @@ ROUTES = {
     "transaction-resolve": "resolve_transaction",
     "transaction-acknowledge": "acknowledge_transaction",
     "verdict-acknowledge": "acknowledge_violation",
+    "reveal": "view_payload",
 }
 POSTS_WITHOUT_EFFECT = {
     *("login", "logout", "language", "verdicts", "queue-export"),
@@ -184,6 +186,8 @@ def requests(rows):
         data = form | {"action": admin_action, "_selected_action": key, "confirmed": 1}
         data |= {f"shown:{key}": "1,op", f"shown_count:{key}": 1}
         yield name, "admin", action, reverse(f"admin:coordination_{model}_changelist"), data
+    url = reverse("admin:coordination_lockrecord_change", args=[quote(lock)])
+    yield "lockrecord reveal", "admin", "view_payload", url, form | {"_reveal": 1}
 
 
 def check_every_action(client, rows, *, allowed, cause="You need the permission"):

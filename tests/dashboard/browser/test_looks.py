@@ -50,7 +50,11 @@ def test_pages_while_the_guarantee_holds(web: Web, open_tab: OpenTab, moment) ->
         examine(page, "transactions that a filter leaves")
         live(page, "/verdicts/atomicity/")
         take(page, "verdict")
-        every_result()
+
+
+def test_audit_log(web: Web, open_tab: OpenTab) -> None:
+    every_result()
+    with open_tab(web, operator()) as page:
         live(page, "/interventions/")
         take(page, "interventions")
 

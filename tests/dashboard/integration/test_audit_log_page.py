@@ -40,6 +40,8 @@ def test_action_is_listed_once_with_its_states_without_the_observer(root):
     assert "address" not in recent
     for key, count in (("database stock", 1), ("redis stock", 0)):
         assert len(read_markers("default", 0, 2**42, "counters", key)["interventions"]) == count
+    counters.observe()
+    assert exported(root) == [refused, done]
 
 
 def test_invalid_form_is_recorded_untranslated_in_the_dashboard_and_the_admin(root):

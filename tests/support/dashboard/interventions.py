@@ -31,16 +31,18 @@ def interventions(count: int, *, first: int = 1, **fields) -> None:
 
 def every_result() -> None:
     """Create six actions, each with another result."""
-    interventions(1)
-    interventions(1, first=2, status="started", entry_point="task", address="orders@web-2")
+    interventions(1, first=101)
+    interventions(1, first=102, status="started", entry_point="task", address="orders@web-2")
     denied = {"error": "You need the permission coordination.purge_queue."}
-    interventions(1, first=3, status="refused", entry_point="admin", address="192.0.2.7", **denied)
+    interventions(
+        1, first=103, status="refused", entry_point="admin", address="192.0.2.7", **denied
+    )
     results = {
         "failed": {"error": "StoreUnavailable: Redis did not respond within 5 s."},
         "unknown": {"error": "OutcomeUnknown: the connection was lost after the request."},
         "done": {"after": {"released_tokens": [1798034411]}},
     }
-    for number, (status, result) in zip((4, 6, 8), results.items(), strict=True):
+    for number, (status, result) in zip((104, 106, 108), results.items(), strict=True):
         fields = {"action": "force_release_lock", "object": "lock", "name": "order:42"}
         fields |= {"entry_point": "dashboard", "address": "198.51.100.23"}
         fields["before"] = {"store": "redis", "kind": "lock", "tokens": [1798034411]}

@@ -27,11 +27,12 @@ from tests.support.environment import database_urls
 ROOT = Path(__file__).resolve().parents[3]
 PASSWORD = "tell-no-one-7"
 START_S = 30
-# The health probe keeps its connection for a while, and only reads.
+# The health probe and the audit log keep their connections for a while, between statements.
 OTHERS = f"""
 SELECT array_agg(query) FROM pg_stat_activity WHERE datname = current_database()
 AND backend_type = 'client backend' AND pid <> pg_backend_pid()
-AND NOT starts_with(query, '{MARKER}')"""
+AND NOT starts_with(query, '{MARKER}')
+AND NOT (state = 'idle' AND strpos(query, 'concord_audit_head') > 0)"""
 
 
 @dataclass

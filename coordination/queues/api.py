@@ -10,6 +10,7 @@ from types import MappingProxyType
 from typing import Any, Final, Never
 
 from coordination import conf, registry
+from coordination.audit.actions import Action
 from coordination.connections.thread_pools import require_no_event_loop
 from coordination.exceptions import InvalidArgument
 from coordination.kernel import typed_values
@@ -18,6 +19,7 @@ from coordination.kernel.names import Name
 from coordination.kernel.reprs import short_repr
 from coordination.kernel.suggestions import fold_choice
 from coordination.kernel.timestamps import from_us
+from coordination.queues.bulk.auditing import audited_with_actor
 from coordination.queues.bulk.steps import ProgressCallback, audit_metadata, pick_message, run_steps
 from coordination.queues.client import acknowledgements, aio, op_ids, options
 from coordination.queues.client.consumer import QueueConsumer, consume
@@ -289,6 +291,7 @@ class Queue:
             )
         return self.store.peek(self.declared, state=MessageState(str(choice)), limit=limit)
 
+    @audited_with_actor(Action.MOVE_QUEUE)
     def move(
         self,
         to: Name,
@@ -317,6 +320,7 @@ class Queue:
             )
         return self._transfer(self.name, to, only, limit, audit_metadata(actor, reason), progress)
 
+    @audited_with_actor(Action.REDRIVE_QUEUE)
     def redrive(
         self,
         *,
@@ -341,6 +345,7 @@ class Queue:
             dead_letter, self.name, only, limit, metadata, progress, dead_letters_of=self.name
         )
 
+    @audited_with_actor(Action.PURGE_QUEUE)
     def purge(
         self,
         *,
@@ -369,6 +374,7 @@ class Queue:
             progress=progress,
         )
 
+    @audited_with_actor(Action.PAUSE_QUEUE)
     def pause(
         self,
         *,
@@ -387,6 +393,7 @@ class Queue:
             self.declared, publishing=bool(publishing), consuming=bool(consuming), metadata=metadata
         )
 
+    @audited_with_actor(Action.RESUME_QUEUE)
     def resume(self, *, actor: str = "", reason: str = "") -> None:
         """Resume publishing and consuming after `pause`."""
         self.pause(publishing=False, consuming=False, actor=actor, reason=reason)

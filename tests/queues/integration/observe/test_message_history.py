@@ -12,11 +12,13 @@ from coordination.observing import observer
 from coordination.observing.event_log import EventLog
 from coordination.observing.rebuild import rebuild
 from coordination.observing.records import Intervention
+from coordination.observing.tables import Event
 from coordination.queues.observe.records import MessageRecord, QueueRecord
 from coordination.queues.observe.writer import QueueProjection
 from tests.support.connections.own_redis import own_redis
 from tests.support.databases import ALIASES
 from tests.support.queues.consumption import drained, one, until
+from tests.support.queues.encryption import MARKER, use_keys
 from tests.support.queues.observation import (
     _django_db_helper,
     any_store,
@@ -125,6 +127,16 @@ def test_unstorable_error_text_does_not_stop_the_observer(any_store: str) -> Non
 
     assert message(id_, queue="a").state == "dead"
     assert "😀" in message(id_, queue="a").error
+
+
+def test_encrypted_error_is_recorded_as_its_class(any_store: str, settings: Any) -> None:
+    use_keys(settings, "a")
+    id_ = queue("a").publish(MARKER)
+    one(queue("a")).nack(error=ValueError(MARKER))
+    observe()
+
+    assert message(id_, queue="a").error == "ValueError [encrypted]"
+    assert MARKER not in str(list(Event.objects.values()))
 
 
 def test_delayed_retry_records_its_due_time(any_store: str) -> None:

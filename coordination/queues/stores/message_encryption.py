@@ -41,8 +41,10 @@ def encrypt_batch(batch: Sequence[OutgoingMessage], queue: str) -> Sequence[Outg
         return batch
     queues = binding(queue)
     return [
-        OutgoingMessage(id_, encrypt_message(key_id, id_, headers, body, queues), "{}", *options)
-        for id_, body, headers, *options in batch
+        each._replace(
+            body=encrypt_message(key_id, each.id, each.headers, each.body, queues), headers="{}"
+        )
+        for each in batch
     ]
 
 
@@ -95,7 +97,7 @@ class MessageDecryptor:
         if (stored := encrypted_formats.parse_body(message.body)) is None:
             return message
         headers, body = self._message(message.id, stored)
-        return ReservedMessage(*message[:3], body, headers, *message[5:])
+        return message._replace(body=body, headers=headers)
 
     def peeked(self, messages: Iterable[PeekedMessage]) -> list[PeekedMessage]:
         """Return peeked messages in clear. If one cannot be decrypted, its body says why."""

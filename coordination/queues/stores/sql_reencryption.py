@@ -63,15 +63,12 @@ def _save_if_unchanged(
 
 
 def _count_keys(messages: QuerySet[QueueMessage]) -> Counter[str | None]:
-    keys = {
-        "body_key": _key_after("body", BODY_PREFIX),
-        "error_key": _key_after("error", ERROR_TAG),
-    }
+    keys = messages.values_list(_key_after("body", BODY_PREFIX), _key_after("error", ERROR_TAG))
     counts: Counter[str | None] = Counter()
-    for group in messages.values(**keys).annotate(number=Count("*")).order_by():
-        counts[group["body_key"]] += group["number"]
-        if group["error_key"] is not None:
-            counts[group["error_key"]] += group["number"]
+    for body_key, error_key, number in keys.annotate(number=Count("*")).order_by():
+        counts[body_key] += number
+        if error_key is not None:
+            counts[error_key] += number
     return counts
 
 

@@ -28,6 +28,9 @@ from coordination.queues import selection
 from coordination.queues.bulk.tables import BulkAction
 from coordination.queues.operations import QueueRef
 from tests.support.audit_log import WHO, outcomes, pausing
+from tests.support.connections.pgbouncer import pool
+
+__all__ = ["pool"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -75,6 +78,13 @@ def test_killed_process_leaves_an_intent_without_a_result(process_environment):
     assert done.returncode == -signal.SIGKILL
     assert [each.status for each in outcomes()] == ["started"]
     assert verify().problems == ()
+
+
+def test_log_works_through_pgbouncer(pool):
+    with pausing():
+        pass
+
+    assert (verify().entries, verify().problems) == (2, ())
 
 
 def block_the_log():
@@ -146,6 +156,18 @@ def test_counter_adjustment_records_both_values():
 
     (result,) = outcomes()
     assert (result.before["value"], result.after["value"]) == (5, 7)
+
+
+def test_queue_method_is_an_intervention_only_with_an_actor():
+    mail = queue(f"mail-{uuid4().hex}", using="redis")
+    mail.publish_many([1, 2, 3])
+    mail.purge(limit=1)
+    mail.move(f"{mail.name}-old", **WHO)
+    mail.resume(**WHO)
+
+    moved, resumed = outcomes()
+    assert (moved.before["to"], moved.after) == (f"{mail.name}-old", {"messages": 2})
+    assert (moved.action, resumed.action) == ("move_queue", "resume_queue")
 
 
 @pytest.mark.parametrize("by_id", [False, True])

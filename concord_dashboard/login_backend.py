@@ -9,7 +9,7 @@ from axes.backends import AxesStandaloneBackend
 from django.http import HttpRequest
 
 
-class LoginThrottleBackend(AxesStandaloneBackend):  # type: ignore[misc]
+class LoginThrottleBackend(AxesStandaloneBackend):
     """Rejects the logins of locked-out users, and leaves all others to the next backend.
 
     Unlike its base class, it supports `aauthenticate()` and calls without a request, such as the

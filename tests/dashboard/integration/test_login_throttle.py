@@ -1,5 +1,8 @@
 """Login throttling for the dashboard and the admin, and the check that warns without it."""
 
+import os
+import subprocess
+import sys
 from datetime import timedelta
 
 import pytest
@@ -13,7 +16,8 @@ from django.test import Client, RequestFactory
 
 from concord_dashboard.login_throttle import throttle_logins
 from dashboard.web.lockout import locked_out
-from tests.support.dashboard.users import PASSWORD, make_user
+from tests.support.dashboard.project import create_project
+from tests.support.dashboard.users import PASSWORD, ROOT, make_user
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -101,6 +105,30 @@ def test_throttle_logins_keeps_the_projects_settings_and_is_idempotent():
     assert project["AXES_FAILURE_LIMIT"] == 9
     assert project["AUTHENTICATION_BACKENDS"][1:] == ["sso.Backend"]
     assert project["AXES_LOCKOUT_CALLABLE"].startswith("concord_dashboard.")
+
+
+def test_two_lines_throttle_a_new_project_that_has_its_own_dashboard_app(tmp_path):
+    lines = (
+        "from concord_dashboard.login_throttle import throttle_logins; throttle_logins(globals())"
+    )
+    create_project(tmp_path, "dashboard", lines)
+    fail(5)
+    script = """
+from django.test import Client
+from django.urls import reverse
+form = {"username": "otto", "password": "mistyped"}
+print(Client(SERVER_NAME="localhost").post(reverse("concord_dashboard:login"), form).text)
+"""
+    done = subprocess.run(
+        [sys.executable, "manage.py", "shell", "-c", script],
+        cwd=tmp_path,
+        env=os.environ | {"PYTHONPATH": str(ROOT), "DJANGO_SETTINGS_MODULE": "mysite.settings"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+    assert "Too many failed sign-ins" in done.stdout, done.stderr
 
 
 def test_throttle_logins_refuses_to_run_before_the_settings_that_it_extends():

@@ -64,7 +64,7 @@ def test_a_list_is_filtered_sorted_and_selected(web, open_tab):
         local = page.evaluate("new Date('2026-03-01T06:04Z').toLocaleString('sv').slice(0, 16)")
         page.locator("#range-since").fill(local.replace(" ", "T"))
         page.get_by_role("button", name="Apply range").click()
-        expect(page.locator("#rows .pm")).to_have_text(["file:4", "file:7"])
+        expect(page.locator("#rows .name")).to_have_text(["file:4", "file:7"])
 
 
 def test_the_selection_survives_live_updates(web, open_tab):

@@ -22,14 +22,14 @@ _SHORTCUTS: Final = frozenset(
 """The methods of a task that only call one of the replaced methods."""
 
 
-class SigningProxy(Proxy):
+class SigningProxy(Proxy):  # type: ignore[type-arg]
     """A proxy for a registered task. Without signing and encryption, it changes nothing."""
 
     def __getattr__(self, name: str) -> Any:
         if name in _REPLACED and task_messages.is_enabled():
             return getattr(self, f"_protected_{name}")
         if name in _SHORTCUTS and task_messages.is_enabled():
-            return MethodType(getattr(self.__class__, name), self)
+            return MethodType(getattr(type(self._task()), name), self)
         return getattr(self._task(), name)
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
@@ -71,11 +71,11 @@ class SigningProxy(Proxy):
     def _protected_signature(
         self, args: Sequence[Any] | None = None, *more: Any, **options: Any
     ) -> "Signature[Any]":
-        signature: Any = self.__class__.signature(self, args, *more, **options)
+        signature: Any = type(self._task()).signature(self, args, *more, **options)
         call = TaskCall(args=signature.args, kwargs=signature.kwargs)
         signature.kwargs = task_messages.protect_signature(self.name, call, signature.options)
         signature.args = ()
         return signature  # type: ignore[no-any-return]
 
     def _task(self) -> Any:
-        return self._get_current_object()  # type: ignore[attr-defined]
+        return self._get_current_object()

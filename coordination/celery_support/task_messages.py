@@ -165,8 +165,7 @@ def _sign(
     settings, now_ms = conf.current(), clock.time_ms()
     # A delayed call is valid from the time at which it is due.
     due_ms = _time_ms(options.get("countdown") or options.get("eta"), now_ms)
-    issued_ms = now_ms if due_ms is None or current_app.conf.task_always_eager else due_ms
-    issued_ms = max(now_ms, issued_ms)
+    issued_ms = now_ms if current_app.conf.task_always_eager else max(now_ms, due_ms or 0)
     expires_ms = issued_ms + settings.envelope_ttl_ms
     queue = options.get("queue")
     node, _, role = str(getattr(queue, "name", queue)).rpartition(".")
@@ -188,5 +187,5 @@ def _time_ms(option: float | str | datetime | None, now_ms: int) -> int | None:
         return None
     if isinstance(option, str | datetime):
         time = datetime.fromisoformat(option) if isinstance(option, str) else option
-        return int(maybe_make_aware(time).timestamp() * 1000)
+        return int(clock.to_real(maybe_make_aware(time)).timestamp() * 1000)
     return now_ms + int(option * 1000)

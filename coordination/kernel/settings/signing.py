@@ -15,10 +15,9 @@ FORCE_RELEASE_LOCK, RESOLVE_TRANSACTION = ACTIONS = ("force_release_lock", "reso
 
 def parse_signing(top: Mapping[str, object], root: str, *, own: str) -> SigningSettings | None:
     """Parse COORDINATION["SIGNING"] of the node `own`. Return None if it is missing or empty."""
-    options = validators.section(top, "SIGNING", root, SIGNING_KEYS)
-    if not options:
+    where, raw = f"{root}['SIGNING']", validators.optional(top, "SIGNING", None)
+    if raw is None or not (options := _table(raw, where, SIGNING_KEYS)):
         return None
-    where = f"{root}['SIGNING']"
     typed = validators.optional(options, "UNSIGNED", "reject")
     mode = validators.choice("mode", typed, ("reject", "log"), f"{where}['UNSIGNED']")
     callers = validators.by_node(options.get("CALLERS"), f"{where}['CALLERS']", own=own)
@@ -31,8 +30,16 @@ def parse_signing(top: Mapping[str, object], root: str, *, own: str) -> SigningS
     )
 
 
+def _table(raw: object, where: str, known: tuple[str, ...]) -> Mapping[str, object]:
+    if not isinstance(validators.single(raw), Mapping):  # the value may be a secret
+        raise SettingsError(
+            f"{where} must be a dict with the keys {', '.join(known)}, not a {type(raw).__name__}."
+        )
+    return validators.table(raw, where, known)
+
+
 def _caller(raw: object, where: str) -> TaskCaller:
-    options = validators.table(raw, where, CALLER_KEYS)
+    options = _table(raw, where, CALLER_KEYS)
     actions = validators.texts(options.get("ACTIONS"), f"{where}['ACTIONS']")
     return TaskCaller(
         keys=validators.keys(options.get("KEYS"), f"{where}['KEYS']"),

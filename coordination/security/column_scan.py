@@ -1,5 +1,7 @@
 """Re-encrypts the JSON values in one column of a Django model, for `concord reencrypt`."""
 
+import json
+import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
@@ -15,6 +17,11 @@ from coordination.security import encryption
 from coordination.security.reencryption import ScannedBatch, ValueLocation
 
 BATCH_ROWS = 200
+_INNER_KEY_ID = re.compile(rf'{encryption.JSON_MARKER}\\*": ?\\*"\d+:([\w.-]+):')
+"""Finds the keys of ciphertexts inside a value, as in a chain with one of Concord's own tasks.
+
+Such a ciphertext may be signed, so it is counted but not rewritten.
+"""
 
 Row = dict[str, Any]
 ValueSlot = tuple[dict[str, Any], str, str]
@@ -61,6 +68,7 @@ class EncryptedColumn:
             except DecryptionFailed:
                 batch.unreadable += 1
             else:
+                batch.by_key.update(_INNER_KEY_ID.findall(json.dumps(value)))
                 if rewrite and key_id != current_key:
                     holder[name] = encryption.encrypt_json(value, context)
                     replaced_keys.append(key_id)

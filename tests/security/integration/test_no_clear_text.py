@@ -17,6 +17,7 @@ from django.db import connections, transaction
 
 from coordination import distributed_transaction, fenced_value, optimistic, queue, registry
 from coordination.locks import task_handlers
+from coordination.queues import tasks as queue_tasks
 from coordination.queues.outbox.tables import OutboxMessage
 from tests.support.caches.backends import entry
 from tests.support.databases import ALIASES, WITH_LEDGERS
@@ -92,6 +93,7 @@ def use_queues(marker):
     with transaction.atomic():
         full.publish(marker("outbox", "PostgreSQL"))
     assert OutboxMessage.objects.exists()
+    queue_tasks.publish.delay("secret", marker("Celery task", "Redis"), op_id="1")
 
 
 def use_values(marker, backend):

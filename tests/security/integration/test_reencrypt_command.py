@@ -13,6 +13,7 @@ from django.db import connections
 from coordination import distributed_transaction, optimistic, queue
 from coordination.locks import task_handlers
 from coordination.management.subcommands import reencrypt as command
+from coordination.queues import tasks as queue_tasks
 from coordination.runtime import shutdown
 from coordination.security import column_scan, encryption
 from coordination.transactions import reencryption
@@ -83,6 +84,19 @@ def test_values_of_a_missing_key_are_kept_and_reported(stored, use_keys):
 
     use_keys("new", "old")
     assert reencrypt()[0] == 0
+
+
+@pytest.mark.parametrize("signing", [{}, {"SIGNING": {"KEYS": {"1": "s" * 32}}}])
+def test_key_inside_a_stored_signature_is_still_needed(use_keys, settings, signing):
+    settings.COORDINATION = settings.COORDINATION | signing
+    use_keys("old")
+    chain = callback(SECRET) | queue_tasks.publish.si("q", 1, op_id="1")
+    with distributed_transaction("secret", then=chain) as tx:
+        tx.enlist("test.a.add", cents=1)
+    use_keys("new", "old")
+    status, output = reencrypt()
+
+    assert (status, "Key 'old' is still needed by 1 values." in output) == (1, True)
 
 
 def test_damaged_value_prevents_a_verdict(stored):

@@ -5,7 +5,7 @@ import json
 import subprocess
 import sys
 
-from bench import caches, counters, dashboard, locks, queues, transactions
+from bench import caches, counters, dashboard, locks, queues, security, transactions
 from config.servers import ServerError
 
 PARTS = {
@@ -14,8 +14,11 @@ PARTS = {
     "counters": counters.measure,
     "queues": queues.measure,
     "caches": caches.measure,
+    "security": security.measure,
     "dashboard": dashboard.measure,
 }
+SECONDS, SECURITY_SECONDS = 80, 25
+"""The default time for each table."""
 
 
 def main() -> int:
@@ -25,7 +28,8 @@ def main() -> int:
         parts = arguments.parts or list(PARTS)
         if len(parts) > 1:
             return max(_run_in_subprocess(name, arguments) for name in parts)
-        report = PARTS[parts[0]](seconds=arguments.seconds, broker=arguments.broker)
+        seconds = arguments.seconds or (SECURITY_SECONDS if parts == ["security"] else SECONDS)
+        report = PARTS[parts[0]](seconds=seconds, broker=arguments.broker)
         print(json.dumps(report.as_json(), indent=2) if arguments.json else report.as_text())
     except KeyboardInterrupt:
         return 130
@@ -37,7 +41,9 @@ def main() -> int:
 
 def _run_in_subprocess(name: str, arguments: argparse.Namespace) -> int:
     """Run one part in its own process, because Django's settings name the servers of one part."""
-    options = ["--seconds", str(arguments.seconds), "--broker", arguments.broker]
+    options = ["--broker", arguments.broker]
+    if arguments.seconds:
+        options += ["--seconds", str(arguments.seconds)]
     if arguments.json:
         options.append("--json")
     return subprocess.run([sys.executable, "-m", "bench", name, *options], check=False).returncode
@@ -46,7 +52,11 @@ def _run_in_subprocess(name: str, arguments: argparse.Namespace) -> int:
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m bench", description=__doc__)
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"any of {', '.join(PARTS)}")
-    parser.add_argument("--seconds", type=float, default=80, help="time for each table (80)")
+    parser.add_argument(
+        "--seconds",
+        type=float,
+        help=f"time for each table ({SECONDS}; security: {SECURITY_SECONDS})",
+    )
     parser.add_argument("--broker", choices=("redis", "rabbitmq"), default="redis")
     parser.add_argument("--json", action="store_true", help="print data instead of tables")
     arguments = parser.parse_args()
@@ -54,7 +64,7 @@ def _arguments() -> argparse.Namespace:
     for part in arguments.parts:
         if part not in PARTS:
             parser.error(f"unknown part {part!r}; choose from {', '.join(PARTS)}")
-    if arguments.seconds <= 0:
+    if arguments.seconds is not None and arguments.seconds <= 0:
         parser.error("--seconds must be above 0")
     return arguments
 

@@ -14,13 +14,13 @@ def _add_one(using: str, row: int) -> None:
 
 @participant("bench.inline.a", using="bank_a")
 @participant("bench.worker.a", using="bank_a")
-def add_a(ctx: Context, row: int) -> None:
+def add_a(ctx: Context, row: int, note: str = "") -> None:
     _add_one("bank_a", row)
 
 
 @participant("bench.inline.b", using="bank_b")
 @participant("bench.worker.b", using="bank_b")
-def add_b(ctx: Context, row: int) -> None:
+def add_b(ctx: Context, row: int, note: str = "") -> None:
     _add_one("bank_b", row)
 
 

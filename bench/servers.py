@@ -71,14 +71,19 @@ def _migrate() -> None:
 def start_workers(servers: Servers) -> None:
     """Start workers as `make up` does, with separate processes for preparing and finishing."""
     for name, queues in (("prepare", "bank.prepare"), ("finish", "bank.finish,bank.decide")):
-        servers.run(
-            f"worker-{name}",
-            [
-                *(sys.executable, "-m", "celery", "--quiet", "--app", "config", "worker"),
-                *("--queues", queues, "--concurrency", "2"),
-                *("--hostname", f"{name}@%h", "--loglevel", "ERROR"),
-                *("--without-gossip", "--without-mingle", "--without-heartbeat"),
-            ],
-            # Under root, Celery would print a long warning.
-            os.environ | {"PYTHONWARNINGS": "ignore"},
-        )
+        start_worker(servers, name, queues)
+
+
+def start_worker(servers: Servers, name: str, queues: str, **environment: str) -> None:
+    """Start a Celery worker with two processes, and with additional environment variables."""
+    servers.run(
+        f"worker-{name}",
+        [
+            *(sys.executable, "-m", "celery", "--quiet", "--app", "config", "worker"),
+            *("--queues", queues, "--concurrency", "2"),
+            *("--hostname", f"{name}@%h", "--loglevel", "ERROR"),
+            *("--without-gossip", "--without-mingle", "--without-heartbeat"),
+        ],
+        # Under root, Celery would print a long warning.
+        os.environ | {"PYTHONWARNINGS": "ignore"} | environment,
+    )

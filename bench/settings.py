@@ -1,6 +1,7 @@
 """The project's settings plus the benchmark's participants, baseline tasks and stores."""
 
 import os
+from base64 import b64encode
 
 from config.settings import *  # noqa: F403
 from config.settings import _REDIS_SERVER, COORDINATION, DATABASES, INSTALLED_APPS, NODE
@@ -8,7 +9,7 @@ from config.settings import _REDIS_SERVER, COORDINATION, DATABASES, INSTALLED_AP
 INSTALLED_APPS = [*INSTALLED_APPS, "bench"]
 # `bench.worker.*` runs in workers; the other participants run in the caller.
 COORDINATION = COORDINATION | {"PARTICIPANTS": [("bench.worker.*", NODE)]}
-# Only the hand-written baseline needs a result backend.
+# The hand-written baseline and the signed task's caller need a result backend.
 CELERY_RESULT_BACKEND = f"{_REDIS_SERVER}/3"
 # The SQLite store.
 if BENCH_FOLDER := os.environ.get("BENCH_FOLDER"):
@@ -24,3 +25,8 @@ if URLS := os.environ.get("BENCH_ACCEPTORS"):
     COORDINATION["CONSENSUS"] = {"ACCEPTORS": list(ACCEPTORS)}
 if LOCATION := os.environ.get("RABBITMQ_URL"):
     COORDINATION["STORES"]["rabbitmq"] = {"BACKEND": "rabbitmq", "LOCATION": LOCATION}
+# Every part runs without encryption and signing, except where the security part turns one on.
+KEYS = {"bench": b64encode(b"only-for-the-bench".ljust(32, b".")).decode()}
+for feature in ("encryption", "signing"):
+    is_on = os.environ.get("BENCH_SECURITY") == feature
+    COORDINATION[feature.upper()] = {"KEYS": KEYS} if is_on else {}

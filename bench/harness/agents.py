@@ -8,6 +8,7 @@ import json
 import os
 import subprocess
 import sys
+from collections.abc import Mapping
 from types import TracebackType
 from typing import Any, Self
 
@@ -17,7 +18,13 @@ from bench.harness.chunks import CaseFailed, Chunk
 class Agent:
     """A child process that runs cases until the `with` block exits."""
 
-    def __init__(self, module: str, *arguments: str, chunk: type[Chunk] = Chunk) -> None:
+    def __init__(
+        self,
+        module: str,
+        *arguments: str,
+        chunk: type[Chunk] = Chunk,
+        environment: Mapping[str, str] | None = None,
+    ) -> None:
         """Start the process. Its cases return instances of `chunk`."""
         self.chunk = chunk
         self._process = subprocess.Popen(
@@ -32,6 +39,7 @@ class Agent:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
+            env={**os.environ, **(environment or {})},
         )
 
     def __enter__(self) -> Self:

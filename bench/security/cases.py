@@ -1,0 +1,98 @@
+"""The operations whose cost is measured. An agent loads this module, with the feature off or on."""
+
+import os
+from collections.abc import Callable
+from functools import partial
+
+from bench.addresses import redis_url
+from bench.harness.chunks import Case, CaseFailed
+from bench.harness.threaded_case import Operation, ThreadedCase
+from bench.rows import row_ids
+from coordination import distributed_transaction, optimistic, queue
+from coordination.caches import WriteNotifyCache
+from coordination.queues import tasks
+
+VALUE = "x" * 1000
+CHUNK_S = 0.05
+WORKER_TIMEOUT_S = 60
+"""Long enough for the worker to start."""
+
+
+def cases(feature: str, state: str) -> list[Case]:
+    """Return the cases of "encryption" or "signing". `state` is "off" or "on"."""
+    operations: dict[str, Callable[[str], Operation]] = {"task round trip": _task}
+    if feature == "encryption":
+        operations = {
+            "queue on Redis": partial(_queue, "redis"),
+            "queue on PostgreSQL": partial(_queue, "database"),
+            "cache set": _cache_set,
+            "cache get": _cache_get,
+            "optimistic update on Redis": partial(_update, "redis"),
+            "optimistic update on PostgreSQL": partial(_update, "database"),
+            "inline transaction": _transaction,
+        }
+    return [
+        _case(f"{label}, {state}", make(f"bench-{state}")) for label, make in operations.items()
+    ]
+
+
+def _case(label: str, operation: Operation) -> Case:
+    return ThreadedCase(label, lambda *_: operation, chunk_s=CHUNK_S)
+
+
+def _queue(using: str, name: str) -> Operation:
+    messages = queue(name, using=using)
+
+    def round_trip() -> None:
+        messages.publish(VALUE)
+        (message,) = messages.reserve()
+        _expect(message.body, VALUE)
+        message.ack()
+
+    return round_trip
+
+
+def _cache_set(name: str) -> Operation:
+    cache = WriteNotifyCache(redis_url(2), {"KEY_PREFIX": name})
+
+    def write() -> None:
+        cache.set("key", VALUE)
+
+    return write
+
+
+def _cache_get(name: str) -> Operation:
+    cache = WriteNotifyCache(redis_url(2), {"KEY_PREFIX": f"{name}-get", "OPTIONS": {"L1": False}})
+    cache.set("key", VALUE, None)
+    return lambda: _expect(cache.get("key"), VALUE)
+
+
+def _update(using: str, name: str) -> Operation:
+    return lambda: optimistic.run(lambda a: a.set(a.value or VALUE), name, using=using)
+
+
+def _transaction(name: str) -> Operation:
+    rows = row_ids()
+
+    def commit() -> None:
+        row = next(rows)
+        with distributed_transaction(name) as tx:
+            for participant in ("bench.inline.a", "bench.inline.b"):
+                tx.enlist(participant, row=row, note=VALUE)
+
+    return commit
+
+
+def _task(name: str) -> Operation:
+    worker_queue = f"bench.{os.environ['BENCH_SECURITY']}"
+
+    def call() -> None:
+        result = tasks.publish.apply_async((f"{name}-tasks", VALUE), queue=worker_queue)
+        _expect(result.get(timeout=WORKER_TIMEOUT_S)["code"], "ok")
+
+    return call
+
+
+def _expect(found: object, expected: str) -> None:
+    if found != expected:
+        raise CaseFailed(f"the operation returned {found!r:.80}")

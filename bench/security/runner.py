@@ -1,0 +1,50 @@
+"""Runs the same operations with encryption or signing off and on."""
+
+import os
+
+from bench.harness.agents import Agent
+from bench.harness.machine_info import describe_machine
+from bench.harness.measurement import measure_agents
+from bench.harness.report import Report
+from bench.security.cost_table import CostTable
+from bench.servers import bench_servers, start_worker
+
+NOTES = """
+Each operation runs with a value of 1 kB in two processes, one with the feature off and one with it
+on. They take turns in random order. "cost %" is the extra time with the feature on, as the median
+over the cycles with quartiles q1 and q3. Queue: publish, reserve and ack one message. Cache: a
+WriteNotifyCache; "get" reads from Redis, because a local copy is not encrypted. Optimistic: read
+and write. Transaction: two inline participants, each with the value as an argument. Task:
+coordination.queue.publish through a worker, until the caller has the response. Redis fsyncs once a
+second and PostgreSQL at each commit; both are on this machine.
+"""
+PACKAGES = ("cryptography", "celery", "Django", "psycopg")
+
+
+def measure(*, seconds: float, broker: str) -> Report:
+    """Start the servers and two workers, and measure each of two tables for `seconds`."""
+    with bench_servers(broker) as servers:
+        load = os.getloadavg()[0]
+        failures: list[str] = []
+        tables = [_table("encryption", seconds, failures)]
+        for feature in ("off", "signing"):
+            start_worker(servers, feature, f"bench.{feature}", BENCH_SECURITY=feature)
+        tables.append(_table("signing", seconds, failures))
+        return Report(
+            notes=" ".join(NOTES.split()),
+            surroundings=describe_machine(PACKAGES),
+            tables=tables,
+            goals=[goal for table in tables for goal in table.goals()],
+            failures=failures,
+            load=(load, os.getloadavg()[0]),
+        )
+
+
+def _table(feature: str, seconds: float, failures: list[str]) -> CostTable:
+    module = "bench.security.cases"
+    with (
+        Agent(module, feature, "off", environment={"BENCH_SECURITY": "off"}) as off,
+        Agent(module, feature, "on", environment={"BENCH_SECURITY": feature}) as on,
+    ):
+        result = measure_agents(feature, [off, on], seconds, failures)
+    return CostTable(title=feature, series=result.series)

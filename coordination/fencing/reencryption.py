@@ -1,5 +1,6 @@
 """The places that hold fenced values, for `concord reencrypt`."""
 
+from coordination import registry
 from coordination.fencing.core.types import fenced_context
 from coordination.fencing.stores.redis.store import PREFIXES
 from coordination.security.redis_scan import hash_locations
@@ -8,4 +9,4 @@ from coordination.security.reencryption import ValueLocation
 
 def locations() -> list[ValueLocation]:
     """Return a location for each Redis store. A rewrite keeps the value's fencing token."""
-    return hash_locations("fenced values", PREFIXES, fenced_context)
+    return hash_locations("fenced values", PREFIXES, fenced_context, registry.redis_store)

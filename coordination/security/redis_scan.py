@@ -4,7 +4,7 @@ import zlib
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from coordination import conf, registry
+from coordination import conf
 from coordination.connections.redis.server_info import server_info
 from coordination.connections.redis.store import RedisStore
 from coordination.kernel.settings.values import REDIS
@@ -45,11 +45,15 @@ def scan_keys(
 
 
 def hash_locations(
-    label: str, prefixes: Sequence[str], context_of: Callable[[str], str]
+    label: str,
+    prefixes: Sequence[str],
+    context_of: Callable[[str], str],
+    store_of: Callable[[str], RedisStore],
 ) -> list[ValueLocation]:
     """Return a location for each Redis store, for JSON in hashes named "<prefix>value:<name>".
 
-    Only the field "value" is rewritten. `context_of` returns the encryption context of a name.
+    Only the field "value" is rewritten. `context_of` returns the encryption context of a name, and
+    `store_of` the client of a store alias.
     """
     aliases = {
         store.location: store.alias
@@ -59,20 +63,19 @@ def hash_locations(
     return [
         ValueLocation(
             name=f"{label} in store {alias}",
-            scan=partial(_scan_hashes, alias, prefixes, context_of),
+            scan=partial(_scan_hashes, store_of(alias), prefixes, context_of),
         )
         for alias in sorted(aliases.values())
     ]
 
 
 def _scan_hashes(
-    alias: str,
+    store: RedisStore,
     prefixes: Sequence[str],
     context_of: Callable[[str], str],
     cursor: str | None,
     rewrite: bool,
 ) -> ScannedBatch:
-    store = registry.redis_store(alias)
     # The prefixes differ only in a shard number, which ends their hash tag.
     pattern = f"{prefixes[0].rstrip('0123456789}:')}*}}:value:*".encode()
     keys, cursor = scan_keys(store, pattern, cursor, prefixes=prefixes)

@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Callable
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from coordination.exceptions import DecryptionFailed
 from coordination.security import encryption
@@ -53,8 +53,8 @@ def visit_json_text(
 
 
 def clear_json_text(stored: str, context: str) -> str:
-    """Reverse `encrypt_json_text` for canonical JSON. Raises DecryptionFailed."""
-    if encryption.JSON_MARKER not in stored:
+    """Reverse `encrypt_json_text`. Raises DecryptionFailed."""
+    value: Any = json.loads(stored) if encryption.JSON_MARKER in stored else None
+    if encryption.key_id_of(value) is None:
         return stored
-    value = encryption.decrypt_json(json.loads(stored), context)
-    return json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
+    return encryption.decrypt_text(str(value[encryption.JSON_MARKER]), context)

@@ -31,7 +31,10 @@ def locations() -> list[ValueLocation]:
         for store in conf.current().stores.values()
         if store.backend == DATABASE and registry.vendor_of(store) in BACKENDS
     }
-    return hash_locations("optimistic values", PREFIXES, optimistic_context) + [
+    in_redis = hash_locations(
+        "optimistic values", PREFIXES, optimistic_context, registry.redis_store
+    )
+    return in_redis + [
         ValueLocation(name=f"optimistic values in database {using}", scan=partial(_scan, using))
         for using in sorted(databases)
     ]

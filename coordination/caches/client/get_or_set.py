@@ -29,6 +29,7 @@ from coordination.caches.stores.redis.compute_leases import ComputeLease, LeaseS
 from coordination.caches.stores.redis.store import ABSENT
 from coordination.exceptions import CoordinationError, DecryptionFailed, InvalidArgument
 from coordination.runtime import clock, timeouts
+from coordination.security.encryption import for_logging
 
 logger = logging.getLogger(__name__)
 
@@ -118,7 +119,7 @@ class GetOrSet:
             logger.warning(
                 "The cached value of %r cannot be deserialized; recomputing it",
                 name,
-                exc_info=error,
+                exc_info=error if isinstance(error, DecryptionFailed) else for_logging(error),
             )
             self._tiers.delete_many([name])
             return None

@@ -22,9 +22,12 @@ def write_private(path: Path, text: str) -> None:
     new.replace(path)
 
 
-def local_secret_key() -> str:
-    """Return this checkout's SECRET_KEY. It is generated once, so sessions survive a restart."""
-    path = private_folder() / "secret-key"
+def local_secret(name: str, *, size: int) -> str:
+    """Return this checkout's secret `name`: `size` random bytes in base64.
+
+    It is generated once, so that sessions and encrypted data survive a restart.
+    """
+    path = private_folder() / name
     if not path.exists():
-        write_private(path, secrets.token_urlsafe(50))
+        write_private(path, secrets.token_urlsafe(size))
     return path.read_text()

@@ -11,6 +11,7 @@ from csp.constants import NONCE, NONE, SELF
 from django.core.exceptions import ImproperlyConfigured
 
 from concord_dashboard.login_throttle import throttle_logins
+from config.keys import keys_from
 from config.logs import logging_settings
 
 BASE_DIR = Path(__file__).resolve().parent.parent
@@ -218,6 +219,16 @@ if ZOOKEEPER_HOSTS := env.str("ZOOKEEPER_HOSTS", default=""):
     COORDINATION["STORES"]["zookeeper"] = {"BACKEND": "zookeeper", "LOCATION": ZOOKEEPER_HOSTS}
 if METRICS_TOKEN := env.str("METRICS_TOKEN", default=""):
     COORDINATION["METRICS_TOKEN"] = METRICS_TOKEN
+# The files in deploy/ set REQUIRE_KEYS, so that a forgotten key cannot turn protection off.
+REQUIRE_KEYS = env.bool("REQUIRE_KEYS", default=False)
+if _keys := keys_from("SIGNING_KEYS", required=REQUIRE_KEYS):
+    COORDINATION["SIGNING"] = {"KEYS": _keys}
+if _keys := keys_from("ENCRYPTION_KEYS", required=REQUIRE_KEYS):
+    COORDINATION["ENCRYPTION"] = {"KEYS": _keys}
+if _keys := keys_from("AUDIT_KEYS"):
+    COORDINATION["AUDIT_KEYS"] = _keys
+if env.bool("READ_ONLY", default=False):
+    COORDINATION["READ_ONLY"] = True
 # Named crash points, used only by the fault tests.
 if env.bool("FAILPOINTS", default=False):
     COORDINATION["FAILPOINTS"] = True

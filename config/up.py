@@ -16,7 +16,7 @@ import urllib.error
 import urllib.request
 from types import FrameType
 
-from config.private_files import local_secret_key
+from config.private_files import local_secret
 from config.servers import ServerError, Servers
 from config.servers.processes import exit_with
 
@@ -100,11 +100,15 @@ def _local_profile(port: int) -> dict[str, str]:
         "PYTHONUNBUFFERED": "1",
         # Under root, each worker would otherwise print a long warning.
         "PYTHONWARNINGS": "ignore:You're running the worker with superuser",
-        "SECRET_KEY": "",
         "STATIC_MANIFEST": "0",
     }
     chosen = {name: os.environ.get(name, default) for name, default in profile.items()}
-    return chosen | {"SECRET_KEY": chosen["SECRET_KEY"] or local_secret_key()}
+    keys = {
+        "SECRET_KEY": local_secret("secret-key", size=50),
+        "SIGNING_KEYS": f"1:{local_secret('signing-key', size=32)}",
+        "ENCRYPTION_KEYS": f"1:{local_secret('encryption-key', size=32)}",
+    }
+    return chosen | {name: os.environ.get(name) or key for name, key in keys.items()}
 
 
 def _prepare_databases() -> str:

@@ -29,7 +29,6 @@ class CoordinationConfig(AppConfig):
         from coordination.audit import groups
         from coordination.caches import checks as cache_checks  # noqa: F401
         from coordination.celery_support import application
-        from coordination.checks import login  # noqa: F401
         from coordination.connections import fork_resets  # noqa: F401
         from coordination.http import checks as http_checks  # noqa: F401
         from coordination.locks.client import caller_context  # noqa: F401

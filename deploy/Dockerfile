@@ -21,6 +21,8 @@ RUN python -m compileall -q .
 
 RUN useradd --uid 10001 --no-create-home --shell /usr/sbin/nologin concord
 USER 10001
+# Refuse to start without SIGNING_KEYS and ENCRYPTION_KEYS.
+ENV REQUIRE_KEYS=1
 
 # Docker kills a container 10 seconds after SIGTERM. Run it with --stop-timeout 30.
 CMD ["python", "manage.py", "concord", "run", "--drain-timeout", "25"]

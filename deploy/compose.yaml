@@ -8,14 +8,19 @@ x-project: &project
     dockerfile: deploy/Dockerfile
   environment:
     SECRET_KEY: ${SECRET_KEY:?set it in deploy/.env}
+    SIGNING_KEYS: ${SIGNING_KEYS:?set it in deploy/.env}
+    ENCRYPTION_KEYS: ${ENCRYPTION_KEYS:?set it in deploy/.env}
+    AUDIT_KEYS: ${AUDIT_KEYS:?set it in deploy/.env}
+    READ_ONLY: ${READ_ONLY:-0}
     DATABASE_URL: postgres://concord:${POSTGRES_PASSWORD:?set it in deploy/.env}@postgres/concord
     REDIS_URL: redis://:${REDIS_PASSWORD:?set it in deploy/.env}@redis:6379/0
     RABBITMQ_URL: amqp://concord:${RABBITMQ_PASSWORD:?set it in deploy/.env}@rabbitmq:5672//
     BROKER: rabbitmq
     ZOOKEEPER_HOSTS: zookeeper:2181
-    # Plain HTTP on the loopback. Behind a TLS proxy, set all four of these in deploy/.env.
+    # Plain HTTP on the loopback. Behind a TLS proxy, set all five of these in deploy/.env.
     HTTPS: ${HTTPS:-0}
     BEHIND_PROXY: ${BEHIND_PROXY:-0}
+    FORWARDED_ALLOW_IPS: ${FORWARDED_ALLOW_IPS:-127.0.0.1}
     ALLOWED_HOSTS: 127.0.0.1,${ALLOWED_HOSTS:-localhost}
     ORIGINS: ${ORIGINS:-http://127.0.0.1:8000,http://localhost:8000}
   cap_drop: [ALL]

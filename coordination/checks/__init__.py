@@ -26,8 +26,11 @@ from coordination.checks.databases import (
     check_participants,
     vendor_of,
 )
+from coordination.checks.encryption import check_cipher, check_encryption_is_on
+from coordination.checks.login import check_login_throttle
 from coordination.checks.registration import TAG, Check
 from coordination.checks.servers import check_servers
+from coordination.checks.signing import check_signing_on_deploy
 from coordination.checks.stores import (
     check_acceptors,
     check_redis_is_not_shared,
@@ -48,9 +51,12 @@ __all__ = [
     "check_ambiguous_values",
     "check_caches",
     "check_celery",
+    "check_cipher",
     "check_coordinator",
     "check_database_stores",
+    "check_encryption_is_on",
     "check_last_resources",
+    "check_login_throttle",
     "check_misnamed_settings",
     "check_no_failpoints",
     "check_participants",
@@ -61,6 +67,7 @@ __all__ = [
     "check_server_settings",
     "check_servers",
     "check_settings",
+    "check_signing_on_deploy",
     "check_store_clients",
     "check_store_files",
     "check_tenant_apps",

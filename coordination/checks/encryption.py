@@ -10,7 +10,7 @@ from coordination.kernel.settings.values import Settings
 from coordination.security import encryption
 
 _INSTALL_HINT = (
-    "Concord needs cryptography 42 or later, built with OpenSSL 3.2 or later, as its wheels are. "
+    "Concord needs cryptography 45 or later, built with OpenSSL 3.2 or later, as its wheels are. "
     "Run: pip install --upgrade 'django-concord[encryption]'"
 )
 

@@ -12,6 +12,8 @@ PRODUCTION = {
     "SECRET_KEY": "0Zq8-a-long-random-key-drawn-for-this-test-alone-7fTz6Wb1xXn3",
     "ALLOWED_HOSTS": "concord.example",
     "ORIGINS": "https://concord.example",
+    "SIGNING_KEYS": f"1:{'s' * 32}",
+    "ENCRYPTION_KEYS": f"1:{'e' * 43}",
 }
 OURS = (
     *("DEBUG", "DEMO", "HTTPS", "SECRET_KEY", "STATIC_MANIFEST", "ALLOWED_HOSTS", "ORIGINS"),
@@ -35,6 +37,17 @@ def test_production_passes_the_deployment_check() -> None:
     done = manage("check", "--deploy", "--fail-level", "WARNING", **PRODUCTION)
     assert done.returncode == 0, done.stderr
     assert "no issues" in done.stdout
+
+
+@pytest.mark.parametrize(
+    ("variable", "warning"), [("SIGNING_KEYS", "concord.W200"), ("ENCRYPTION_KEYS", "concord.W211")]
+)
+def test_missing_keys_cause_a_warning_or_an_error_if_required(variable, warning) -> None:
+    keyless = PRODUCTION | {variable: ""}
+    done = manage("check", "--deploy", **keyless)
+    assert (done.returncode, warning in done.stderr) == (0, True)
+    done = manage("check", **keyless, REQUIRE_KEYS="1")
+    assert (done.returncode, variable in done.stderr) == (1, True)
 
 
 def test_production_does_not_serve_without_a_secret_key() -> None:

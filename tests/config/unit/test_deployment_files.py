@@ -39,7 +39,9 @@ DAEMONS = {
 
 def parse(command):
     """Return a command's options, as the parser of its own program reads them."""
-    program, *arguments = shlex.split(command.replace("$PORT", "8000"))
+    program, *arguments = shlex.split(
+        command.removeprefix("REQUIRE_KEYS=1 ").replace("$PORT", "8000")
+    )
     if program == "uvicorn":
         options = uvicorn_command.make_context(program, arguments).params
         assert callable(import_from_string(options["app"]))
@@ -71,17 +73,28 @@ def test_setup_command_asks_no_questions(command):
 
 
 def test_settings_read_every_variable_that_compose_sets():
-    read = re.findall(r'(?:env\.\w+|_database)\("(\w+)"', (ROOT / "config/settings.py").read_text())
+    settings = (ROOT / "config/settings.py").read_text()
+    read = re.findall(r'(?:env\.\w+|_database|keys_from)\("(\w+)"', settings)
 
-    assert set(SERVICES["worker"]["environment"]) <= set(read)
+    # Uvicorn reads FORWARDED_ALLOW_IPS.
+    assert set(SERVICES["worker"]["environment"]) <= {*read, "FORWARDED_ALLOW_IPS"}
+
+
+def test_every_deployment_requires_signing_and_encryption_keys():
+    assert "\nENV REQUIRE_KEYS=1\n" in DOCKERFILE
+    assert UNIT["Service"]["Environment"] == "REQUIRE_KEYS=1"
+    assert all(command.startswith("REQUIRE_KEYS=1 ") for command in PROCFILE.values())
 
 
 def test_secrets_have_no_defaults():
-    secrets = set(re.findall(r"\$\{(\w*(?:SECRET|PASSWORD)\w*)(.{0,2})", COMPOSE))
+    secrets = set(re.findall(r"\$\{(\w*(?:SECRET|PASSWORD|KEYS)\w*)(.{0,2})", COMPOSE))
 
     assert secrets == {
         (name, ":?")
-        for name in ("SECRET_KEY", "POSTGRES_PASSWORD", "REDIS_PASSWORD", "RABBITMQ_PASSWORD")
+        for name in (
+            *("SECRET_KEY", "POSTGRES_PASSWORD", "REDIS_PASSWORD", "RABBITMQ_PASSWORD"),
+            *("SIGNING_KEYS", "ENCRYPTION_KEYS", "AUDIT_KEYS"),
+        )
     }
 
 

@@ -45,6 +45,11 @@ VALID = {
         "DASHBOARD_URL": "https://f/",
     },
     "ENCRYPTION": {"KEYS": {"1": SECRET}, "ENCRYPT": True},
+    "SIGNING": {
+        "KEYS": {"1": SECRET[:-1]},
+        "CALLERS": {"shop": {"KEYS": {"1": SECRET}, "TASKS": ["*"], "NAMES": ["*"], "ACTIONS": []}},
+        "UNSIGNED": "log",
+    },
     "REDACT": "password",
     "READ_ONLY": False,
     "AUDIT_KEYS": {"1": SECRET},

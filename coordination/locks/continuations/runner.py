@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Any
 
 from celery import Signature, current_app
+from celery.exceptions import TaskPredicate
 from django.db import connections
 
 from coordination import conf
@@ -31,6 +32,7 @@ from coordination.locks.core.types import AcquiredLease
 from coordination.locks.stores.backends import lock_store
 from coordination.runtime import clock
 from coordination.runtime.retry import pause_ms
+from coordination.security import encryption
 
 logger = logging.getLogger(__name__)
 
@@ -138,10 +140,12 @@ def _run_here(row: Continuation, payload: dict[str, Any], grant: Grant) -> str:
     try:
         _call(signature, row, grant)
     except BaseException as error:
-        _record_result(
-            row, ContinuationState.FAILED, error=f"{type(error).__name__}: {error}"[:500]
-        )
-        raise
+        shown = encryption.for_logging(error)
+        text = f"{type(error).__name__}: {error}" if shown is error else str(shown)
+        _record_result(row, ContinuationState.FAILED, error=text[:500])
+        if shown is error or not isinstance(error, Exception) or isinstance(error, TaskPredicate):
+            raise
+        raise shown from None  # Celery logs the exception
     else:
         _record_result(row, ContinuationState.DONE, told=True)
     finally:

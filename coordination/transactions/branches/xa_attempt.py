@@ -26,8 +26,10 @@ from coordination.connections.django_db.database import (
     StatementBatch,
     StatementError,
 )
+from coordination.security import encryption
 from coordination.transactions import spans
 from coordination.transactions.branches import cross_database_guard, self_deadlock, session_state
+from coordination.transactions.branches.hidden_errors import describe_without_values
 from coordination.transactions.branches.nested_enlistment import enlist
 from coordination.transactions.core.types import BranchWork, Form, Vote
 from coordination.transactions.errors import BranchBusy, InDoubt, NoVoteReason
@@ -450,9 +452,13 @@ def check_can_commit(connection: BaseDatabaseWrapper) -> None:
 
 def describe_error(error: Exception) -> str:
     """Format a participant's exception as the reason for its no vote."""
-    if isinstance(error, VotedNo | MustRollBack | StatementError):
+    if isinstance(error, VotedNo | MustRollBack):
         return str(error)
     try:
+        if encryption.current_key_id() is not None:
+            return describe_without_values(error)
+        if isinstance(error, StatementError):
+            return str(error)
         return f"{type(error).__name__}: {error}"
     except Exception:  # noqa: BLE001 - __str__ itself may raise
         return type(error).__name__

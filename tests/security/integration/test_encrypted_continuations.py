@@ -1,5 +1,7 @@
 """Celery tasks that wait for a lock while their arguments are encrypted."""
 
+import traceback
+
 import pytest
 from celery import signature
 
@@ -10,6 +12,7 @@ from coordination.locks.continuations.tables import Continuation
 from tests.support.databases import WITH_LEDGERS
 from tests.support.locks import continuation_tasks
 from tests.support.security.key_rotation import empty_stores, use_keys
+from tests.support.security.secret_participants import failing
 from tests.support.transactions import broker
 
 __all__ = ["empty_stores", "use_keys"]
@@ -61,6 +64,17 @@ def test_task_without_its_key_releases_the_lock_and_is_kept(use_keys):
     use_keys("old")
     assert runner.run(row.id, row.attempt) == "done"
     assert continuation_tasks.logged() == [["late", SECRET]]
+
+
+def test_error_of_the_task_is_stored_and_raised_without_its_message():
+    task_handlers.run_locked("secret", failing.s(SECRET), op_id="1")
+    row = Continuation.objects.get()
+    with pytest.raises(RuntimeError, match="ValueError") as raised:
+        runner.run(row.id, row.attempt)
+    row.refresh_from_db()
+
+    assert (row.state, row.error.split()[0]) == ("failed", "ValueError")
+    assert SECRET not in row.error + "".join(traceback.format_exception(raised.value))
 
 
 def test_timeout_task_waits_for_its_key(use_keys):

@@ -155,6 +155,24 @@ def test_missing_key_before_the_vote_aborts_with_its_cause(use_keys, names):
     assert "'old'" in row(gid).reason
 
 
+@pytest.mark.parametrize(
+    ("name", "args", "reason"),
+    [
+        ("failing_hold", {}, "ValueError (message hidden"),
+        ("duplicate", {}, 'IntegrityError: violates unique constraint "emails_email_key"'),
+        ("duplicate", {"deferred": True}, 'violates unique constraint "emails_email_key"'),
+        ("refusing", {}, "out of stock"),
+    ],
+)
+def test_reason_of_a_no_vote_names_the_error_without_its_values(name, args, reason, caplog):
+    gid = begun([(f"test.secret.{name}", ARGS | args)])
+    recover()
+
+    assert reason in row(gid).reason
+    assert SECRET not in stored_rows() + caplog.text
+    assert ("Traceback" in caplog.text) == (name != "refusing")
+
+
 def test_arguments_copied_from_another_transaction_are_rejected():
     gid, other = submit("xa"), submit("xa", secret="other")
     Branch.objects.filter(transaction=gid).update(args=Branch.objects.get(transaction=other).args)

@@ -15,7 +15,14 @@ from celery import signature
 from django.core.cache import caches
 from django.db import connections, transaction
 
-from coordination import distributed_transaction, fenced_value, optimistic, queue, registry
+from coordination import (
+    TransactionAborted,
+    distributed_transaction,
+    fenced_value,
+    optimistic,
+    queue,
+    registry,
+)
 from coordination.locks import task_handlers
 from coordination.queues import tasks as queue_tasks
 from coordination.queues.outbox.tables import OutboxMessage
@@ -125,6 +132,17 @@ def run_inline_transactions(marker):
                 tx.enlist(f"test.secret.{name}", secret=marker(f"{name} {options}", "PostgreSQL"))
 
 
+def run_failing_transactions(marker):
+    """Run participants whose exceptions quote their arguments."""
+    for name, args in [("duplicate", {}), ("duplicate", {"deferred": True}), ("failing_hold", {})]:
+        secret = marker(f"error of {name} {args}", "PostgreSQL")
+        with pytest.raises(TransactionAborted), distributed_transaction("no", deadline=60) as tx:
+            tx.enlist(f"test.secret.{name}", secret=secret, **args)
+    with distributed_transaction("delayed", deadline=60) as tx:
+        secret = marker("error of confirm", "PostgreSQL", "log")
+        tx.enlist("test.secret.failing_hold", secret=secret, step="confirm")
+
+
 @contextmanager
 def celery_worker(settings, environment, log):
     stores = {alias: settings.COORDINATION["STORES"][alias] for alias in ("redis", "database")}
@@ -185,6 +203,7 @@ def test_marker_is_in_no_dump_or_log_with_encryption(
     use_queues(marker)
     use_values(marker, backend)
     run_inline_transactions(marker)
+    run_failing_transactions(marker)
     run_worker_transactions(marker, settings, request.getfixturevalue("process_environment"), log)
     observe_once()
     with broker.queues() as client:

@@ -1,0 +1,33 @@
+"""Describes a participant's exception without its message, which may quote encrypted arguments.
+
+The description is stored in clear as a vote's reason or a branch's error.
+"""
+
+import logging
+import re
+
+from coordination.exceptions import CoordinationError, InvalidArgument
+from coordination.security import encryption
+
+logger = logging.getLogger(__name__)
+
+_CLASSES_WITHOUT_VALUES = ("08", "25", "40", "53", "55", "57", "CC")
+"""The SQLSTATE classes for connections, conflicts, limits, timeouts and Concord's own errors."""
+_CONSTRAINT = re.compile(r'violates [a-z -]+ constraint(?: "\w+")?')
+
+
+def describe_without_values(error: Exception) -> str:
+    """Return the class of `error` and its harmless details. Log the stack of a hidden error."""
+    name = type(error).__name__
+    if isinstance(error, CoordinationError) and not isinstance(error, InvalidArgument):
+        return f"{name}: {error}"
+    sqlstate = str(getattr(error, "sqlstate", "") or getattr(error.__cause__, "sqlstate", "") or "")
+    # Prefer the driver's own message, because an exception that wraps it may add values.
+    summary = str(error.__cause__ or error).partition("\n")[0] if sqlstate else ""
+    if sqlstate.startswith(_CLASSES_WITHOUT_VALUES):
+        return f"{name}: {summary}"
+    hidden = encryption.for_logging(error)
+    logger.warning("A participant raised %s.", name, exc_info=hidden)
+    if sqlstate.startswith("23") and (constraint := _CONSTRAINT.search(summary)):
+        return f"{name}: {constraint[0]}"
+    return f"{hidden}, SQLSTATE {sqlstate}" if sqlstate else str(hidden)

@@ -11,6 +11,7 @@ from typing import Final
 _ASSIGNMENT: Final = re.compile(
     r"""
     (?: ["'] (?P<quoted> [^"'\\\n=:]{1,100}+ ) \\*+ ["']
+      | \( (?P<columns> [\w", ]{1,200}+ ) \) (?==\()  # PostgreSQL's Key (a, b)=(1, 2)
       | (?<![\w-]) (?P<bare> [\w-]++ ) (?: \\*+ ["'] | [\])] )?+ (?!:\S)  # card:42 is a name
     ) [ \t]*+ (?P<sign> : | =[=>]? ) [ \t]*+
     """,
@@ -35,8 +36,9 @@ def secret_spans(text: str, is_secret: Callable[[str], object]) -> Iterator[tupl
     position = 0
     while found := _ASSIGNMENT.search(text, position):
         position = found.end()
-        key = (found["quoted"] or found["bare"])[-_KEY_CHARS_MAX:]
-        if is_secret(key) and not _starts_exception_message(found, key):
+        key = (found["quoted"] or found["columns"] or found["bare"])[-_KEY_CHARS_MAX:]
+        names = key.replace('"', "").split(", ") if found["columns"] else (key,)
+        if any(map(is_secret, names)) and not _starts_exception_message(found, key):
             start, position = _value_span(text, position, key, is_bare=found["bare"] is not None)
             if start < position:
                 yield start, position

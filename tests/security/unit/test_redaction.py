@@ -30,6 +30,8 @@ from coordination.security.redaction import MASK, redact, redact_record, redact_
         ("ApiKey: s3cret", "ApiKey: #"),
         ("SET \"password\" = 'it''s' WHERE", "SET \"password\" = '#' WHERE"),
         ("Key (token)=(s3cret) already exists.", "Key (token)=# already exists."),
+        ('Key (token, "userId")=(s3cret, 1) exists.', 'Key (token, "userId")=# exists.'),
+        ("Key (name, user_id)=(ann, 1) exists.", "Key (name, user_id)=(ann, 1) exists."),
         ("CardDeclined: bad cvv=123", "CardDeclined: bad cvv=#"),
     ],
 )

@@ -96,17 +96,18 @@ class _PublicTask:
             callers.signed_by(None if envelope is None else envelope.sender),
             origin("task", address=request.origin or ""),
         ):
-            self._authorize(self.bind(call.args, kwargs))
+            self._authorize(call.args, kwargs)
             return self.function(*call.args, **kwargs)
 
-    def _authorize(self, arguments: Mapping[str, Any]) -> None:
+    def _authorize(self, args: Sequence[Any], arguments: Mapping[str, Any]) -> None:
         try:
+            arguments = self.bind(args, arguments)
             callers.require_task(self.name)
             if "name" in arguments:
                 callers.require_name(arguments["name"])
             if self.action is not None:
                 callers.require_action(self.action)
-        except NotPermitted as error:
+        except (InvalidArgument, NotPermitted) as error:
             if self.action is not None:
                 refusals.record(self.action, arguments, actor=callers.signer(), cause=error)
             raise

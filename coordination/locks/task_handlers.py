@@ -8,7 +8,8 @@ from typing import Any
 from coordination import conf, registry
 from coordination.audit.actions import Action
 from coordination.audit.api import intervention
-from coordination.celery_support import signatures
+from coordination.celery_support import callers, signatures
+from coordination.celery_support.default_routes import TASK_PREFIX
 from coordination.exceptions import InvalidArgument, NotOwner
 from coordination.kernel import durations, names
 from coordination.kernel.reprs import short_repr
@@ -118,7 +119,23 @@ def run_locked(
             "worker that is granted the lock runs the task directly, so they would have no effect. "
             "Remove the options."
         )
+    _require_no_signature_needed(signature)
     return _enqueue(id_, resource, lock_options, ContinuationForm.RUN, signature, on_timeout)
+
+
+def _require_no_signature_needed(signature: object) -> None:
+    """Reject a task that would refuse to run, because the worker calls it without a message."""
+    signing = conf.current().signing
+    task = signature.get("task") if isinstance(signature, dict) else None
+    if signing is None or signing.accepts_unsigned or not isinstance(task, str):
+        return
+    if task.startswith(TASK_PREFIX):
+        callers.require_callback(task)
+        raise InvalidArgument(
+            f"run_locked cannot run Concord's task {short_repr(task, 100)}, because it calls the "
+            "task directly and COORDINATION['SIGNING'] rejects unsigned calls. Name a task of your "
+            "own that calls it."
+        )
 
 
 def release(

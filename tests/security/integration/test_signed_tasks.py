@@ -188,6 +188,28 @@ def test_force_release_needs_its_grant_and_records_the_keys_owner(configure, nam
 
 
 @commits
+@pytest.mark.parametrize("caller", ["billing", "ops"])
+def test_force_release_with_a_missing_argument_is_recorded_as_refused(caller, name):
+    assert call("lock.force_release", caller, name=name)["code"] == "invalid_argument"
+
+    (entry,) = AuditEntry.objects.all()
+    assert (entry.name, entry.actor, entry.status) == (name, caller, "refused")
+    assert "reason" in entry.error
+
+
+@commits
+def test_run_locked_refuses_a_task_that_would_need_a_signature(configure, name):
+    arguments = {"name": name, "signature": {"task": "coordination.counter.add", "args": [name]}}
+
+    assert "task of your own" in call("lock.run_locked", "bank", **arguments)["message"]
+
+    assert not broker.messages("bank.call")
+    configure(SIGNING=LOG_MODE)
+    assert call("lock.run_locked", "bank", **arguments)["ok"]
+    assert (deliver_sent(), counter(name).get()) == ("done", 1)
+
+
+@commits
 def test_transaction_of_another_caller_needs_an_operators_grant():
     def begun(name, caller):
         branches = [DEPOSIT, publish_branch("billing:q")]

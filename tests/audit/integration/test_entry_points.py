@@ -6,9 +6,11 @@ The routes and admin actions are discovered, so a new one fails here until it is
 from contextlib import suppress
 
 import pytest
+from celery import current_app
 from django.contrib import admin
 from django.contrib.admin.utils import quote
 from django.contrib.auth.models import Group, Permission, User
+from django.core.cache import caches as django_caches
 from django.core.management import CommandError, call_command
 from django.test import Client
 from django.urls import reverse
@@ -22,9 +24,14 @@ from coordination.locks import tasks as lock_tasks
 from coordination.transactions.stores.tables import Transaction
 from dashboard import urls
 from tests.support.audit_log import outcomes
+from tests.support.caches.audit import entry as cache_entry
+from tests.support.consensus.fixtures import _quorum_servers, elect, servers_of_quorum
 from tests.support.dashboard import caches, counters, locks, queues
 from tests.support.dashboard.users import signed_in
 from tests.support.databases import WITH_LEDGERS
+from tests.support.security.signed_calls import SIGNING, sign
+
+__all__ = ["_quorum_servers", "elect", "servers_of_quorum"]
 
 pytestmark = WITH_LEDGERS
 REASON, ADDRESS, NAME = "the incident is OPS-4410", "192.0.2.7", "entry-points"
@@ -282,9 +289,21 @@ def test_read_only_refuses_a_superuser(rows, settings):
     check_every_action(signed_in(root), rows, allowed={"view_payload"}, cause="read-only")
 
 
+@pytest.fixture
+def write_back_cache(settings):
+    options = {"SOURCE": "tests.support.shop.sources.Sink"}
+    stock = cache_entry(BACKEND="coordination.caches.WriteBackCache", OPTIONS=options)
+    settings.CACHES = {**settings.CACHES, "stock": stock}
+    yield "stock"
+    django_caches["stock"].tiers.close()
+
+
 @pytest.mark.parametrize("read_only", [False, True])
-def test_commands_and_tasks_are_recorded_and_obey_read_only(rows, settings, read_only):
-    settings.COORDINATION = settings.COORDINATION | {"READ_ONLY": read_only}
+def test_commands_and_tasks_are_recorded_and_obey_read_only(
+    rows, settings, read_only, write_back_cache, servers_of_quorum, elect
+):
+    elect(servers_of_quorum.stores(), bootstrapped=False)
+    settings.COORDINATION = settings.COORDINATION | {"READ_ONLY": read_only, "SIGNING": SIGNING}
     gid = rows["transaction"].gid
     commands = {
         "retry_transaction": ("resolve", gid, "--retry"),
@@ -293,15 +312,24 @@ def test_commands_and_tasks_are_recorded_and_obey_read_only(rows, settings, read
         "acknowledge_transaction": ("resolve", gid, "--acknowledge"),
         "resolve_orphan": ("resolve", "bank-lost", "--orphan", "--abort"),
         "move_locks": ("move", "lock", NAME, "--to", "redis", "--from", "redis"),
+        "flush_cache": ("flush", write_back_cache, "--once"),
+        "bootstrap_acceptors": ("acceptors", "--bootstrap"),
+        "retire_acceptor": ("acceptors", "--retire", "two"),
+        "admit_acceptor": ("acceptors", "--admit", "two"),
+        "forget_registers": ("acceptors", "--forget-before", "1"),
     }
     for arguments in commands.values():
         with suppress(CommandError):
             call_command("concord", *arguments, "--reason", REASON)
     lock_tasks.force_release.apply(kwargs={"name": NAME, "actor": "ada", "reason": REASON})
+    cancel = sign("transaction.cancel", {"gid": gid, "reason": REASON}, "ops")
+    current_app.tasks[cancel["name"]].apply(kwargs=cancel["kwargs"], task_id=cancel["task_id"])
 
     entries = outcomes()
     assert [(each.entry_point, each.action) for each in entries] == [
         *(("command", action) for action in commands),
         ("task", "force_release_lock"),
+        ("task", "resolve_transaction"),
     ]
-    assert {"read-only" in each.error for each in entries} == {read_only}
+    assert {("read-only" in each.error, each.reason) for each in entries} == {(read_only, REASON)}
+    assert {*commands, *ALLOWED} == set(Action)

@@ -4,6 +4,8 @@ import json
 import random
 import uuid
 from collections import Counter
+from contextlib import ExitStack
+from functools import partial
 
 import pytest
 import redis
@@ -11,7 +13,8 @@ from celery import Celery, chain, current_app, signature
 
 from coordination import counter, tasks
 from coordination.audit.tables import AuditEntry
-from coordination.celery_support import refusals
+from coordination.celery_support import refusals, task_messages
+from coordination.celery_support.task_messages import TaskCall
 from coordination.locks.continuations.tables import Continuation
 from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.connections.own_redis import own_redis
@@ -31,8 +34,8 @@ REASON = {"actor": "mallory", "reason": "stuck since noon"}
 
 
 @pytest.fixture
-def worker(servers, process_environment, own_redis, settings):
-    """Start a worker that handles the messages of `bank.call` one at a time."""
+def stack(servers, process_environment, own_redis, settings):
+    """Turn signing and encryption on, here and in the processes that the test starts."""
     stores = {"redis": {"BACKEND": "redis", "LOCATION": own_redis.url}}
     settings.COORDINATION = settings.COORDINATION | {
         "STORES": stores,
@@ -46,10 +49,16 @@ def worker(servers, process_environment, own_redis, settings):
     }
     broker.clear()
     stack = Stack(servers, process_environment | environment)
-    stack.run("signing", (*WORKER, "--queues", "bank.call", "--concurrency", "1"))
     yield stack
     stack.stop()
     broker.clear()
+
+
+@pytest.fixture
+def worker(stack):
+    """Start a worker that handles the messages of `bank.call` one at a time."""
+    stack.run("signing", (*WORKER, "--queues", "bank.call", "--concurrency", "1"))
+    return stack
 
 
 @pytest.fixture
@@ -196,3 +205,32 @@ def test_imported_tasks_are_signed_and_encrypted(worker, app, monkeypatch):
     assert result.get(timeout=TIMEOUT_S)["messages"][0]["body"] == "MARKER"
     assert result.result == result.get()
     assert "MARKER" not in json.dumps(app.AsyncResult(result.id).get(timeout=TIMEOUT_S))
+
+
+def test_signed_calls_on_rabbitmq_with_rpc_replies(rabbitmq_url, stack, settings):
+    command = (*WORKER, "--queues", "bank.call,bank.prepare,bank.finish", "--concurrency", "1")
+    stack.run("signing", command, {"BROKER": "rabbitmq", "RABBITMQ_URL": rabbitmq_url})
+    settings.COORDINATION = settings.COORDINATION | {"SIGNING": SIGNING | {"UNSIGNED": "log"}}
+    name, task = "billing:n", "coordination.counter.add"
+    options = {"broker": rabbitmq_url, "backend": "rpc://", "set_as_current": False, "fixups": []}
+    with Celery("billing", **options) as app, ExitStack() as cleanup:
+        cleanup.callback(app.backend.result_consumer.stop)
+        reply = {"reply_to": app.thread_oid}
+        swap = sign("counter.compare_and_set", {"name": name, "expected": 1, "new": 9}, **reply)
+        assert not call(app, swap)["written"]
+        in_header = task_messages.protect_message(
+            task, TaskCall(args=(name,), kwargs={}), reply | {"queue": "bank.call"}, encrypt=False
+        )
+        assert task_messages.SIGNED_HEADER in in_header["headers"]
+        assert call(app, in_header | {"name": task})["value"] == 1
+
+        app.send_task(**swap, ignore_result=True)
+        unsigned = app.send_task(task, (name,), queue="bank.call").get(timeout=TIMEOUT_S)
+        assert (unsigned["code"], counter(name).get()) == ("bad_signature", 1)
+
+        begin = {"name": "billing:pay", "branches": DEPOSITS, "deadline": 900}
+        gid = call(app, sign("transaction.begin", begin, **reply))["gid"]
+        status = partial(sign, "transaction.status", {"gid": gid}, **reply)
+        wait_until("it has finished", lambda: call(app, status())["applied"], within_s=TIMEOUT_S)
+        # The participant's vote shows that the worker accepted its own internal message.
+        assert "bank.a.deposit voted no" in call(app, status())["reason"]

@@ -30,7 +30,7 @@ from coordination.caches.client.write_back.options import (
 )
 from coordination.caches.client.write_back.source_adapter import SourceAdapter
 from coordination.caches.client.write_back.tenant_schemas import key_layout
-from coordination.caches.core.types import CacheEntry
+from coordination.caches.core.types import CacheEntry, StoredValue
 from coordination.caches.stores.redis.store import SHARDS, pages, prefix_of, shard_of
 from coordination.caches.stores.redis.write_back.journal import WriteBackJournal
 from coordination.caches.stores.redis.write_back.store import JournalValueStore
@@ -97,6 +97,11 @@ class WriteBackTiers(Tiers):
         """
         self.source_adapter.check(key, value)
         return super().write(key, value, **conditions)
+
+    def _replace_number(self, key: bytes, stored: StoredValue, total: Any) -> bool:
+        if type(total) is not int:  # Redis adds clear integers without this check
+            self.source_adapter.check(key, total)
+        return super()._replace_number(key, stored, total)
 
     def write_many(
         self,

@@ -436,14 +436,9 @@ class Tiers:
 
     def _replace_number(self, key: bytes, stored: StoredValue, total: Any) -> bool:
         """Write `total` and return True, unless the key has changed since `stored` was read."""
-        unchanged = str(stored.version.number)
-        if type(total) is not int:
-            # A value that must not be cached has a TTL of 0, which Redis rejects.
-            ttl_ms = None if stored.ttl_ms is None else max(1, stored.ttl_ms)
-            return self.write(key, total, ttl_ms=ttl_ms, display_key=key, only_if=unchanged)
         # Setting the TTL that was read would postpone the expiry of a busy counter again and again.
         payload, _ = self.codec.encode(total, key, display_key=key)
-        version = self.values.replace(key, payload, only_if=unchanged)
+        version = self.values.replace(key, payload, only_if=str(stored.version.number))
         if version is not None:
             self._record_write(key, version)
         return version is not None

@@ -110,6 +110,19 @@ def left_s(cache: CoherentCache, *keys: str) -> list[float | None]:
     return [one.ttl_ms and one.ttl_ms / 1000 for one in found if one is not None]
 
 
+def test_incr_of_a_float_does_not_move_the_expiry(cache: CoherentCache) -> None:
+    values = cache.tiers.values
+    expiry = [("PEXPIRETIME", values.keys_of(cache.make_key("key").encode())[0])]
+    cache.set("key", 0.5, 600)
+    (before,) = values.store.pipeline(expiry)
+
+    for _ in range(100):
+        cache.incr("key", 0.5)
+
+    assert before > 0
+    assert values.store.pipeline(expiry) == [before]
+
+
 def test_float_can_expire_during_incr(cache: CoherentCache) -> None:
     for _ in range(30):
         cache.set("key", 0.5, 0.003)

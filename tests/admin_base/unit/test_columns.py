@@ -2,6 +2,7 @@
 
 from django.contrib import admin
 from django.contrib.admin.utils import flatten_fieldsets
+from django.test import RequestFactory
 
 from coordination.admin import __all__ as admin_names
 
@@ -12,4 +13,5 @@ def test_every_column_names_a_field():
     for page in pages:
         columns = filter(callable, [*page.list_display, *flatten_fieldsets(page.fieldsets)])
         fields = {field.attname for field in page.opts.concrete_fields}
+        fields |= set(page.get_queryset(RequestFactory().get("/")).query.annotations)
         assert {column.__name__ for column in columns} <= fields

@@ -25,7 +25,7 @@ from coordination.runtime import clock, testmode
 logger = logging.getLogger("coordination.audit")
 
 DEADLINE_MS: Final = 5_000
-"""The time limit for one append, including its retries, and for reading one page."""
+"""The default time limit for one append, including its retries, and for reading one page."""
 PAGE_ENTRIES: Final = 500
 _UNDEFINED_TABLE: Final = "42P01"
 
@@ -75,7 +75,8 @@ def append(fields: Entry) -> int:
 
     Raises NoAuditLog, StoreUnavailable or OutcomeUnknown.
     """
-    until = clock.monotonic() + DEADLINE_MS / 1000
+    deadline_ms = _deadline_ms()
+    until = clock.monotonic() + deadline_ms / 1000
     key_id, key = next(iter(chain.keys().items()), ("", b""))
     if not key:
         raise NoAuditLog("The audit log needs SECRET_KEY or COORDINATION['AUDIT_KEYS'].")
@@ -92,7 +93,7 @@ def append(fields: Entry) -> int:
         if _run(_INSERT, json.dumps(entry), chain.seal(key, entry), until=until):
             logger.info("Audit log head %s (%s)", chain.anchor(entry), summary(entry))
             return number
-    raise StoreUnavailable(f"Other writers kept the audit log busy for {DEADLINE_MS:,} ms.")
+    raise StoreUnavailable(f"Other writers kept the audit log busy for {deadline_ms:,} ms.")
 
 
 def summary(entry: Entry) -> str:
@@ -115,6 +116,16 @@ def entries(*, up_to: int) -> Iterator[Entry]:
             yield entry
 
 
+def _deadline_ms() -> int:
+    """Return the DEADLINE of a store on the log's database, which its callers rely on, if any."""
+    settings = conf.current()
+    stores = (
+        each for each in settings.stores.values() if each.using == settings.transactions.using
+    )
+    deadlines = [store.options.get("deadline_ms") for store in stores]
+    return min((each for each in deadlines if isinstance(each, int)), default=DEADLINE_MS)
+
+
 def _log_end(row: Row) -> LogEnd:
     return LogEnd(last_number=int(row[0] or 0), head_number=int(row[1] or 0), seal=row[2] or "")
 
@@ -129,7 +140,7 @@ def _run(sql: str, *params: Value, until: float | None = None) -> list[Row]:
     name = str(connections.settings[using]["NAME"])
     if testmode.active() and name == testmode.development_names.get(using):
         raise NoAuditLog(f"This test run has no test database for {using!r}.")
-    left_ms = DEADLINE_MS if until is None else max(1, int((until - clock.monotonic()) * 1000))
+    left_ms = _deadline_ms() if until is None else max(1, int((until - clock.monotonic()) * 1000))
     try:
         return _pool(using).run(sql, params, deadline_ms=left_ms)
     except StoreUnavailable as error:

@@ -2,12 +2,12 @@
 
 import secrets
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Any, Never
 
 from coordination import registry
 from coordination.audit.actions import Action
-from coordination.audit.api import intervention
+from coordination.audit.api import RunningIntervention, intervention
 from coordination.exceptions import CoordinationError
 from coordination.kernel import durations
 from coordination.kernel.names import Name
@@ -133,15 +133,16 @@ class LockFunction:
         """Ask the holders to release the lock, and return how many were asked.
 
         After `grace` seconds their leases can no longer be renewed. A holder sees the request in
-        `Grant.revoked_at` after its next renewal.
+        `Grant.revoked_at` after its next renewal. A call with an `actor` goes into the audit log.
+        One without is the application's own work, which must not depend on that log.
         """
-        actor = actor or identity()
         before = _audited_target(kind, name, using)
-        with intervention(
+        audited = intervention(
             Action.REVOKE_LOCK, object="lock", name=name, actor=actor, reason=reason, before=before
-        ) as record:
+        )
+        with audited if actor else nullcontext(RunningIntervention(object="lock")) as record:
             details = {
-                "actor": note_text(actor, what="actor"),
+                "actor": note_text(actor or identity(), what="actor"),
                 "reason": note_text(reason or "", what="reason"),
             }
             grace_ms = durations.to_ms(grace, what="grace", zero=True)

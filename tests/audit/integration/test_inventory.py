@@ -56,6 +56,7 @@ def test_read_only_refuses_and_records_every_operation(transactional_db, setting
     for count, function in enumerate([*functions, stock.adjust, stock.reset_from], start=1):
         parameters = inspect.signature(function).parameters.values()
         required = [each.name for each in parameters if each.default is each.empty]
+        required += ["actor"] if function == coordination.lock.request_revoke else []
 
         with pytest.raises(NotPermitted):
             function(**{name: ARGUMENTS.get(name, "x") for name in required})

@@ -108,6 +108,16 @@ def test_lost_result_does_not_hide_the_outcome(monkeypatch, caplog):
     assert "Not in the audit log: done: pause_queue" in caplog.text
 
 
+def test_revoke_without_an_actor_is_not_an_intervention(settings):
+    settings.COORDINATION = settings.COORDINATION | {"READ_ONLY": True}
+    name = uuid4().hex
+
+    with lock(name):
+        assert lock.request_revoke(name) == 1
+
+    assert list(outcomes()) == []
+
+
 def test_read_only_refuses_every_action_but_viewing(settings):
     settings.COORDINATION = settings.COORDINATION | {"READ_ONLY": True}
     ran = []

@@ -200,6 +200,7 @@ def _declare(
             bind(args, kwargs)
 
     task.__name__, task.__doc__ = function.__name__, function.__doc__
+    vars(task)["__signature__"] = _task_signature(function)
     options |= {
         # Celery validates the arguments of `apply_async` by calling `__header__`.
         "__header__": staticmethod(check_arguments),
@@ -211,6 +212,16 @@ def _declare(
     }
     declare: Any = shared_task(name=name, bind=True, **DURABLE_TASK_OPTIONS, **options)
     return SigningProxy(declare(task)._get_current_object, __doc__=function.__doc__)
+
+
+def _task_signature(function: Callable[..., Any]) -> inspect.Signature:
+    """Return the signature that the bound task shows to `inspect`. Its `op_id` is optional."""
+    parameters = [
+        each.replace(default=None) if each.name == "op_id" else each
+        for each in inspect.signature(function).parameters.values()
+    ]
+    bound_task = inspect.Parameter("self", inspect.Parameter.POSITIONAL_OR_KEYWORD)
+    return inspect.Signature([bound_task, *parameters])
 
 
 def _apply_async(task: Any, /, *args: Any, **options: Any) -> Any:

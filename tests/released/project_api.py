@@ -150,9 +150,7 @@ def tasks():
             # A JSON task takes *args and validates them against a signature in its header.
             enclosed = [it.cell_contents for it in getattr(task.__header__, "__closure__", 0) or ()]
             declared = [each for each in enclosed if isinstance(each, inspect.Signature)]
-            signature = (
-                declared[0] if declared else inspect.signature(getattr(task, "handler", task.run))
-            )
+            signature = declared[0] if declared else inspect.signature(task.run)
             yield name, signatures.describe(signature.parameters.values())
 
 

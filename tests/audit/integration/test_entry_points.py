@@ -21,6 +21,7 @@ from coordination.audit.groups import GROUPS
 from coordination.audit.permissions import ACTION_PERMISSIONS
 from coordination.audit.tables import AuditEntry
 from coordination.locks import tasks as lock_tasks
+from coordination.transactions import tasks as transaction_tasks
 from coordination.transactions.stores.tables import Transaction
 from dashboard import urls
 from tests.support.audit_log import outcomes
@@ -323,7 +324,9 @@ def test_commands_and_tasks_are_recorded_and_obey_read_only(
             call_command("concord", *arguments, "--reason", REASON)
     lock_tasks.force_release.apply(kwargs={"name": NAME, "actor": "ada", "reason": REASON})
     cancel = sign("transaction.cancel", {"gid": gid, "reason": REASON}, "ops")
-    current_app.tasks[cancel["name"]].apply(kwargs=cancel["kwargs"], task_id=cancel["task_id"])
+    # The imported proxy would sign the call again, with the project's own key.
+    task = current_app.tasks[transaction_tasks.cancel.name]
+    task.apply(kwargs=cancel["kwargs"], task_id=cancel["task_id"])
 
     entries = outcomes()
     assert [(each.entry_point, each.action) for each in entries] == [

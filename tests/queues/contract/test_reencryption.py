@@ -150,7 +150,8 @@ def test_keys_rotate_under_load(settings, using, name, scan, threads, count):
     use_keys(settings, "a")
     q = queue(name, using=using)
     old = [f"old {number}" for number in range(count)]
-    q.publish_many(old)
+    for start in range(0, count, 1000):
+        q.publish_many(old[start : start + 1000])
     use_keys(settings, "b", "a")
     q, handled, new = queue(name, using=using), set(), []
     started, rotated = threading.Event(), threading.Event()

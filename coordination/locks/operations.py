@@ -7,6 +7,8 @@ the public API, and the store records them in the lock's history.
 """
 
 import logging
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 
 from django.utils.translation import gettext as _
@@ -15,7 +17,7 @@ from coordination import registry
 from coordination.admin_base.error_messages import NOTHING_DONE
 from coordination.admin_base.reasons import require_actor, require_reason
 from coordination.audit.actions import Action
-from coordination.audit.api import intervention, system_user
+from coordination.audit.api import RunningIntervention, intervention, system_user
 from coordination.exceptions import InvalidArgument, NotOwner, OutcomeUnknown, StoreUnavailable
 from coordination.kernel.reprs import short_repr
 from coordination.locks.api import lock
@@ -55,18 +57,7 @@ def request_revoke(expected: ExpectedLockState, *, actor: str, reason: str) -> i
     StoreUnavailable if they could not be checked (nothing was done), OutcomeUnknown if the request
     got no response, and InvalidArgument if the reason is shorter than ten characters.
     """
-    before = {"store": expected.store, "kind": expected.kind, "tokens": sorted(expected.tokens)}
-    with intervention(
-        Action.REVOKE_LOCK,
-        object="lock",
-        name=expected.name,
-        actor=actor,
-        reason=reason,
-        before=before,
-    ) as record:
-        require_actor(actor)
-        require_reason(reason)
-        _require_unchanged(expected)
+    with _checked_intervention(Action.REVOKE_LOCK, expected, actor, reason) as record:
         count = lock.request_revoke(
             expected.name,
             using=expected.store,
@@ -93,18 +84,7 @@ def force_release(expected: ExpectedLockState, *, actor: str, reason: str) -> li
     (nothing was done), OutcomeUnknown if the release got no response, and InvalidArgument if the
     reason is shorter than ten characters.
     """
-    before = {"store": expected.store, "kind": expected.kind, "tokens": sorted(expected.tokens)}
-    with intervention(
-        Action.FORCE_RELEASE_LOCK,
-        object="lock",
-        name=expected.name,
-        actor=actor,
-        reason=reason,
-        before=before,
-    ) as record:
-        require_actor(actor)
-        require_reason(reason)
-        _require_unchanged(expected)
+    with _checked_intervention(Action.FORCE_RELEASE_LOCK, expected, actor, reason) as record:
         tokens = lock.force_release(
             expected.name, using=expected.store, reason=reason, actor=actor, kind=expected.kind
         )
@@ -117,6 +97,21 @@ def force_release(expected: ExpectedLockState, *, actor: str, reason: str) -> li
             actor,
         )
         return tokens
+
+
+@contextmanager
+def _checked_intervention(
+    action: Action, expected: ExpectedLockState, actor: str, reason: str
+) -> Iterator[RunningIntervention]:
+    """Record the action in the audit log, and refuse it if the holders have changed."""
+    before = {"store": expected.store, "kind": expected.kind, "tokens": sorted(expected.tokens)}
+    with intervention(
+        action, object="lock", name=expected.name, actor=actor, reason=reason, before=before
+    ) as record:
+        require_actor(actor)
+        require_reason(reason)
+        _require_unchanged(expected)
+        yield record
 
 
 def _require_unchanged(expected: ExpectedLockState) -> None:

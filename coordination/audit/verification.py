@@ -16,7 +16,7 @@ PROBLEMS_MAX: Final = 100
 _DIGEST_LENGTH: Final = 64
 
 
-class ChainFault(StrEnum):
+class ProblemKind(StrEnum):
     """The kinds of problem that `verify` reports."""
 
     ALTERED = "altered"
@@ -30,7 +30,7 @@ class ChainProblem:
     """One problem, and the number of the first entry that it affects."""
 
     number: int
-    kind: ChainFault
+    kind: ProblemKind
     message: str
 
 
@@ -103,7 +103,7 @@ class _ChainChecker:
                 self._missing_keys.add(key_id)
                 self._report(
                     number,
-                    ChainFault.KEY_MISSING,
+                    ProblemKind.KEY_MISSING,
                     f"cannot be checked, nor can later entries with its key {short_repr(key_id)}. "
                     "Add that key, or the SECRET_KEY of that time, to COORDINATION['AUDIT_KEYS']. "
                     "If there never was such a key, the entry was altered.",
@@ -114,22 +114,22 @@ class _ChainChecker:
             self._seal = chain.seal(key, entry)
             if previous_seal is not None and entry["previous"] != chain.link(previous_seal):
                 detail = "does not follow the entry before it: entries were deleted or replaced."
-                self._report(number, ChainFault.MISSING, detail)
+                self._report(number, ProblemKind.MISSING, detail)
             if number == self._anchor_number and entry["digest"] != self._anchor_digest:
                 detail = "differs from the anchor: the log was cut off or replaced."
-                self._report(number, ChainFault.ALTERED, detail)
+                self._report(number, ProblemKind.ALTERED, detail)
 
     def _check_end(self, end: LogEnd) -> None:
         self._require_up_to(max(end.head_number, self._anchor_number))
         if self._seal is not None and (end.head_number, end.seal) != (self._last, self._seal):
             detail = "may have been deleted: the head row, which marks the end, was changed."
-            self._report(self._last + 1, ChainFault.MISSING, detail)
+            self._report(self._last + 1, ProblemKind.MISSING, detail)
 
     def _require_up_to(self, number: int) -> None:
         """Report the entries after the last one seen, up to `number`, as missing."""
         if number > self._last:
             others = "" if number == self._last + 1 else f", as are the entries up to {number}"
-            self._report(self._last + 1, ChainFault.MISSING, f"is missing{others}.")
+            self._report(self._last + 1, ProblemKind.MISSING, f"is missing{others}.")
             self._seal = None
 
     def _explain_mismatch(self, entry: Entry, numbers: Iterable[int]) -> None:
@@ -137,10 +137,10 @@ class _ChainChecker:
         for number in numbers:
             if chain.digest(key, {**entry, "number": number}) == entry["digest"]:
                 detail = f"is out of order: it was written as entry {number}."
-                self._report(entry["number"], ChainFault.REORDERED, detail)
+                self._report(entry["number"], ProblemKind.REORDERED, detail)
                 return
         detail = f"was altered or inserted, or the secret of key {entry['key_id']!r} has changed."
-        self._report(entry["number"], ChainFault.ALTERED, detail)
+        self._report(entry["number"], ProblemKind.ALTERED, detail)
 
-    def _report(self, number: int, kind: ChainFault, detail: str) -> None:
+    def _report(self, number: int, kind: ProblemKind, detail: str) -> None:
         self._problems.append(ChainProblem(number, kind, f"Entry {number} {detail}"))

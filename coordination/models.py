@@ -22,7 +22,7 @@ from coordination.locks.observe.records import (
 )
 from coordination.locks.stores.tables import LockAnswer, LockClaim, LockFloor, LockRow
 from coordination.observing.records import Intervention, Total, Verdict, Violation
-from coordination.observing.tables import Cursor, Event
+from coordination.observing.tables import Cursor, Event, EventBatchTable, EventRowTable
 from coordination.queues.bulk.tables import QueueSweep
 from coordination.queues.observe.records import (
     MessageRecord,
@@ -70,6 +70,8 @@ __all__ = [
     "CounterWatch",
     "Cursor",
     "Event",
+    "EventBatchTable",
+    "EventRowTable",
     "FencedModel",
     "HistoryBucket",
     "Incident",

@@ -14,8 +14,11 @@ LOCKS = frozenset({"lockrow", "lockclaim", "lockanswer", "lockfloor"})
 """The lock models. Their tables exist in each PostgreSQL database that is named in
 COORDINATION["STORES"] or COORDINATION["TRANSACTIONS"]["USING"].
 
-Those databases also get the event table, because lock events are written there.
+Those databases also get the event tables (`EVENTS`), because lock events are written there.
 """
+EVENT_STORAGE = frozenset({"eventrowtable", "eventbatchtable"})
+"""The tables behind the `Event` model, which is a view in PostgreSQL."""
+EVENTS = EVENT_STORAGE | {"event"}
 CONSENSUS = frozenset({"registerrow", "acceptorcell", "consensusseat"})
 """The consensus models. Their tables exist in each PostgreSQL database that is named in
 COORDINATION["STORES"] or COORDINATION["TRANSACTIONS"]["USING"].
@@ -81,7 +84,7 @@ class CoordinationRouter:
             return has_results or has_locks(db) or _is_sqlite_store(db)
         if model_name in OF_SQLITE:
             return _is_sqlite_store(db)
-        if model_name == "event" and has_locks(db):
+        if model_name in EVENTS and has_locks(db):
             return True
         if model_name in EVERYWHERE or db == conf.current().transactions.using:
             return True
@@ -104,7 +107,7 @@ def vendor_supports(db: str, model_name: str) -> bool:
     """Return whether the vendor of database `db`, such as MySQL, supports this Concord model."""
     vendor = connections[db].vendor
     if vendor == "sqlite":
-        return model_name not in CONSENSUS
+        return model_name not in CONSENSUS | EVENT_STORAGE
     return vendor == "postgresql" or model_name in PORTABLE
 
 

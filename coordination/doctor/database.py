@@ -121,7 +121,8 @@ def probe(alias: str, roles: frozenset[str]) -> Probe:
                 if roles and is_transaction_pooler(alias):
                     detail += ", behind a connection pooler in transaction mode"
                     messages += [_pooler_error(alias)] if mixes_prepared_statements(alias) else []
-            missing = _missing_tables(roles, connection.introspection.table_names(cursor))
+            tables = connection.introspection.table_names(cursor, include_views=True)
+            missing = _missing_tables(roles, tables)
             if not missing and "xa" in roles and connection.vendor == "postgresql":
                 cursor.execute("SELECT to_regproc(%s) IS NULL", [_ENTER])
                 missing = [f"{_ENTER}()"] if cursor.fetchone()[0] else []

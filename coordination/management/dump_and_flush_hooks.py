@@ -15,7 +15,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, migrations
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.state import ProjectState
-from django.db.models.signals import post_migrate
+from django.db.models.signals import post_migrate, pre_migrate
 
 from coordination import conf
 from coordination.audit.importer import import_earlier_actions
@@ -28,6 +28,7 @@ LABEL = "coordination"
 def install(app_config: AppConfig) -> None:
     """Register the hooks of this module. Call it when the app is ready."""
     patches.restrict_allow_migrate(_may_have_table)
+    pre_migrate.connect(_restore_event_table, sender=app_config)
     post_migrate.connect(_create_functions, sender=app_config)
     post_migrate.connect(_fill_audit_log, sender=app_config)
 
@@ -45,11 +46,22 @@ def _may_have_table(db: str, app_label: str, **hints: Any) -> bool:
     return not (app_label == LABEL and db in tenants.current())
 
 
+def _restore_event_table(*, using: str, **kwargs: Any) -> None:
+    """Turn the event view back into a table before `migrate` runs again with migrations disabled.
+
+    Django would take the view for a missing table. `_create_functions` creates the view again.
+    """
+    connection = connections[using]
+    if connection.vendor == "postgresql" and MigrationLoader.migrations_module(LABEL)[0] is None:
+        with connection.schema_editor() as editor:
+            import_module(f"{LABEL}.migrations.0033_event_batches").drop(None, editor)
+
+
 def _create_functions(*, using: str, **kwargs: Any) -> None:
-    """Install Concord's SQL functions if `migrate` created the tables with migrations disabled."""
+    """Install Concord's SQL functions and triggers if `migrate` ran with migrations disabled."""
     connection = connections[using]
     # `flush` sends the signal too, without a plan.
-    if "plan" not in kwargs or connection.vendor != "postgresql":
+    if "plan" not in kwargs or connection.vendor not in ("postgresql", "sqlite"):
         return
     if MigrationLoader.migrations_module(LABEL)[0] is not None:
         return

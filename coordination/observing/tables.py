@@ -18,7 +18,9 @@ from django.db.models import Func, Q
 class Event(models.Model):
     """One recorded change of one object, such as a lock.
 
-    Only its sequence number (`seq`) is ever updated, which the observer assigns.
+    In PostgreSQL, `concord_event` is a view of two tables: one with a row per event, and one with
+    batches of events. A query for lock, counter or queue events decodes every batch of that type,
+    so Concord itself reads them through `observing.storage`.
     """
 
     id = models.BigAutoField(primary_key=True)
@@ -63,6 +65,45 @@ class Event(models.Model):
         `django.contrib.postgres`.
         """
         return [each for each in super().check(**kwargs) if each.id != "postgres.E005"]
+
+
+class _NoRows(models.Manager[Any]):
+    """Hides a table from `dumpdata`, which already gets the table's events through `Event`."""
+
+    def get_queryset(self) -> models.QuerySet[Any]:
+        return super().get_queryset().none()
+
+
+class EventRowTable(models.Model):
+    """Makes `flush` empty the rows behind the `Event` view. A migration defines the columns."""
+
+    id = models.BigIntegerField(primary_key=True)
+
+    objects = _NoRows()
+
+    class Meta:
+        db_table = "concord_event_row"
+        base_manager_name = "objects"
+        default_permissions = ()
+
+    def __str__(self) -> str:
+        return f"event {self.id}"
+
+
+class EventBatchTable(models.Model):
+    """Makes `flush` empty the batches behind the `Event` view. A migration defines the columns."""
+
+    last_seq = models.BigIntegerField(primary_key=True)
+
+    objects = _NoRows()
+
+    class Meta:
+        db_table = "concord_event_batch"
+        base_manager_name = "objects"
+        default_permissions = ()
+
+    def __str__(self) -> str:
+        return f"events up to {self.last_seq}"
 
 
 class Cursor(models.Model):

@@ -17,7 +17,7 @@ from coordination.queues.core.events import OBJECT, QueueChange, event_name
 
 # Each event is a separate object, so its version is always 1. The cursor prevents duplicates.
 INSERT_EVENTS: Final = """
-INSERT INTO concord_event (kind, object, name, version, at, node, actor, data)
+INSERT INTO concord_event_row (kind, object, name, version, at, node, actor, data)
 SELECT kind, 'queue', name, 1, at, node, actor, data FROM jsonb_to_recordset(%s::jsonb)
     AS x(place int, kind text, name text, at timestamptz, node text, actor text, data jsonb)
 ORDER BY place ON CONFLICT (object, name, version) DO NOTHING

@@ -47,7 +47,7 @@ ABSENT = SqlTemplate(
 # An event with this version can only exist if the row was deleted outside Concord.
 WITH_EVENT = """
 WITH moved AS ({change}), emitted AS (
-    INSERT INTO concord_event (kind, object, name, version, node, data)
+    INSERT INTO concord_event_row (kind, object, name, version, node, data)
     SELECT 'optimistic.set', 'optimistic', name, version, %s,
         jsonb_build_object('bytes', %s::bigint)
     FROM moved ON CONFLICT (object, name, version) DO NOTHING

@@ -54,7 +54,7 @@ def test_duplicate_check_reads_only_its_own_op_id() -> None:
     with connection.cursor() as cursor:
         # Two indexes apply; which one is cheaper depends on the table's size.
         cursor.execute(CHANGES)
-        cursor.execute("ANALYZE concord_event")
+        cursor.execute("ANALYZE concord_event_row")
     plan = _plan(counters.EVENTS, (1, 1, 2))
     assert any("concord_event_counter_op" in line for line in plan), "\n".join(plan)
 

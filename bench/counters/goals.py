@@ -1,21 +1,13 @@
-"""The speed goals. They are printed, never asserted."""
+"""The aims of counters. They are printed, never asserted."""
 
-from bench.counters import case_names
 from bench.counters.tables import ContendedTable, UncontendedTable
 from bench.harness.column_table import violations
-from bench.harness.report import Goal, against
+from bench.harness.report import Goal
 
 
-def goals(free: UncontendedTable, contended: ContendedTable) -> list[Goal]:
-    """Return the goals, with None for figures that could not be measured."""
+def goals(free: UncontendedTable, contended: ContendedTable, op_id_bytes: float) -> list[Goal]:
+    """Return the aims with their measured figures."""
     return [
-        against(free, "free, Concord add x redis-py INCR", 1.2, case_names.ADD, case_names.INCR),
-        against(
-            free, "free, add(op_id) x redis-py INCR", 1.2, case_names.ADD_OP_ID, case_names.INCR
-        ),
-        against(contended, "contended, add x redis-py INCR", 1.2, case_names.ADD, case_names.INCR),
-        against(
-            contended, "contended, compare_and_set x WATCH", 3.0, case_names.CAS, case_names.WATCH
-        ),
+        Goal("bytes of Redis memory per op id", 60, op_id_bytes, at_most=True),
         Goal("lost or duplicated by Concord", 0, violations(free, contended), at_most=True),
     ]

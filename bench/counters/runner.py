@@ -9,6 +9,7 @@ from bench.counters import case_names
 from bench.counters.contended import CounterChunk
 from bench.counters.goals import goals
 from bench.counters.groups import groups
+from bench.counters.op_id_memory import bytes_per_op_id
 from bench.counters.tables import ContendedTable, UncontendedTable
 from bench.harness.agents import Agent
 from bench.harness.machine_info import describe_machine
@@ -42,7 +43,7 @@ def measure(*, seconds: float, broker: str) -> Report:
             notes=" ".join(NOTES.split()),
             surroundings=describe_machine(PACKAGES),
             tables=(free, contended),
-            goals=goals(free, contended),
+            goals=goals(free, contended, bytes_per_op_id()),
             failures=failures,
             load=(load, os.getloadavg()[0]),
         )

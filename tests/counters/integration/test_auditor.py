@@ -169,16 +169,20 @@ def _change_aside(own: OwnRedis) -> None:
     count("a", 1)
 
 
+def _evict_results(own: OwnRedis) -> None:
+    own.client().delete(*own.client().keys("*:answer:*"), *own.client().keys("*:results:*"))
+
+
 def _forget_the_answer(own: OwnRedis) -> None:
     """Evict the stored result of a call, and then repeat the call."""
     counter("a").add(5, op_id="order-1")
-    own.client().delete(f"{shard_prefix(shard_of('a'))}answer:a order-1")
+    _evict_results(own)
     counter("a").add(5, op_id="order-1")
 
 
 def _forget_the_answer_of_a_run(own: OwnRedis) -> None:
     counter("a").add_many([(1, f"op-{number}") for number in range(100)])
-    own.client().delete(f"{shard_prefix(shard_of('a'))}answer:a op-50")
+    _evict_results(own)
     counter("a").add(1, op_id="op-50")
 
 

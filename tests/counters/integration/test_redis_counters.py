@@ -20,6 +20,7 @@ from coordination.counters.stores.redis.store import (
 from coordination.exceptions import (
     BoundExceeded,
     CoordinationError,
+    InvalidArgument,
     OutcomeUnknown,
     StoreUnavailable,
 )
@@ -220,17 +221,29 @@ def test_event_stream_is_trimmed(own: OwnRedis) -> None:
         assert client.xlen(stream) >= 10_000
 
 
-def test_stored_result_is_small_and_expires(own: OwnRedis) -> None:
-    c = counter("a")
+@pytest.mark.parametrize("names", [1, 500])
+def test_stored_result_is_small_and_expires(own: OwnRedis, names: int) -> None:
     with own.client() as client:
-        c.add_many([(1, f"{number:032x}") for number in range(100)])
-        answers = list(client.scan_iter("*answer:a *"))
-        sizes = [client.memory_usage(key) or 0 for key in answers]
+        client.flushall()
+        for name in range(names):
+            counter(name).add_many([(1, f"{number:032x}") for number in range(1_000 // names)])
+        results = [
+            key for key in client.scan_iter() if ":value:" not in key and "events" not in key
+        ]
 
-        assert len(sizes) == 100
-        assert max(sizes) < 200
-        left_ms = client.pttl(answers[0])
-        assert 86_000_000 < left_ms <= 86_400_000
+        assert sum(client.memory_usage(key, 0) or 0 for key in results) < 60 * 1_000
+        left_ms = [client.pttl(key) for key in results if not key.endswith(":results")]
+        assert 86_000_000 < min(left_ms) <= max(left_ms) <= 86_401_000
+
+
+def test_op_ids_of_the_first_release_are_honoured(own: OwnRedis) -> None:
+    with own.client() as client:
+        client.set(f"{shard_prefix(shard_of('a'))}answer:a five", "done 5 1 +5", px=86_400_000)
+
+    assert counter("a").add(5, op_id="five") == 5
+    with pytest.raises(InvalidArgument):
+        counter("a").add(6, op_id="five")
+    assert counter("a").read() == (0, 0)
 
 
 def test_values_and_results_survive_a_restart(tmp_path: Path, use: Callable[..., None]) -> None:

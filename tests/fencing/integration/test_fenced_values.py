@@ -209,7 +209,7 @@ def test_repeated_op_id_gets_the_first_result(own: OwnRedis) -> None:
         value.set("late", token=5, op_id="op-2")
 
     assert value.get() is None
-    (kept,) = own.client().keys("*:answer:a op-1")
+    (kept,) = own.client().keys("*:results:*")
     assert own.client().pttl(kept) > 23 * 3_600_000
 
 

@@ -1,7 +1,7 @@
 -- Add to a counter. This is the hot path, so the script does as little as possible.
 --
 --     KEYS[1] value   string  "value version"
---     KEYS[2] result  string  the result of this call, for retries
+--     KEYS[2] result  string  the result of this call, for retries; see op_id_results.lua
 --     KEYS[3] events  stream  one entry per event, with its timestamp as the id
 --     KEYS[4] held    string  the sums of the holds, "negative positive"; see hold_totals.lua
 --     ARGV[1] name   ARGV[2] node   ARGV[3] op id
@@ -14,20 +14,10 @@
 --
 -- Values stay within 2^53 - 1, where Lua numbers are exact. `tostring` would round them, so numbers
 -- are formatted only with `%.0f`. Times are microseconds by this server's clock.
-local found = redis.call('MGET', KEYS[2], KEYS[1], KEYS[4])
-local stored_result, current, held = found[1], found[2], found[3]
-if stored_result then return stored_result end
+local KIND, AMOUNT, RULES, NOTE = 'counter.added', ARGV[5], ARGV[6], ARGV[7]
+local SIGNATURE = '+' .. AMOUNT
+--#stored_result
 
-local KIND, TTL, AMOUNT, RULES, NOTE = 'counter.added', ARGV[4], ARGV[5], ARGV[6], ARGV[7]
-if string.byte(TTL) == 45 then
-    TTL = string.sub(TTL, 2)
---#find_first_attempt
-    local found = find_first_attempt('+' .. AMOUNT)
-    if found then
-        redis.call('SET', KEYS[2], found, 'PX', TTL)
-        return found
-    end
-end
 local initial, lowest, highest = '0', -9007199254740991, 9007199254740991
 if RULES ~= '' then
     local _, _, first, low, high = string.find(RULES, '^(%S+) (%S+) (%S+)$')
@@ -47,8 +37,8 @@ if held then
     if string.byte(AMOUNT) == 45 then least = sum + negative else most = sum + positive end
 end
 if least < lowest or most > highest then
-    local result = 'exceeded ' .. before .. ' ' .. version .. ' +' .. AMOUNT
-    if TTL ~= '' then redis.call('SET', KEYS[2], result, 'PX', TTL) end
+    local result = 'exceeded ' .. before .. ' ' .. version .. ' ' .. SIGNATURE
+    if save_result then save_result(result, TTL) end
     return result
 end
 local after = string.format('%.0f', sum)
@@ -57,6 +47,6 @@ version = string.format('%.0f', version + 1)
 -- Emit the event first, so that a change that cannot be recorded is not applied.
 --#emit_event
 redis.call('SET', KEYS[1], after .. ' ' .. version)
-local result = 'done ' .. after .. ' ' .. version .. ' +' .. AMOUNT
-if TTL ~= '' then redis.call('SET', KEYS[2], result, 'PX', TTL) end
+local result = 'done ' .. after .. ' ' .. version .. ' ' .. SIGNATURE
+if save_result then save_result(result, TTL) end
 return result

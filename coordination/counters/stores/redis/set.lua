@@ -8,22 +8,9 @@
 --     ARGV[9] rules      "initial lowest highest"
 --     ARGV[10] note      as in add.lua
 --     Returns "status value version signature"; status is done, mismatch, exceeded or unknown
-local found = redis.call('MGET', KEYS[2], KEYS[1], KEYS[4])
-local stored_result, current, held = found[1], found[2], found[3]
-if stored_result then return stored_result end
+local KIND, EXPECTED, SIGNATURE, NOTE = ARGV[5], ARGV[7], ARGV[8], ARGV[10]
+--#stored_result
 
-local TTL, KIND, NOTE = ARGV[4], ARGV[5], ARGV[10]
-if string.byte(TTL) == 45 then
-    TTL = string.sub(TTL, 2)
---#find_first_attempt
-    local found = find_first_attempt(ARGV[8])
-    if found then
-        redis.call('SET', KEYS[2], found, 'PX', TTL)
-        return found
-    end
-end
-
-local EXPECTED, SIGNATURE = ARGV[7], ARGV[8]
 local initial, low, high = string.match(ARGV[9], '^(%S+) (%S+) (%S+)$')
 local before, version = initial, '0'
 if current then before, version = string.match(current, '^(%S+) (%S+)$') end
@@ -38,12 +25,12 @@ elseif after + negative < tonumber(low) or after + positive > tonumber(high) the
 end
 if rejection then
     local result = rejection .. before .. ' ' .. version .. ' ' .. SIGNATURE
-    if TTL ~= '' then redis.call('SET', KEYS[2], result, 'PX', TTL) end
+    if save_result then save_result(result, TTL) end
     return result
 end
 version = string.format('%.0f', version + 1)
 --#emit_event
 redis.call('SET', KEYS[1], after .. ' ' .. version)
 local result = 'done ' .. after .. ' ' .. version .. ' ' .. SIGNATURE
-if TTL ~= '' then redis.call('SET', KEYS[2], result, 'PX', TTL) end
+if save_result then save_result(result, TTL) end
 return result

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from coordination import conf
+from coordination.connections.redis.op_id_results import with_op_id_results
 from coordination.connections.redis.store import Command, RedisStore, Script
 from coordination.counters.core.events import event_note, json_prefix, parse_packed
 from coordination.counters.core.types import (
@@ -49,9 +50,9 @@ _STATUSES = {status.encode(): status for status in ChangeStatus}
 def lua_source(script_name: str) -> str:
     """Return the text of a Lua script, with its `--#name` lines replaced by those files."""
     text = (_HERE / f"{script_name}.lua").read_text()
-    for part in ("find_first_attempt", "emit_event", "hold_totals"):
+    for part in ("stored_result", "find_first_attempt", "emit_event", "hold_totals"):
         text = text.replace(f"--#{part}\n", (_HERE / f"{part}.lua").read_text())
-    return text
+    return with_op_id_results(text)
 
 
 class RedisCounterStore:

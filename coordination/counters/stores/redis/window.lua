@@ -7,14 +7,20 @@
 --     ARGV[3] limit
 --     ARGV[4] width   the length of a slot, in microseconds
 --     ARGV[5] back    how many slots before the current one belong to the window
+--     ARGV[6] op id   1 if the caller supplied the call's id, else 0
 --     Returns "allowed total wait signature": 1 or 0, the window's total, and the microseconds
 --     until the amount would be allowed
 local AMOUNT = tonumber(ARGV[2])
 local signature = ARGV[2] .. '/' .. ARGV[3]
-if AMOUNT > 0 then
-    local stored_result = redis.call('GET', KEYS[2])
-    if stored_result then return stored_result end
+local stored_result, save_result
+if AMOUNT > 0 and ARGV[6] == '1' then
+--#op_id_results
+    stored_result, save_result = open_result(KEYS[2])
+elseif AMOUNT > 0 then
+    stored_result = redis.call('GET', KEYS[2])
+    save_result = function(result, ttl_ms) redis.call('SET', KEYS[2], result, 'PX', ttl_ms) end
 end
+if stored_result then return stored_result end
 local WIDTH, BACK, LIMIT = tonumber(ARGV[4]), tonumber(ARGV[5]), tonumber(ARGV[3])
 local clock = redis.call('TIME')
 local now = clock[1] * 1000000 + clock[2]
@@ -50,5 +56,5 @@ elseif AMOUNT > 0 then
 end
 local result = passed .. ' ' .. string.format('%.0f', counted) .. ' '
     .. string.format('%.0f', wait) .. ' ' .. signature
-if AMOUNT > 0 then redis.call('SET', KEYS[2], result, 'PX', ARGV[1]) end
+if save_result then save_result(result, ARGV[1]) end
 return result

@@ -3,20 +3,12 @@
 One Lua script does the counting, using the Redis server's clock.
 """
 
-from functools import cache
-from pathlib import Path
-
 from coordination import conf
 from coordination.connections.redis.store import RedisStore
 from coordination.counters.core.types import RETRY_TTL_MS, WindowResult, WindowSpec
-from coordination.counters.stores.redis.store import shard_of, shard_prefix
+from coordination.counters.stores.redis.store import lua_source, shard_of, shard_prefix
 from coordination.kernel.names import quote_name
 from coordination.runtime.retry import retry_if_unknown
-
-
-@cache
-def _source() -> str:
-    return (Path(__file__).parent / "window.lua").read_text()
 
 
 class RedisWindows:
@@ -25,7 +17,7 @@ class RedisWindows:
     def __init__(self, store: RedisStore) -> None:
         self.alias = store.alias
         self.deadline_ms = store.deadline_ms
-        self._count = store.script(_source())
+        self._count = store.script(lua_source("window"))
 
     def count(
         self, span: WindowSpec, amount: int, *, limit: int, id_: str, op_id: bool = False
@@ -41,7 +33,7 @@ class RedisWindows:
         name = f"{span.name}:{span.width_us}:{span.back}"
         keys = (f"{shard}window:{name}", f"{shard}counted:{quote_name(name)} {id_}")
         result_ttl_ms = conf.current().op_id_ttl_ms if op_id else RETRY_TTL_MS
-        arguments = (result_ttl_ms, amount, limit, span.width_us, span.back)
+        arguments = (result_ttl_ms, amount, limit, span.width_us, span.back, int(op_id))
         reply: bytes = retry_if_unknown(
             lambda deadline_ms: self._count(keys, arguments, deadline_ms=deadline_ms),
             deadline_ms=self.deadline_ms,

@@ -4,6 +4,7 @@ import zlib
 from functools import cache
 from pathlib import Path
 
+from coordination.connections.redis.op_id_results import with_op_id_results
 from coordination.connections.redis.store import Command, RedisStore
 from coordination.fencing.core.types import FencedWriteId, FencedWriteResult
 from coordination.kernel.names import quote_name
@@ -20,7 +21,7 @@ This must be longer than a former lock holder could stay paused.
 
 @cache
 def _source() -> str:
-    return (Path(__file__).parent / "write.lua").read_text()
+    return with_op_id_results((Path(__file__).parent / "write.lua").read_text())
 
 
 class RedisFencedValueStore:

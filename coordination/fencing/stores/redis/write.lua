@@ -1,7 +1,7 @@
 -- Write a value, unless a newer token has written or the value is not the one that was read.
 --
 --     KEYS[1] value      hash    'value' as JSON, and 'token', the newest that wrote it
---     KEYS[2] result     string  the result of this call, for retries
+--     KEYS[2] result     string  the result of this call, for retries; see op_id_results.lua
 --     KEYS[3] position   string  the number of events in this shard
 --     KEYS[4] events     stream  one entry per event, with its position as the id
 --     ARGV[1] name
@@ -22,7 +22,8 @@ local VALUE, RESULT, POSITION, EVENTS = KEYS[1], KEYS[2], KEYS[3], KEYS[4]
 local NAME, NODE, OP, OPERATION, TOKEN = ARGV[1], ARGV[2], ARGV[3], ARGV[4], ARGV[6]
 local EVENTS_KEPT = 100000
 
-local stored_result = redis.call('GET', RESULT)
+--#op_id_results
+local stored_result, save_text = open_result(RESULT)
 if stored_result then return cjson.decode(stored_result) end
 
 local function emit(kind, ...)
@@ -34,7 +35,7 @@ local function emit(kind, ...)
 end
 
 local function save_result(status, current_token)
-    redis.call('SET', RESULT, cjson.encode({status, current_token}), 'PX', ARGV[7])
+    save_text(cjson.encode({status, current_token}), ARGV[7])
     return {status, current_token}
 end
 

@@ -7,11 +7,11 @@ import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 
 import pytest
 from django.conf import settings as django_settings
-from django.db import connections
+from django.db import connections, transaction
 from pytest_django import Settings
 
 from coordination import counter
@@ -117,14 +117,18 @@ def test_another_process_sees_a_change_at_once() -> None:
     assert rows == [("a", 7, 1)]
 
 
-def test_expired_results_and_old_events_are_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("joined", [False, True])
+def test_expired_results_and_old_events_are_deleted(
+    monkeypatch: pytest.MonkeyPatch, joined: bool
+) -> None:
     c = counter("a")
     c.add_many([(1, f"op-{number}") for number in range(20)])
     c.add(1, op_id="kept")
     execute(LITE, "UPDATE concord_counter_answer SET until_us = 1 WHERE call <> 'kept'")
     monkeypatch.setattr(store, "CLEANUP_SHARE", 1.0)
     monkeypatch.setattr(store, "EVENTS_KEPT", 5)
-    c.add(1)
+    with transaction.atomic(using=LITE) if joined else nullcontext():
+        c.add(1)
 
     assert execute(LITE, "SELECT call FROM concord_counter_answer") == [("kept",)]
     assert [past.version for past in c.history()] == [22, 21, 20, 19, 18]

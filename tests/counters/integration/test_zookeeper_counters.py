@@ -178,6 +178,20 @@ def test_op_ids_are_deleted_after_their_ttl(
         assert len(client.get_children(path)) <= 2
 
 
+def test_deletion_of_op_ids_resumes_after_a_timeout(
+    own: OwnZooKeeper, root: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(store, "CLEANUP_EVERY", 3)
+    c, path = counter("a"), f"{root}/concord/counters/a/o"
+    c.add(1, op_id="live")
+    with own.client() as client:
+        client.create(f"{path}/-2/left-over", makepath=True)
+        c.add_many([1, 1, 1])
+
+        assert client.get_children(path) == ["0"]
+    assert c.add(1, op_id="live") == 1
+
+
 def test_only_the_latest_events_are_retained(
     own: OwnZooKeeper, root: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -65,7 +65,7 @@ WHERE name = ? ORDER BY version DESC, position DESC LIMIT ?
 """
 DELETE_EXPIRED_RESULTS = """
 DELETE FROM concord_counter_answer WHERE rowid IN
-    (SELECT rowid FROM concord_counter_answer WHERE until_us <= ? ORDER BY until_us LIMIT 1000)
+    (SELECT rowid FROM concord_counter_answer WHERE until_us <= ? ORDER BY until_us LIMIT 2000)
 """
 PRUNE = """
 DELETE FROM concord_counter_event
@@ -140,11 +140,10 @@ class SqliteCounter:
         ]
 
     def _apply(self, changes: Sequence[CounterChange]) -> list[ChangeResult]:
-        joined = self._store.file.joined
         with self._store.transaction() as raw:
             raw.execute(TAKE_WRITE_LOCK, (self._rules.name,))
             results = [self._apply_one(raw, change) for change in changes]
-            if not joined and random() < CLEANUP_SHARE * len(changes):  # noqa: S311
+            if random() < CLEANUP_SHARE * len(changes):  # noqa: S311
                 raw.execute(DELETE_EXPIRED_RESULTS, (_now_us(),))
                 raw.execute(PRUNE, (EVENTS_KEPT,))
         return results

@@ -52,6 +52,11 @@ from coordination.runtime.retry import pause_ms
 EVENTS_KEPT = 1_000
 """The number of events that each counter retains."""
 BATCH = 100
+CLEANUP_EVERY = 1_000
+"""How many versions apart a counter continues to delete expired results.
+
+One call may not manage to delete all of them within its deadline.
+"""
 BASE_MS, CAP_MS = 2, 100
 """The initial and the maximum delay before retrying a write that conflicted with another."""
 
@@ -267,7 +272,7 @@ class CounterCall:
                 self._in_doubt.pop(result.version, None)
             self._create_missing_parents(reply)
             return None
-        if new_bucket:
+        if new_bucket or result.version % CLEANUP_EVERY == 0:
             self._delete_old_buckets(new.bucket - 1)
         return result
 

@@ -11,6 +11,7 @@ from typing import Any, Final
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.kernel.events import StoreEvent
+from coordination.kernel.timestamps import to_us
 from coordination.observing.cursors import move_cursor, run_if_cursor_unchanged
 from coordination.observing.event_ordering import PendingEvent
 
@@ -37,7 +38,7 @@ def event_from_row(row: Sequence[Any]) -> StoreEvent:
         object=object_,
         name=name,
         version=version,
-        at=at,
+        at_us=to_us(at),
         node=node or "",
         actor=actor or "",
         data=database.load_json(data) or {},
@@ -200,4 +201,6 @@ def new_epoch() -> str:
 
 
 def _sequenced(row: Sequence[Any]) -> SequencedEvent:
-    return SequencedEvent(seq=row[1], id=row[0], event=event_from_row(row))
+    event = event_from_row(row)
+    event.id, event.seq = row[:2]
+    return SequencedEvent(seq=event.seq, id=event.id, event=event)

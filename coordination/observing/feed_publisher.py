@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from coordination.connections.django_db.database import ConnectionLost
+from coordination.kernel.events import StoreEvent
 from coordination.observing.event_log import EventLog, FeedPosition
 from coordination.observing.feed import (
     APPEND_MESSAGES_MAX,
@@ -19,7 +20,7 @@ from coordination.observing.feed import (
     FeedUnavailable,
     encode,
 )
-from coordination.observing.projections import ProjectedEvent, ProjectionDispatcher
+from coordination.observing.projections import ProjectionDispatcher
 from coordination.runtime.retry import RetryBackoff
 
 logger = logging.getLogger(__name__)
@@ -28,6 +29,9 @@ REPAIR_EVENTS_MAX = 5_000
 """If the feed is missing more events than this, it is restarted instead of being backfilled."""
 TAIL_EVENTS = 1_000
 """The number of past events that are copied into a restarted feed."""
+
+FeedChange = tuple[StoreEvent, dict[str, Any] | None]
+"""An event, and its object's record after the event."""
 
 
 class FeedPublisher:
@@ -49,7 +53,7 @@ class FeedPublisher:
         """
         self._in_sync = False
 
-    def publish(self, position: FeedPosition, batch: Sequence[ProjectedEvent]) -> None:
+    def publish(self, position: FeedPosition, batch: Sequence[FeedChange]) -> None:
         """Append a batch of events to the Redis feed, after the observer has committed the batch.
 
         `position` is where the feed ended before the batch. If the Redis stream is out of sync with
@@ -61,15 +65,7 @@ class FeedPublisher:
         if not self._in_sync:
             self.repair()
             return
-        messages = [
-            encode(
-                projected.seq,
-                projected.event,
-                epoch=position.epoch,
-                row=self._projections.row(projected.event, projected.after),
-            )
-            for projected in batch
-        ]
+        messages = [encode(event.seq, event, epoch=position.epoch, row=row) for event, row in batch]
         try:
             appended = all(
                 self._feed.append(chunk, epoch=position.epoch)[0] is AppendStatus.OK
@@ -146,15 +142,9 @@ class FeedPublisher:
         while last < position.seq:
             events = self._event_log.between(last, position.seq, limit=APPEND_MESSAGES_MAX)
             records = self._projections.load(self._event_log.using, [item.event for item in events])
+            current = self._projections.batch(records)
             messages = [
-                encode(
-                    item.seq,
-                    item.event,
-                    epoch=position.epoch,
-                    row=self._projections.row(
-                        item.event, records.get((item.event.object, item.event.name))
-                    ),
-                )
+                encode(item.seq, item.event, epoch=position.epoch, row=current.row(item.event))
                 for item in events
             ]
             status, _last = self._feed.append(messages, epoch=position.epoch, fresh=fresh)

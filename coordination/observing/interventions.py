@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from coordination.connections.django_db.database import Statement
-from coordination.observing.projections import ProjectedEvent
+from coordination.kernel.events import StoreEvent
 
 _SAVE: Final = """
 INSERT INTO concord_intervention (event_id, at, actor, action, object, name, reason)
@@ -27,15 +27,15 @@ DELETE FROM concord_intervention i USING concord_event e WHERE i.object = %s AND
 
 
 def intervention(
-    projected: ProjectedEvent, *, actor: str, action: str, name: str, reason: str
+    event: StoreEvent, *, actor: str, action: str, name: str, reason: str
 ) -> dict[str, Any]:
     """Return the intervention row for an action of `actor` on the object `name`, as JSON values."""
     return {
-        "event_id": projected.event_id,
-        "at": projected.event.at.isoformat(),
+        "event_id": event.id,
+        "at": event.at.isoformat(),
         "actor": actor,
         "action": action,
-        "object": projected.event.object,
+        "object": event.object,
         "name": name,
         "reason": reason,
     }

@@ -10,6 +10,7 @@ row locked.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 from coordination import failpoints
 from coordination.audit.importer import import_earlier_actions
@@ -18,13 +19,8 @@ from coordination.observing import metric_totals
 from coordination.observing.event_log import BATCH_EVENTS_MAX, EventLog, FeedPosition
 from coordination.observing.event_ordering import PendingEvent, limit_batch, select_events
 from coordination.observing.feed import Feed
-from coordination.observing.feed_publisher import FeedPublisher
-from coordination.observing.projections import (
-    ObjectKey,
-    ProjectedEvent,
-    Projection,
-    ProjectionDispatcher,
-)
+from coordination.observing.feed_publisher import FeedChange, FeedPublisher
+from coordination.observing.projections import ObjectKey, Projection, ProjectionDispatcher
 from coordination.runtime import clock
 
 AUDIT_IMPORT_EVERY_S = 10.0
@@ -97,27 +93,31 @@ class Observer:
 
     def _sequence(
         self, position: FeedPosition, pending: Sequence[PendingEvent]
-    ) -> list[ProjectedEvent]:
-        records = self._projections.load(self._event_log.using, [item.event for item in pending])
-        versions = self._projections.versions(pending, records)
+    ) -> list[FeedChange]:
+        events = [item.event for item in pending]
+        records = self._projections.load(self._event_log.using, events)
+        versions = self._projections.versions(events, records)
         selection = select_events(pending, versions=versions, now=position.now)
         if not selection.ready:
             return []
         for key in selection.late:
-            records[key] = self._rebuild_record(key, selection.ready)
-        batch = self._projections.apply_batch(selection.ready, records, after=position.seq)
+            records.setdefault(key[0], {}).update(self._rebuild_record(key, selection.ready))
+        batch, changes = self._projections.batch(records), []
+        for seq, item in enumerate(selection.ready, position.seq + 1):
+            item.event.id, item.event.seq = item.id, seq
+            batch.apply([item.event])
+            changes.append((item.event, batch.row(item.event) if self._publisher else None))
         failpoints.hit("observe.commit.before")
-        ids = [projected.event_id for projected in batch]
+        ids = [item.id for item in selection.ready]
         update_totals = metric_totals.increment(
-            metric_totals.count_by_kind(projected.event for projected in batch)
+            metric_totals.count_by_kind(item.event for item in selection.ready)
         )
-        self._event_log.commit(position, ids, *self._projections.save(batch), update_totals)
-        return batch
+        self._event_log.commit(position, ids, *batch.statements(), update_totals)
+        return changes
 
-    def _rebuild_record(self, key: ObjectKey, ready: Sequence[PendingEvent]) -> object:
+    def _rebuild_record(self, key: ObjectKey, ready: Sequence[PendingEvent]) -> dict[str, Any]:
         """Recompute an object's read model row from all its events, after one arrived late."""
         ids = [item.id for item in ready if item.key == key]
-        record = None
-        for event in self._event_log.history(*key, ids):
-            record = self._projections.apply(record, event, 0)
-        return record
+        records: dict[str, Any] = {}
+        self._projections.batch({key[0]: records}).apply(self._event_log.history(*key, ids))
+        return records

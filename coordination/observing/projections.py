@@ -5,24 +5,29 @@ Each primitive, such as locks or queues, has one implementation of `Projection`.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, Protocol
 
 from coordination.connections.django_db.database import Statement
 from coordination.kernel.events import StoreEvent
-from coordination.observing.event_ordering import PendingEvent
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ProjectedEvent:
-    """An event with its sequence number, and its object's read model row before and after it."""
+class ProjectionBatch(Protocol):
+    """Applies one batch of events to records in memory, and then saves each record once."""
 
-    seq: int
-    event_id: int
-    event: StoreEvent
-    before: Any
-    after: Any
+    def apply(self, events: Sequence[StoreEvent]) -> None:
+        """Update the records with `events`, which have their `id` and `seq`. Does no I/O.
+
+        It can be called several times. Each object's events must come in version order.
+        """
+
+    def row(self, event: StoreEvent) -> dict[str, Any] | None:
+        """Return the current record of the event's object, as the JSON object for the dashboard's
+        feed. Return None if the object has no record.
+        """
+
+    def statements(self) -> list[Statement]:
+        """Return the statements that save the changed records, statistics and history rows."""
 
 
 class Projection(Protocol):
@@ -48,28 +53,40 @@ class Projection(Protocol):
     def version(self, record: Any) -> int:
         """Return the version of the last event applied to `record`, an object's dashboard row."""
 
-    def apply(self, record: Any, event: StoreEvent, seq: int) -> Any:
-        """Return the object's read model row (`record`) with `event` applied. Has no side effects.
+    def batch(self, records: dict[str, Any]) -> ProjectionBatch:
+        """Start a batch that updates `records` in place, and adds the records of new objects.
 
-        `seq` is the event's sequence number in the feed.
+        If the batch is not saved, `records` no longer match the database and must be discarded.
         """
-
-    def row(self, record: Any) -> dict[str, Any]:
-        """Return an object's read model row as the JSON object that is sent in the dashboard's
-        feed.
-        """
-
-    def save(self, steps: Sequence[ProjectedEvent]) -> list[Statement]:
-        """Return the statements that save a batch's records, statistics and audit log rows."""
 
     def clear(self) -> list[Statement]:
-        """Return the statements that delete everything that `save` writes, before a rebuild."""
+        """Return the statements that delete everything that batches write, before a rebuild."""
 
     def prune(self) -> list[Statement]:
         """Return the statements that delete a batch of rows that are past their retention."""
 
 
+ROUTINE_ROWS_MAX = 60
+"""How many history rows of routine operations one batch writes before it keeps only a sample.
+
+An operation is routine if it began and succeeded within the batch, such as a lock that was acquired
+and released. Its events are checked and stored in any case.
+"""
+
+
+def sample_size(groups: Collection[Collection[Any]]) -> int:
+    """Return how many routine operations of each group, such as a queue's messages, get a row.
+
+    All get one, unless there are more than `ROUTINE_ROWS_MAX`. Each group gets at least one.
+    """
+    if sum(map(len, groups)) <= ROUTINE_ROWS_MAX:
+        return ROUTINE_ROWS_MAX
+    return max(1, ROUTINE_ROWS_MAX // len(groups))
+
+
 ObjectKey = tuple[str, str]
+Records = dict[str, dict[str, Any]]
+"""Read model rows, by object type and then by the object's name."""
 
 
 class ProjectionDispatcher:
@@ -78,77 +95,55 @@ class ProjectionDispatcher:
     def __init__(self, projections: Sequence[Projection]) -> None:
         self.projections: Mapping[str, Projection] = {p.object: p for p in projections}
 
-    def load(self, using: str, events: Sequence[StoreEvent]) -> dict[ObjectKey, Any]:
+    def load(self, using: str, events: Sequence[StoreEvent]) -> Records:
         """Return the stored read model rows of the objects that `events` refer to."""
-        records: dict[ObjectKey, Any] = {}
+        records: Records = {}
         for object_type, projection in self.projections.items():
             names = sorted({event.name for event in events if event.object == object_type})
-            if names:
-                loaded = projection.load(using, names)
-                records.update({(object_type, name): record for name, record in loaded.items()})
+            records[object_type] = dict(projection.load(using, names)) if names else {}
         return records
 
-    def versions(
-        self, pending: Sequence[PendingEvent], records: Mapping[ObjectKey, Any]
-    ) -> dict[ObjectKey, int]:
-        """Return the version of the last event that was applied to each object in `pending`.
+    def versions(self, events: Iterable[StoreEvent], records: Records) -> dict[ObjectKey, int]:
+        """Return the version of the last event that was applied to each object of `events`.
 
         An object without a read model row is normally left out. But if its type has no projection
         or deletes old events, its history need not start at version 1. Such an object gets the
-        version just before its oldest pending event, so that this event can be applied next.
+        version just before the oldest of its `events`, so that this event can be applied next.
         """
         versions: dict[ObjectKey, int] = {}
-        for item in pending:
-            projection = self.projections.get(item.event.object)
-            if projection is not None and item.key in records:
-                versions[item.key] = projection.version(records[item.key])
+        for event in events:
+            key, projection = (event.object, event.name), self.projections.get(event.object)
+            if projection is not None and event.name in records[event.object]:
+                versions[key] = projection.version(records[event.object][event.name])
             elif projection is None or projection.pruned:
                 # There is no record, so treat the oldest visible event as the next one.
-                previous = item.event.version - 1
-                versions[item.key] = min(versions.get(item.key, previous), previous)
+                previous = event.version - 1
+                versions[key] = min(versions.get(key, previous), previous)
         return versions
 
-    def apply_batch(
-        self, ready: Sequence[PendingEvent], records: Mapping[ObjectKey, Any], *, after: int
-    ) -> list[ProjectedEvent]:
-        """Apply the `ready` events in order to their objects' read model rows, without saving.
+    def batch(self, records: Records) -> ProjectionBatch:
+        """Start a batch for events of any object type, which updates `records` in place."""
+        return _MixedBatch(
+            {
+                object_type: projection.batch(records.setdefault(object_type, {}))
+                for object_type, projection in self.projections.items()
+            }
+        )
 
-        The events get consecutive sequence numbers from `after` + 1. Return each event with its
-        object's row before and after the event.
-        """
-        latest = dict(records)
-        steps = []
-        for seq, item in enumerate(ready, after + 1):
-            before = latest.get(item.key)
-            latest[item.key] = self.apply(before, item.event, seq)
-            steps.append(
-                ProjectedEvent(
-                    seq=seq,
-                    event_id=item.id,
-                    event=item.event,
-                    before=before,
-                    after=latest[item.key],
-                )
-            )
-        return steps
 
-    def apply(self, record: Any, event: StoreEvent, seq: int) -> Any:
-        """Return the read model row `record` with `event` applied.
+class _MixedBatch:
+    """Combines one batch per object type. It ignores events whose type has no projection."""
 
-        Return None if the event's object type has no projection.
-        """
-        projection = self.projections.get(event.object)
-        return None if projection is None else projection.apply(record, event, seq)
+    def __init__(self, batches: Mapping[str, ProjectionBatch]) -> None:
+        self._batches = batches
 
-    def save(self, steps: Sequence[ProjectedEvent]) -> list[Statement]:
-        """Return the SQL statements that save a batch of applied events to all read models."""
-        return [
-            statement
-            for object_type, projection in self.projections.items()
-            for statement in projection.save([s for s in steps if s.event.object == object_type])
-        ]
+    def apply(self, events: Sequence[StoreEvent]) -> None:
+        for object_type in self._batches.keys() & {event.object for event in events}:
+            self._batches[object_type].apply([e for e in events if e.object == object_type])
 
-    def row(self, event: StoreEvent, record: Any) -> dict[str, Any] | None:
-        """Return the read model row `record` as a JSON object, or None if the object has no row."""
-        projection = self.projections.get(event.object)
-        return None if projection is None or record is None else projection.row(record)
+    def row(self, event: StoreEvent) -> dict[str, Any] | None:
+        batch = self._batches.get(event.object)
+        return None if batch is None else batch.row(event)
+
+    def statements(self) -> list[Statement]:
+        return [statement for batch in self._batches.values() for statement in batch.statements()]

@@ -17,7 +17,6 @@ from coordination.kernel.events import StoreEvent
 from coordination.kernel.text_sanitizer import note_text, storable
 from coordination.observing import interventions
 from coordination.observing.interventions import intervention
-from coordination.observing.projections import ProjectedEvent
 
 OBJECT: Final = "cache"
 _ATTEMPTS: Final = 5
@@ -76,32 +75,9 @@ class CacheProjection:
         """
         return record
 
-    def apply(self, _record: int | None, event: StoreEvent, _seq: int) -> int:
-        """Return the event's version, which is the only state that the observer keeps for a
-        cache.
-        """
-        return event.version
-
-    def row(self, record: int) -> dict[str, Any]:
-        """Return `{"version": record}`, which represents the cache's state in the event feed.
-
-        `record` is the version of the cache's latest processed event.
-        """
-        return {"version": record}
-
-    def save(self, steps: Sequence[ProjectedEvent]) -> list[Statement]:
-        """Return the SQL statements that add these operator actions to the intervention log."""
-        rows = [
-            intervention(
-                step,
-                actor=step.event.actor,
-                action=step.event.kind.partition(".")[2],
-                name=step.event.name,
-                reason=str(step.event.data.get("reason", "")),
-            )
-            for step in steps
-        ]
-        return interventions.save(rows)
+    def batch(self, records: dict[str, int]) -> CacheBatch:
+        """Start a batch of cache events, which updates the versions in `records` in place."""
+        return CacheBatch(records)
 
     def clear(self) -> list[Statement]:
         """Return the SQL that deletes the operator actions on caches from the intervention log."""
@@ -110,3 +86,34 @@ class CacheProjection:
     def prune(self) -> list[Statement]:
         """Return no SQL: operator actions on caches are rare, so old ones need no deleting."""
         return []
+
+
+class CacheBatch:
+    """Collects one batch of operator actions on caches. Implements `ProjectionBatch`."""
+
+    def __init__(self, versions: dict[str, int]) -> None:
+        self._versions = versions
+        self._interventions: list[dict[str, Any]] = []
+
+    def apply(self, events: Sequence[StoreEvent]) -> None:
+        """Record each cache's latest version, and build an intervention row for each event."""
+        for event in events:
+            self._versions[event.name] = event.version
+            self._interventions.append(
+                intervention(
+                    event,
+                    actor=event.actor,
+                    action=event.kind.partition(".")[2],
+                    name=event.name,
+                    reason=str(event.data.get("reason", "")),
+                )
+            )
+
+    def row(self, event: StoreEvent) -> dict[str, Any] | None:
+        """Return the version of the cache's latest processed event, for the event feed."""
+        version = self._versions.get(event.name)
+        return None if version is None else {"version": version}
+
+    def statements(self) -> list[Statement]:
+        """Return the SQL statements that add the operator actions to the intervention log."""
+        return interventions.save(self._interventions)

@@ -19,7 +19,6 @@ from typing import Any
 from coordination.counters.core.types import CounterReading
 from coordination.counters.observe.projection import CHANGES, RESYNCED, version_range
 from coordination.kernel.events import StoreEvent
-from coordination.kernel.timestamps import to_us
 from coordination.kernel.violations import Finding
 
 
@@ -196,10 +195,13 @@ def _check(
     first, last = version_range(event)
     before, after = int(data["before"]), int(data["after"])
     doubled = doubled or ("a moment before" if data.get("doubled") else "")
-    if state.known:
-        yield from _check_continuity(state, first=first, before=before, id_=str(data["id"]))
-    if not state.known or (state.value, state.writes + 1) != (before, first):
+    if not state.known:
         state.restart_at(before, first - 1)
+    else:
+        id_ = str(data["id"])
+        if before != state.value or first != state.writes + 1:
+            yield _discontinuity(state, first=first, before=before, id_=id_)
+            state.restart_at(before, first - 1)
     if doubled:
         summary = f"op id {data['id']} was counted again at version {last}; it was {doubled}"
         yield CounterViolationKind.DOUBLED, summary, {"id": data["id"], "amount": after - before}
@@ -212,12 +214,11 @@ def _check(
     counts.changes += last - first + 1
     counts.op_ids += last - first + (0 if doubled else 1)
     counts.by_hand += bool(event.actor)
-    counts.last_change_us = max(counts.last_change_us, to_us(event.at))
+    counts.last_change_us = max(counts.last_change_us, event.at_us)
 
 
-def _check_continuity(
-    state: CounterAuditState, *, first: int, before: int, id_: str
-) -> Iterator[_RawViolation]:
+def _discontinuity(state: CounterAuditState, *, first: int, before: int, id_: str) -> _RawViolation:
+    """Return the violation of a change that does not continue from the previous change."""
     evidence = {
         "id": id_,
         "left": {"value": state.value, "version": state.writes},
@@ -227,19 +228,18 @@ def _check_continuity(
         summary = (
             f"version {first:,} was written after version {state.writes:,}: the store lost writes"
         )
-        yield CounterViolationKind.VERSION_FELL, summary, evidence
-    elif first > state.writes + 1:
+        return CounterViolationKind.VERSION_FELL, summary, evidence
+    if first > state.writes + 1:
         summary = (
             f"version {first:,} follows version {state.writes:,}, and the versions in between "
             "have no events"
         )
-        yield CounterViolationKind.VERSION_SKIPPED, summary, evidence
-    elif before != state.value:
-        summary = (
-            f"version {first:,} started at {before:,}, but version {state.writes:,} ended at "
-            f"{state.value:,}: the value was changed by {before - state.value:+,} outside Concord"
-        )
-        yield CounterViolationKind.CHAIN_BROKEN, summary, evidence
+        return CounterViolationKind.VERSION_SKIPPED, summary, evidence
+    summary = (
+        f"version {first:,} started at {before:,}, but version {state.writes:,} ended at "
+        f"{state.value:,}: the value was changed by {before - state.value:+,} outside Concord"
+    )
+    return CounterViolationKind.CHAIN_BROKEN, summary, evidence
 
 
 def _check_bounds(data: Mapping[str, Any], after: int, version: int) -> Iterator[_RawViolation]:

@@ -21,7 +21,7 @@ Earlier changes may be merged into one event. These are not, so that the dashboa
 RUN_LENGTH_MIN = 3
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True)
 class ChangeRun:
     """One or more consecutive changes of a counter, which are imported as a single event.
 
@@ -66,18 +66,10 @@ def _compact_counter(
     singles: list[ChangeRun] = []
     for each in imported:
         event = each.event
-        until_us = known.get((event.name, event.id), 0)
-        doubled = event.id in seen or event.at_us < until_us
+        duplicate = event.id in seen or event.at_us < known.get((event.name, event.id), 0)
         seen.add(event.id)
         singles.append(
-            ChangeRun(
-                position=each.position,
-                generation=each.generation,
-                last=event,
-                before=event.before,
-                first=event.version,
-                duplicate=doubled,
-            )
+            ChangeRun(each.position, each.generation, event, event.before, event.version, duplicate)
         )
     cut = max(0, len(singles) - UNCOMPACTED_TAIL)
     group: list[ChangeRun] = []

@@ -9,13 +9,13 @@ state.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, replace
-from datetime import datetime
+from dataclasses import dataclass, field
 from typing import Any
 
 from coordination.counters.core.events import counter_key, parse_counter_key
 from coordination.counters.core.types import EVENT_KINDS
 from coordination.kernel.events import StoreEvent
+from coordination.kernel.timestamps import iso_to_us, us_to_iso
 
 OBJECT = "counter"
 """The value of the `object` column for counter events.
@@ -30,7 +30,7 @@ BUCKET_S = 5
 BUCKETS_KEPT = 60
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True)
 class LastCounterChange:
     """The last change of a counter. The field names are stored as JSON keys."""
 
@@ -47,8 +47,12 @@ class LastCounterChange:
     It is above 1 if consecutive changes were merged into one event during the import.
     """
 
+    def as_json(self) -> dict[str, Any]:
+        """Return the change as JSON values."""
+        return {name: getattr(self, name) for name in self.__dataclass_fields__}
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+
+@dataclass(slots=True, kw_only=True)
 class CounterRecordState:
     """The state of a counter, or of one of its shards, as computed from its events."""
 
@@ -70,12 +74,10 @@ class CounterRecordState:
     """The number of shards that the caller who last changed the counter passed to `counter()`."""
     changes: int = 0
     """The number of changes to the counter that the applied events describe."""
-    changed_at: datetime
+    changed_us: int
     last: LastCounterChange | None = None
-    rates: tuple[tuple[int, int], ...] = ()
-    """The counter's recent activity, as (start in Unix seconds, number of changes) per time
-    bucket.
-    """
+    rates: dict[int, int] = field(default_factory=dict)
+    """The number of changes in each recent time bucket, by the bucket's start in Unix seconds."""
     disputed: str = ""
     """The description of an unresolved violation that the auditor found, or an empty string.
 
@@ -106,16 +108,13 @@ class CounterRecordState:
             return self.value
         return 0 if self.shard else self.initial
 
-    def with_changes(self, at: datetime, count: int) -> CounterRecordState:
-        """Return a copy of this record with `count` more changes, made at the time `at`.
-
-        Both the total number of changes and the per-interval counts (`rates`) are updated.
-        """
-        bucket = int(at.timestamp()) // BUCKET_S * BUCKET_S
-        rates = dict(self.rates)
-        rates[bucket] = rates.get(bucket, 0) + count
-        buckets = tuple(sorted(rates.items())[-BUCKETS_KEPT:])
-        return replace(self, rates=buckets, changes=self.changes + count)
+    def add_changes(self, at_us: int, count: int) -> None:
+        """Add `count` changes, made at the time `at_us`, to the total and to their time bucket."""
+        bucket = at_us // 1_000_000 // BUCKET_S * BUCKET_S
+        self.changes += count
+        self.rates[bucket] = self.rates.get(bucket, 0) + count
+        if len(self.rates) > BUCKETS_KEPT:
+            del self.rates[min(self.rates)]
 
     def as_row(self) -> dict[str, Any]:
         """Return the row of `concord_counter_record` as JSON values."""
@@ -123,9 +122,9 @@ class CounterRecordState:
         figures = {
             "value": self.display_value,
             "changes": self.changes,
-            "changed_at": self.changed_at.isoformat(),
-            "last": None if self.last is None else asdict(self.last),
-            "rates": [list(each) for each in self.rates],
+            "changed_at": us_to_iso(self.changed_us),
+            "last": None if self.last is None else self.last.as_json(),
+            "rates": [list(each) for each in sorted(self.rates.items())],
         }
         return figures | {
             "key": self.key,
@@ -165,35 +164,39 @@ class CounterRecordState:
             maximum=row["maximum"],
             shards=row["shards"],
             changes=cell["changes"],
-            changed_at=datetime.fromisoformat(cell["changed_at"]),
+            changed_us=iso_to_us(cell["changed_at"]),
             last=None if last is None else LastCounterChange(**last),
-            rates=tuple((begin, count) for begin, count in cell["rates"]),
+            rates=dict(cell["rates"]),
             disputed=row["disputed"],
             gap=cell["gap"],
             era=row["era"],
         )
 
 
-def apply(record: CounterRecordState | None, event: StoreEvent, seq: int = 0) -> CounterRecordState:
-    """Return a counter's read model (`record`) with `event` applied to it.
-
-    `record` is None for the counter's first event. An event whose version was already applied is
-    not applied again. `seq` is the event's sequence number in the dashboard's feed, or 0 if it has
-    none.
-    """
-    era = event.era
-    before = record or CounterRecordState(
-        key=event.name, changed_at=event.at, version=event.version - 1, era=era
+def new_record(first: StoreEvent) -> CounterRecordState:
+    """Return an empty record, to which the counter's `first` event can be applied."""
+    return CounterRecordState(
+        key=first.name, changed_us=first.at_us, version=first.version - 1, era=first.era
     )
-    feed_seq = max(seq, before.feed_seq)
-    if event.version <= before.version:
-        return replace(before, feed_seq=feed_seq)
-    skipped = event.version > before.version + 1 or era != before.era
+
+
+def apply(record: CounterRecordState, event: StoreEvent) -> None:
+    """Update a counter's read model (`record`) with `event`, unless it was already applied."""
+    record.feed_seq = max(event.seq, record.feed_seq)
+    if event.version <= record.version:
+        return
+    era = event.era
+    skipped = event.version > record.version + 1 or era != record.era
+    record.version, record.era = event.version, era
     try:
-        after = _apply_event(before, event, skipped=skipped)
+        if event.kind in CHANGES:
+            _changed(record, event, skipped=skipped)
+        elif event.kind == RESYNCED:
+            _resynced(record, event.data)
+        elif skipped:
+            record.gap = True
     except (KeyError, TypeError, ValueError, OverflowError):
-        after = replace(before, gap=True)
-    return replace(after, version=event.version, feed_seq=feed_seq, era=era)
+        record.gap = True
 
 
 def version_range(event: StoreEvent) -> tuple[int, int]:
@@ -205,52 +208,27 @@ def version_range(event: StoreEvent) -> tuple[int, int]:
     return int(event.data.get("first", last)), last
 
 
-def _apply_event(
-    record: CounterRecordState, event: StoreEvent, *, skipped: bool
-) -> CounterRecordState:
+def _resynced(record: CounterRecordState, data: Mapping[str, Any]) -> None:
+    record.value, record.writes, record.gap = _optional_int(data["after"]), int(data["v"]), False
+
+
+def _changed(record: CounterRecordState, event: StoreEvent, *, skipped: bool) -> None:
+    # Read the whole event first, so that a malformed event changes nothing.
     data = event.data
-    if event.kind == RESYNCED:
-        after = data["after"]
-        value = None if after is None else int(after)
-        return replace(record, value=value, writes=int(data["v"]), gap=False)
-    if event.kind not in CHANGES:
-        return replace(record, gap=record.gap or skipped)
     first, last = version_range(event)
-    begin, end = int(data["before"]), int(data["after"])
-    continues = first == record.writes + 1 and begin == record.display_value
-    changed = replace(
-        record,
-        value=end,
-        writes=last,
-        changed_at=event.at,
-        gap=skipped and not continues,
-        last=LastCounterChange(
-            kind=event.kind,
-            op_id=str(data["id"]),
-            before=begin,
-            after=end,
-            node=event.node,
-            actor=event.actor,
-            reason=str(data.get("reason", "")),
-            count=last - first + 1,
-        ),
-        **_declared(data),
+    before, after, count = int(data["before"]), int(data["after"]), last - first + 1
+    op_id, reason = str(data["id"]), str(data.get("reason", ""))
+    initial, shards = int(data.get("initial", 0)), int(data.get("shards", 1))
+    minimum, maximum = _optional_int(data.get("minimum")), _optional_int(data.get("maximum"))
+    record.gap = skipped and (first != record.writes + 1 or before != record.display_value)
+    record.value, record.writes, record.changed_us = after, last, event.at_us
+    record.initial, record.shards = initial, shards
+    record.minimum, record.maximum = minimum, maximum
+    record.last = LastCounterChange(
+        event.kind, op_id, before, after, event.node, event.actor, reason, count
     )
-    return changed.with_changes(event.at, last - first + 1)
+    record.add_changes(event.at_us, count)
 
 
-def _declared(data: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the counter's options (initial value, bounds, shards) from an event's data.
-
-    Options that the event omits get their defaults.
-    """
-    return {
-        "initial": int(data.get("initial", 0)),
-        "minimum": _bound(data.get("minimum")),
-        "maximum": _bound(data.get("maximum")),
-        "shards": int(data.get("shards", 1)),
-    }
-
-
-def _bound(value: Any) -> int | None:
+def _optional_int(value: Any) -> int | None:
     return None if value is None else int(value)

@@ -6,7 +6,7 @@ Saving also updates the totals of sharded counters, and logs operators' manual c
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from coordination.connections.django_db import database
@@ -16,7 +16,6 @@ from coordination.counters.observe.projection import CounterRecordState
 from coordination.kernel.events import StoreEvent
 from coordination.observing import interventions
 from coordination.observing.interventions import intervention
-from coordination.observing.projections import ProjectedEvent
 
 _COLUMNS: Mapping[str, str] = {
     "key": "text",
@@ -121,47 +120,12 @@ class CounterProjection:
         """Return the version of the last event that was applied to the record."""
         return record.version
 
-    def apply(
-        self, record: CounterRecordState | None, event: StoreEvent, seq: int
-    ) -> CounterRecordState:
-        """Return a counter's read model (`record`) with `event` applied to it.
-
-        `seq` is the event's sequence number in the dashboard's feed.
-        """
-        return projection.apply(record, event, seq)
-
-    def row(self, record: CounterRecordState) -> dict[str, Any]:
-        """Return the record as a JSON object for the dashboard's feed, without internal columns.
-
-        For a sharded counter this describes one shard. Only the database row has the sum of all
-        shards.
-        """
-        row = record.as_row()
-        del row["cell"], row["era"]
-        return row
-
-    def save(self, steps: Sequence[ProjectedEvent]) -> list[Statement]:
-        """Return the SQL statements that save the counter read models that `steps` have updated.
-
-        The statements also update the sums of sharded counters, and add operators' manual changes
-        to the audit log.
-        """
-        if not steps:
-            return []
-        last: dict[str, CounterRecordState] = {step.event.name: step.after for step in steps}
-        # Write in key order, so that two writers cannot deadlock.
-        records = [last[key].as_row() for key in sorted(last)]
-        statements = [Statement(SAVE, (json.dumps(records),))]
-        sharded = sorted({each.counter for each in last.values() if each.shards > 1})
-        if sharded:
-            statements += [
-                Statement(ENSURE_FIRST_SHARD, (sharded,)),
-                Statement(SUM_SHARDS, (sharded,)),
-            ]
-        return statements + interventions.save(list(_interventions(steps)))
+    def batch(self, records: dict[str, CounterRecordState]) -> CounterBatch:
+        """Start a batch of counter events, which updates `records` in place."""
+        return CounterBatch(records)
 
     def clear(self) -> list[Statement]:
-        """Return the statements that delete everything that `save` writes."""
+        """Return the statements that delete everything that batches write."""
         return list(CLEAR)
 
     def prune(self) -> list[Statement]:
@@ -169,26 +133,69 @@ class CounterProjection:
         return []
 
 
-def _interventions(steps: Sequence[ProjectedEvent]) -> Iterator[dict[str, Any]]:
-    logged: set[tuple[str, str]] = set()
-    for step in steps:
-        event, record = step.event, step.after
-        # One manual action emits an event for every shard, but is logged once.
-        action_key = record.counter, str(event.data.get("id", ""))
-        if (
-            not event.actor
-            or action_key in logged
-            or event.version <= getattr(step.before, "version", 0)
-        ):
-            continue
-        logged.add(action_key)
-        yield intervention(
-            step,
+class CounterBatch:
+    """Applies one batch of counter events. Implements `ProjectionBatch`."""
+
+    def __init__(self, records: dict[str, CounterRecordState]) -> None:
+        self._records = records
+        self._changed: set[str] = set()
+        self._interventions: dict[tuple[str, str], dict[str, Any]] = {}
+        """The rows of manual changes, by counter and op id."""
+
+    def apply(self, events: Sequence[StoreEvent]) -> None:
+        """Update the counters' records with `events`, and collect operators' manual changes."""
+        for event in events:
+            record = self._records.get(event.name)
+            if record is None:
+                record = self._records[event.name] = projection.new_record(event)
+            self._changed.add(event.name)
+            if event.actor and event.version > record.version:
+                self._add_intervention(record.counter, event)
+            projection.apply(record, event)
+
+    def _add_intervention(self, counter: str, event: StoreEvent) -> None:
+        row = intervention(
+            event,
             actor=event.actor,
             action="reset" if event.kind == "counter.reset" else "adjusted",
-            name=record.counter,
+            name=counter,
             reason=str(event.data.get("reason", "")),
         )
+        # One manual action emits an event for every shard, but is logged once.
+        self._interventions.setdefault((counter, str(event.data.get("id", ""))), row)
+
+    def row(self, event: StoreEvent) -> dict[str, Any] | None:
+        """Return the record of the event's counter for the dashboard's feed, without internal
+        columns.
+
+        For a sharded counter this describes one shard. Only the database row has the sum of all
+        shards.
+        """
+        record = self._records.get(event.name)
+        if record is None:
+            return None
+        row = record.as_row()
+        del row["cell"], row["era"]
+        return row
+
+    def statements(self) -> list[Statement]:
+        """Return the SQL statements that save the changed records.
+
+        The statements also update the sums of sharded counters, and add operators' manual changes
+        to the audit log.
+        """
+        if not self._changed:
+            return []
+        # Write in key order, so that two writers cannot deadlock.
+        changed = [self._records[key] for key in sorted(self._changed)]
+        statements = [Statement(SAVE, (json.dumps([record.as_row() for record in changed]),))]
+        sharded = sorted({record.counter for record in changed if record.shards > 1})
+        if sharded:
+            statements += [
+                Statement(ENSURE_FIRST_SHARD, (sharded,)),
+                Statement(SUM_SHARDS, (sharded,)),
+            ]
+        return statements + interventions.save(list(self._interventions.values()))
 
 
 def _record(row: Sequence[Any]) -> CounterRecordState:

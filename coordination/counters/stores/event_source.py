@@ -17,7 +17,7 @@ class CounterShardKey(NamedTuple):
     shard: int = 0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True)
 class CounterChangeEvent:
     """One change as its store recorded it."""
 

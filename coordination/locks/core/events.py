@@ -1,14 +1,15 @@
 """The event that a lock store records for each state change."""
 
-import json
-from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any
 
+from coordination.kernel.events import parse_event_data
+from coordination.kernel.timestamps import checked_us
 from coordination.locks.core.types import Resource, ResourceKind
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True)
 class LockEvent:
     """One state change, such as a grant or release, of a lock, semaphore, election or barrier."""
 
@@ -27,22 +28,27 @@ class LockEvent:
     """The id of the affected request."""
     token: int
     """The request's fencing token, or 0 if it had none."""
-    data: Mapping[str, Any]
+    data: dict[str, Any]
 
 
 def parse_packed(packed: str, *, stamp: int) -> LockEvent:
     """Parse a lock event that `emit` in prelude.lua wrote to a Redis stream.
 
     `stamp` comes from the stream entry's id. It is used as the fencing token if the event's token
-    field is empty, as it is for a grant.
+    field is empty, as it is for a grant. Raises ValueError or OverflowError.
     """
     what, kind, name, at, node, id_, token, data = packed.split("\n", 7)
     return LockEvent(
-        what=what,
-        resource=Resource(ResourceKind(kind), name),
-        at_us=int(at),
-        node=node,
-        id=id_,
-        token=int(token) if token else stamp,
-        data=json.loads(data),
+        what,
+        _resource(kind, name),
+        checked_us(int(at)),
+        node,
+        id_,
+        int(token) if token else stamp,
+        parse_event_data(data),
     )
+
+
+@lru_cache(maxsize=4_096)
+def _resource(kind: str, name: str) -> Resource:
+    return Resource(ResourceKind(kind), name)

@@ -10,14 +10,13 @@ rule that fencing tokens must increase is always checked.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field, replace
-from datetime import datetime
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any
 
 from coordination.kernel.events import StoreEvent
-from coordination.kernel.timestamps import from_us, to_us
+from coordination.kernel.timestamps import checked_us, from_us, iso_to_us
 from coordination.kernel.violations import Finding
 from coordination.locks.core.types import LockMode
 
@@ -40,7 +39,7 @@ class LockViolationKind(StrEnum):
     """The store accepted a renewal or release from a holder whose grant had already ended."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True)
 class AuditedHold:
     """A lock holder, as the mutual exclusion checker tracks it.
 
@@ -149,7 +148,7 @@ def check_event(state: LockAuditState, event: StoreEvent, counts: LockAuditCount
         state.known = False  # Earlier events were pruned, or the shard lost them.
     state.version, state.era = event.version, era
     try:
-        violations = list(_RULES.get(event.kind, _ignore)(state, event, counts))
+        violations = _RULES.get(event.kind, _ignore)(state, event, counts)
     except (KeyError, TypeError, ValueError, OverflowError):
         counts.unreadable += 1
         state.known = False
@@ -174,41 +173,37 @@ _Violation = tuple[LockViolationKind, str, dict[str, Any]]
 
 def _ignore(
     _state: LockAuditState, _event: StoreEvent, _counts: LockAuditCounts
-) -> Iterator[_Violation]:
-    return iter(())
+) -> list[_Violation]:
+    return []
 
 
 def _hold(event: StoreEvent, *, effective: bool) -> AuditedHold:
     data = event.data
+    token, limit, owner = (
+        int(data["token"]),
+        int(data.get("limit", 1)),
+        data.get("who", data)["owner"],
+    )
+    until_us = checked_us(int(data["until"]))
     return AuditedHold(
-        id=data["id"],
-        token=int(data["token"]),
-        mode=data["mode"],
-        limit=int(data.get("limit", 1)),
-        owner=data.get("who", data)["owner"],
-        since_us=to_us(event.at),
-        until_us=int(data["until"]),
-        effective=effective,
+        data["id"], token, data["mode"], limit, owner, event.at_us, until_us, effective
     )
 
 
-def _handed(
-    state: LockAuditState, event: StoreEvent, _counts: LockAuditCounts
-) -> Iterator[_Violation]:
+def _handed(state: LockAuditState, event: StoreEvent, _counts: LockAuditCounts) -> list[_Violation]:
     claim = _hold(event, effective=False)
-    if claim.token:  # Some stores issue the token only when the handover is confirmed.
-        yield from _check_token(state, claim)
+    # Some stores issue the token only when the handover is confirmed.
+    violations = _check_token(state, claim) if claim.token else []
     state.holds[claim.id] = claim
+    return violations
 
 
-def _granted(
-    state: LockAuditState, event: StoreEvent, counts: LockAuditCounts
-) -> Iterator[_Violation]:
+def _granted(state: LockAuditState, event: StoreEvent, counts: LockAuditCounts) -> list[_Violation]:
     hold = _hold(event, effective=True)
     claim = state.holds.pop(hold.id, None)
-    if claim is None or claim.effective or claim.token != hold.token:
-        yield from _check_token(state, hold)
-    for other in list(state.holds.values()):
+    has_new_token = claim is None or claim.effective or claim.token != hold.token
+    violations = _check_token(state, hold) if has_new_token else []
+    for other in state.holds.values():
         if other.until_us <= hold.since_us:
             continue  # The lease had expired, even if the store recorded no event for that.
         if other.effective and not _may_overlap(hold, other, state):
@@ -216,31 +211,32 @@ def _granted(
                 f"{hold.owner} acquired the lock (token {hold.token}) at {_time(hold.since_us)} "
                 f"while {other.owner} held it (token {other.token})"
             )
-            yield LockViolationKind.OVERLAP, summary, {"holds": [_interval(other), _interval(hold)]}
+            evidence = {"holds": [_interval(other), _interval(hold)]}
+            violations.append((LockViolationKind.OVERLAP, summary, evidence))
             break
-    if hold.mode == LockMode.EXCLUSIVE and not state.known:
+    if not state.known and hold.mode == LockMode.EXCLUSIVE:
         # An exclusive holder is the only holder, so the state is known again.
         state.known, state.floor = True, state.token
         state.drop(effective=False)
     state.holds[hold.id] = hold
     counts.grants += 1
     counts.last_grant_us = max(counts.last_grant_us, hold.since_us)
+    return violations
 
 
-def _check_token(state: LockAuditState, hold: AuditedHold) -> Iterator[_Violation]:
+def _check_token(state: LockAuditState, hold: AuditedHold) -> list[_Violation]:
     before = state.floor
     state.token = max(state.token, hold.token)
     if state.known:
         state.floor = state.token
+    if hold.token > before:
+        return []
     evidence = {"holds": [_interval(hold)], "token": hold.token, "last": before}
     if hold.token == before:
         summary = f"token {hold.token} was issued a second time, to {hold.owner}"
-        yield LockViolationKind.TOKEN_REPEATED, summary, evidence
-    elif hold.token < before:
-        summary = (
-            f"{hold.owner} got token {hold.token} after the higher token {before} had been issued"
-        )
-        yield LockViolationKind.TOKEN_FELL, summary, evidence
+        return [(LockViolationKind.TOKEN_REPEATED, summary, evidence)]
+    summary = f"{hold.owner} got token {hold.token} after the higher token {before} had been issued"
+    return [(LockViolationKind.TOKEN_FELL, summary, evidence)]
 
 
 def _may_overlap(hold: AuditedHold, other: AuditedHold, state: LockAuditState) -> bool:
@@ -262,57 +258,56 @@ def _may_overlap(hold: AuditedHold, other: AuditedHold, state: LockAuditState) -
 
 def _renewed(
     state: LockAuditState, event: StoreEvent, _counts: LockAuditCounts
-) -> Iterator[_Violation]:
+) -> list[_Violation]:
     hold = state.holds.get(event.data["id"])
-    yield from _check_still_holder(state, event, hold, "renewed")
+    violations = _check_still_holder(state, event, hold, "renewed")
     if hold is not None:
-        state.holds[hold.id] = replace(hold, until_us=int(event.data["until"]))
+        hold.until_us = int(event.data["until"])
+    return violations
 
 
 def _grant_ended(
     state: LockAuditState, event: StoreEvent, counts: LockAuditCounts
-) -> Iterator[_Violation]:
+) -> list[_Violation]:
     how = ENDINGS[event.kind]
     hold = state.holds.pop(event.data["id"], None)
-    if how == "released":
-        yield from _check_still_holder(state, event, hold, "released")
+    violations = _check_still_holder(state, event, hold, how) if how == "released" else []
     if hold is not None and hold.effective:
         setattr(counts, how, getattr(counts, how) + 1)
+    return violations
 
 
 def _check_still_holder(
     state: LockAuditState, event: StoreEvent, hold: AuditedHold | None, action: str
-) -> Iterator[_Violation]:
+) -> list[_Violation]:
     """Report a violation if the request that renewed or released was not a current holder."""
-    if hold is not None and hold.until_us > to_us(event.at):
-        return
+    if hold is not None and hold.until_us > event.at_us:
+        return []
     if not state.known and (hold is None or not hold.effective):
-        return  # The request may have acquired the lock during the gap.
+        return []  # The request may have acquired the lock during the gap.
     who = f"a former holder (token {event.data.get('token', 0)})" if hold is None else hold.owner
     why = "its grant had ended" if hold is None else f"its lease expired at {_time(hold.until_us)}"
-    yield (
-        LockViolationKind.AFTER_LOSS,
-        f"{action} at {_time(to_us(event.at))} by {who} although {why}",
-        {"holds": [] if hold is None else [_interval(hold)], "id": event.data.get("id")},
-    )
+    summary = f"{action} at {_time(event.at_us)} by {who} although {why}"
+    evidence = {"holds": [] if hold is None else [_interval(hold)], "id": event.data.get("id")}
+    return [(LockViolationKind.AFTER_LOSS, summary, evidence)]
 
 
 def _release_rejected(
     _state: LockAuditState, _event: StoreEvent, counts: LockAuditCounts
-) -> Iterator[_Violation]:
+) -> list[_Violation]:
     counts.releases_refused += 1
-    return iter(())
+    return []
 
 
 def _resynced(
     state: LockAuditState, event: StoreEvent, _counts: LockAuditCounts
-) -> Iterator[_Violation]:
+) -> list[_Violation]:
     holds = [_hold_from_snapshot(each) for each in event.data["holders"]]
     state.holds = {each.id: each for each in holds}
     tokens = [each.token for each in holds]
     state.token = max([state.token, int(event.data.get("token") or 0), *tokens])
     state.known, state.floor = True, state.token
-    return iter(())
+    return []
 
 
 def _hold_from_snapshot(data: Mapping[str, Any]) -> AuditedHold:
@@ -322,8 +317,8 @@ def _hold_from_snapshot(data: Mapping[str, Any]) -> AuditedHold:
         mode=data["mode"],
         limit=data["limit"],
         owner=data["owner"],
-        since_us=to_us(datetime.fromisoformat(data["since"])),
-        until_us=to_us(datetime.fromisoformat(data["until"])),
+        since_us=iso_to_us(data["since"]),
+        until_us=iso_to_us(data["until"]),
         effective=data["state"] == "held",
     )
 
@@ -343,7 +338,7 @@ def _time(us: int) -> str:
     return from_us(us).strftime("%H:%M:%S.%f")
 
 
-_RULES: dict[str, Callable[[LockAuditState, StoreEvent, LockAuditCounts], Iterator[_Violation]]] = {
+_RULES: dict[str, Callable[[LockAuditState, StoreEvent, LockAuditCounts], list[_Violation]]] = {
     "lock.handed": _handed,
     "lock.granted": _granted,
     "lock.renewed": _renewed,

@@ -12,7 +12,7 @@ from typing import Any
 
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
-from coordination.kernel.timestamps import from_us
+from coordination.kernel.timestamps import from_us, to_us
 from coordination.locks.core.events import LockEvent
 from coordination.locks.core.types import Claimant, Resource, ResourceKind
 from coordination.locks.observe.projection import OBJECT, RESYNCED, key_of
@@ -153,9 +153,9 @@ def _holder(claimant: Claimant) -> RecordedHolder:
         node=claimant.node,
         metadata=dict(claimant.metadata),
         token=claimant.token or 0,
-        since=claimant.since,
-        until=claimant.until,
-        revoked_at=claimant.revoked_at,
+        since_us=to_us(claimant.since),
+        until_us=to_us(claimant.until),
+        revoked_us=None if claimant.revoked_at is None else to_us(claimant.revoked_at),
     )
 
 
@@ -168,5 +168,5 @@ def _waiter(claimant: Claimant) -> RecordedWaiter:
         context=claimant.context,
         node=claimant.node,
         metadata=dict(claimant.metadata),
-        since=claimant.since,
+        since_us=to_us(claimant.since),
     )

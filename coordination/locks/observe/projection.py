@@ -12,12 +12,11 @@ flag, because either one shows the lock's full state.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, replace
-from datetime import datetime, timedelta
+from dataclasses import dataclass
 from typing import Any
 
 from coordination.kernel.events import StoreEvent
-from coordination.kernel.timestamps import from_us
+from coordination.kernel.timestamps import checked_us, iso_to_us
 from coordination.locks.core.types import ClaimState, LockMode
 from coordination.locks.observe.record_state import (
     FormerHolder,
@@ -34,13 +33,10 @@ The `name` of such an event is the key of the `LockRecord` that the event update
 RESYNCED = "lock.resynced"
 """The type of an event that carries a lock's full state, to make up for lost events."""
 
-HOLD_TIMES_MAX = 50
-"""How many recent durations of holding a lock are kept, to compute their 95th percentile."""
-FORMER_HOLDERS_MAX = 8
-
 RELEASED, EXPIRED, FORCED, UNSEEN = "released", "expired", "forced", "unseen"
 _ENDINGS = {"lock.released": RELEASED, "lock.expired": EXPIRED, "lock.forced": FORCED}
 _UNCHANGED = ("lock.renewed", "lock.release_refused")
+_HELD, _HANDED = ClaimState.HELD.value, ClaimState.HANDED.value
 
 
 def key_of(store: str, kind: str, name: str) -> str:
@@ -51,253 +47,232 @@ def key_of(store: str, kind: str, name: str) -> str:
     return f"{store} {kind} {name}"
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class _EventData:
-    """An event with the fields that all lock events share."""
+@dataclass(slots=True)
+class GrantChange:
+    """The latest state of a grant that a batch of events started, changed or ended."""
 
-    at: datetime
-    kind: str
-    id: str
-    token: int
-    data: Mapping[str, Any]
+    holder: RecordedHolder
+    is_new: bool = False
+    """Whether an event of this batch started the grant."""
+    ending: StoreEvent | None = None
+    """The event that ended the grant, if any."""
+
+    @property
+    def end_reason(self) -> str:
+        """How the grant ended, or an empty string if it has not."""
+        return "" if self.ending is None else _end_reason(self.ending, self.holder)
 
 
-def apply(record: LockRecordState | None, event: StoreEvent, seq: int = 0) -> LockRecordState:
-    """Return a lock's record updated with `event`. Pass `record=None` for the lock's first event.
+GrantChanges = dict[tuple[str, int], GrantChange]
+"""Changed grants, by the lock's key and the grant's fencing token."""
 
-    `seq` is the event's sequence number in the feed of changes that the dashboard follows, or 0 if
-    it has none.
-    """
-    before = record or LockRecordState(
-        key=event.name, changed_at=event.at, version=event.version - 1, era=event.era
+
+def new_record(first: StoreEvent) -> LockRecordState:
+    """Return the record of a free lock, to which the lock's `first` event can be applied."""
+    return LockRecordState(
+        key=first.name, changed_us=first.at_us, version=first.version - 1, era=first.era
     )
-    feed_seq = max(seq, before.feed_seq)
-    if event.version <= before.version:
-        return replace(before, feed_seq=feed_seq)
-    skipped = event.version > before.version + 1 or event.era != before.era
-    known = replace(before, gap=True) if skipped else before
+
+
+def apply(record: LockRecordState, event: StoreEvent, grants: GrantChanges) -> None:
+    """Update a lock's record with `event`, and add the grants that it changes to `grants`."""
+    if event.seq > record.feed_seq:  # noqa: PLR1730 - max() is slower
+        record.feed_seq = event.seq
+    if event.version <= record.version:
+        return
+    era = event.era
+    if event.version > record.version + 1 or era != record.era:
+        record.gap, record.era = True, era
+    record.version = event.version
+    if event.kind not in _UNCHANGED:
+        record.changed_us = event.at_us
     try:
-        after = _HANDLERS.get(event.kind, _ignore)(known, _event_data(event))
-    except (KeyError, TypeError, ValueError, OverflowError):
-        after = replace(known, gap=True)
-    return replace(
-        after,
-        version=event.version,
-        feed_seq=feed_seq,
-        era=event.era,
-        changed_at=before.changed_at if event.kind in _UNCHANGED else _changed_at(event),
-    )
+        _HANDLERS.get(event.kind, _ignore)(record, event, grants)
+    except (AttributeError, KeyError, TypeError, ValueError, OverflowError):
+        record.gap = True
 
 
 def fold(
     events: Iterable[StoreEvent], record: LockRecordState | None = None
 ) -> LockRecordState | None:
-    """Apply a lock's events to `record` in version order, and return the lock's resulting state."""
+    """Apply a lock's events in version order to `record`, or to a new record, and return it."""
     for event in events:
-        record = apply(record, event)
+        record = record or new_record(event)
+        apply(record, event, {})
     return record
 
 
-def end_reason(event: StoreEvent, holder: RecordedHolder) -> str:
-    """Return how a holder's grant ended, given the event that removed the holder."""
-    if event.kind in _ENDINGS and event.data.get("id") == holder.id:
-        return _ENDINGS[event.kind]
-    return EXPIRED if holder.until <= event.at else UNSEEN
+# Each handler reads all that it needs from the event before it changes the record, so that a
+# malformed event changes nothing.
 
 
-def _changed_at(event: StoreEvent) -> datetime:
-    changed_at = event.data.get("changed_at")
-    return datetime.fromisoformat(changed_at) if isinstance(changed_at, str) else event.at
+def _ignore(_record: LockRecordState, _event: StoreEvent, _grants: GrantChanges) -> None:
+    pass
 
 
-def _event_data(event: StoreEvent) -> _EventData:
+def _request_fields(
+    event: StoreEvent,
+) -> tuple[str, str, int, str, str, str, Mapping[str, Any], int]:
+    """Return the fields of `RecordedRequest`, in their order."""
     data = event.data
-    return _EventData(
-        at=event.at,
-        kind=event.kind,
-        id=data.get("id") or "",
-        token=int(data.get("token") or 0),
-        data=data,
+    requester = data.get("who", data)
+    return (
+        data.get("id") or "",
+        data["mode"],
+        data.get("limit", 1),
+        requester["owner"],
+        requester.get("context", ""),
+        requester.get("node", ""),
+        requester.get("metadata") or {},
+        event.at_us,
     )
 
 
-def _ignore(record: LockRecordState, _event_data: _EventData) -> LockRecordState:
-    return record
+def _waiting(record: LockRecordState, event: StoreEvent, _grants: GrantChanges) -> None:
+    waiter = RecordedWaiter(*_request_fields(event))
+    record.waiters.pop(waiter.id, None)
+    record.waiters[waiter.id] = waiter
 
 
-def _requester_fields(change: _EventData) -> dict[str, Any]:
-    requester = change.data.get("who", change.data)
-    return {
-        "id": change.id,
-        "mode": change.data["mode"],
-        "limit": change.data.get("limit", 1),
-        "owner": requester["owner"],
-        "context": requester.get("context", ""),
-        "node": requester.get("node", ""),
-        "metadata": requester.get("metadata") or {},
-    }
-
-
-def _waiting(record: LockRecordState, change: _EventData) -> LockRecordState:
-    waiter = RecordedWaiter(since=change.at, **_requester_fields(change))
-    others = record.without_waiter(change.id)
-    return replace(others, waiters=(*others.waiters, waiter))
-
-
-def _handed(record: LockRecordState, change: _EventData) -> LockRecordState:
-    return _add_holder(record, change, ClaimState.HANDED)
-
-
-def _granted(record: LockRecordState, change: _EventData) -> LockRecordState:
-    return _add_holder(record, change, ClaimState.HELD)
-
-
-def _add_holder(record: LockRecordState, change: _EventData, state: ClaimState) -> LockRecordState:
-    claim, waiter = record.holder(change.id), record.waiter(change.id)
-    requested_at: datetime | None = change.at
+def _add_holder(record: LockRecordState, event: StoreEvent, grants: GrantChanges) -> None:
+    state = _HELD if event.kind == "lock.granted" else _HANDED
+    token, until_us = int(event.data.get("token") or 0), checked_us(event.data["until"])
+    holder = RecordedHolder(*_request_fields(event), state, token, until_us)
+    claim, waiter = record.holders.pop(holder.id, None), record.waiters.pop(holder.id, None)
     if claim is not None:
-        waited_ms = claim.waited_ms
-        requested_at = (
-            None if waited_ms is None else claim.since - timedelta(milliseconds=waited_ms)
-        )
+        if (requested_us := claim.requested_us) is not None:
+            holder.waited_ms = _between_ms(requested_us, event.at_us)
+        if claim.token != token:
+            _end_grant(record, claim, event, grants)
     elif waiter is not None:
-        requested_at = waiter.since
-    elif state is ClaimState.HANDED:
-        requested_at = None  # The request waited, but its lock.waiting event is missing.
-    holder = RecordedHolder(
-        **_requester_fields(change),
-        state=state.value,
-        token=change.token,
-        since=change.at,
-        until=from_us(change.data["until"]),
-        waited_ms=None if requested_at is None else _between_ms(requested_at, change.at),
-    )
+        holder.waited_ms = _between_ms(waiter.since_us, event.at_us)
+    elif state == _HELD:
+        holder.waited_ms = 0  # For a handover it stays unknown: the lock.waiting event is missing.
     if record.gap and holder.mode == LockMode.EXCLUSIVE:
         # The grant is exclusive, so all earlier holders are gone.
-        record = _remove_holders(
-            record, [each for each in record.holders if each.id != change.id], change
-        )
-        if claim is None and waiter is None and state is ClaimState.HELD:
+        for earlier in record.holders_by_token():
+            _remove_holder(record, earlier, event, grants)
+        if claim is None and waiter is None and state == _HELD:
             # The lock was granted without a handover, so the queue was empty.
-            record = replace(record, waiters=(), gap=False)
-    updated = record.without_waiter(change.id).with_holder(holder)
-    return replace(updated, token=max(record.token, change.token))
+            record.waiters.clear()
+            record.gap = False
+    record.holders[holder.id] = holder
+    record.token = max(record.token, token)
+    if state == _HELD:
+        grants[record.key, token] = GrantChange(holder, claim is None or claim.state != _HELD)
 
 
-def _renewed(record: LockRecordState, change: _EventData) -> LockRecordState:
-    holder = record.holder(change.id)
-    if holder is None:
-        return replace(record, gap=True)
-    return record.with_holder(
-        replace(
-            holder,
-            until=from_us(change.data["until"]),
-            renewed_at=change.at,
-            renewals=holder.renewals + 1,
-        )
-    )
+def _known_holder(record: LockRecordState, event: StoreEvent) -> RecordedHolder:
+    """Return the holder that the event is about. Raises KeyError, which marks a gap, if unknown."""
+    return record.holders[event.data.get("id") or ""]
 
 
-def _grant_ended(record: LockRecordState, change: _EventData) -> LockRecordState:
-    holder = record.holder(change.id)
-    if holder is None:
-        return replace(record, gap=True)
-    return _remove_holders(record, [holder], change, how=_ENDINGS[change.kind])
+def _renewed(record: LockRecordState, event: StoreEvent, grants: GrantChanges) -> None:
+    holder = _known_holder(record, event)
+    holder.until_us = checked_us(event.data["until"])
+    holder.renewed_us = event.at_us
+    holder.renewals += 1
+    _update_grant(record, holder, grants)
 
 
-def _remove_holders(
-    record: LockRecordState, gone: Iterable[RecordedHolder], change: _EventData, how: str = ""
-) -> LockRecordState:
-    """Return the lock's record with the holders in `gone` removed.
-
-    Also record who each holder was, how long it held the lock and how its grant ended. This is
-    skipped for a waiter that was offered the lock but never confirmed it.
-    """
-    for holder in gone:
-        record = replace(
-            record, holders=tuple(each for each in record.holders if each is not holder)
-        )
-        if holder.state != ClaimState.HELD:
-            continue  # An unconfirmed handover does not count as a grant.
-        held_ms = _between_ms(holder.since, min(change.at, holder.until))
-        former = FormerHolder(id=holder.id, token=holder.token, owner=holder.owner)
-        record = replace(
-            record,
-            last_end=how or (EXPIRED if holder.until <= change.at else UNSEEN),
-            held_ms=(*record.held_ms, held_ms)[-HOLD_TIMES_MAX:],
-            former=(*record.former, former)[-FORMER_HOLDERS_MAX:],
-        )
-    return record
+def _grant_ended(record: LockRecordState, event: StoreEvent, grants: GrantChanges) -> None:
+    _remove_holder(record, _known_holder(record, event), event, grants)
 
 
-def _gave_up(record: LockRecordState, change: _EventData) -> LockRecordState:
-    holder = record.holder(change.id)
-    if holder is not None and holder.state == ClaimState.HANDED:
+def _remove_holder(
+    record: LockRecordState, holder: RecordedHolder, event: StoreEvent, grants: GrantChanges
+) -> None:
+    """Remove a holder, and record who it was, how long it held the lock and how its grant ended."""
+    del record.holders[holder.id]
+    if holder.state != _HELD:
+        return  # An unconfirmed handover does not count as a grant.
+    record.last_end = _end_reason(event, holder)
+    record.held_ms.append(_between_ms(holder.since_us, min(event.at_us, holder.until_us)))
+    record.former.append(FormerHolder(holder.id, holder.token, holder.owner))
+    _end_grant(record, holder, event, grants)
+
+
+def _end_reason(event: StoreEvent, holder: RecordedHolder) -> str:
+    return _ENDINGS.get(event.kind) or (EXPIRED if holder.until_us <= event.at_us else UNSEEN)
+
+
+def _update_grant(record: LockRecordState, holder: RecordedHolder, grants: GrantChanges) -> None:
+    if holder.state == _HELD:
+        grants[record.key, holder.token] = GrantChange(holder)
+
+
+def _end_grant(
+    record: LockRecordState, holder: RecordedHolder, event: StoreEvent, grants: GrantChanges
+) -> None:
+    change = grants.get((record.key, holder.token))
+    if change is not None and change.holder is holder:
+        change.ending = event
+    elif holder.state == _HELD:
+        grants[record.key, holder.token] = GrantChange(holder, ending=event)
+
+
+def _gave_up(record: LockRecordState, event: StoreEvent, _grants: GrantChanges) -> None:
+    id_ = event.data.get("id") or ""
+    holder = record.holders.get(id_)
+    if holder is not None and holder.state == _HANDED:
         # The process that recorded this event did not know about the handover.
-        record = _remove_holders(record, [holder], change)
-    return record.without_waiter(change.id)
+        del record.holders[id_]
+    record.waiters.pop(id_, None)
 
 
-def _revoke_asked(record: LockRecordState, change: _EventData) -> LockRecordState:
-    holder = record.holder(change.id)
-    if holder is None:
-        return replace(record, gap=True)
-    details = change.data.get("said", change.data)
-    return record.with_holder(
-        replace(
-            holder,
-            revoked_at=from_us(change.data["at_latest"]),
-            revoke_reason=details.get("reason") or "",
-        )
-    )
+def _revoke_asked(record: LockRecordState, event: StoreEvent, grants: GrantChanges) -> None:
+    holder = _known_holder(record, event)
+    reason = event.data.get("said", event.data).get("reason") or ""
+    holder.revoked_us, holder.revoke_reason = checked_us(event.data["at_latest"]), reason
+    _update_grant(record, holder, grants)
 
 
-def _resynced(record: LockRecordState, change: _EventData) -> LockRecordState:
-    from_snapshot = {each["id"]: RecordedHolder.from_json(each) for each in change.data["holders"]}
-    gone = [each for each in record.holders if each.id not in from_snapshot]
-    remaining = _remove_holders(record, gone, change)
-    return replace(
-        remaining,
-        last_end=change.data.get("last_end", remaining.last_end),
-        held_ms=tuple(change.data.get("held_ms", remaining.held_ms)),
-        former=tuple(FormerHolder(**each) for each in change.data["former"])
-        if "former" in change.data
-        else remaining.former,
-        holders=tuple(
-            _merge_holder(record.holder(each.id), each) for each in from_snapshot.values()
-        ),
-        waiters=tuple(map(RecordedWaiter.from_json, change.data["waiters"])),
-        token=max([record.token, change.token, *(each.token for each in from_snapshot.values())]),
-        gap=bool(change.data.get("gap")),
-    )
+def _resynced(record: LockRecordState, event: StoreEvent, grants: GrantChanges) -> None:
+    data = event.data
+    holders = {each["id"]: RecordedHolder.from_json(each) for each in data["holders"]}
+    waiters = {each["id"]: RecordedWaiter.from_json(each) for each in data["waiters"]}
+    token = max(record.token, int(data.get("token") or 0), *(h.token for h in holders.values()))
+    former = [FormerHolder(**each) for each in data.get("former", ())]
+    held_ms = list(data.get("held_ms", ()))
+    if isinstance(changed_at := data.get("changed_at"), str):
+        record.changed_us = iso_to_us(changed_at)
+    for known in record.holders_by_token():
+        if known.id not in holders:
+            _remove_holder(record, known, event, grants)
+        elif known.token != holders[known.id].token:
+            _end_grant(record, known, event, grants)
+        elif known.state == holders[known.id].state:
+            _complete_holder(holders[known.id], known)
+    for holder in holders.values():
+        _update_grant(record, holder, grants)
+    record.holders, record.waiters, record.token = holders, waiters, token
+    record.last_end, record.gap = data.get("last_end", record.last_end), bool(data.get("gap"))
+    # Only a snapshot that replaces pruned events has these.
+    if "held_ms" in data:
+        record.held_ms.clear()
+        record.held_ms.extend(held_ms)
+    if "former" in data:
+        record.former.clear()
+        record.former.extend(former)
 
 
-def _merge_holder(known: RecordedHolder | None, from_snapshot: RecordedHolder) -> RecordedHolder:
-    """Return a lock holder from a store snapshot, completed with details from earlier events.
-
-    Those details, such as the renewal count and the wait time, come from `known`. They are used
-    only if `known` has the same token and state.
-    """
-    if known is None or (known.token, known.state) != (from_snapshot.token, from_snapshot.state):
-        return from_snapshot
-    return replace(
-        from_snapshot,
-        renewed_at=from_snapshot.renewed_at or known.renewed_at,
-        renewals=max(from_snapshot.renewals, known.renewals),
-        waited_ms=known.waited_ms if from_snapshot.waited_ms is None else from_snapshot.waited_ms,
-        revoke_reason=from_snapshot.revoke_reason or known.revoke_reason,
-    )
+def _complete_holder(holder: RecordedHolder, known: RecordedHolder) -> None:
+    """Add the details that only events show, such as the wait time, to a holder from a snapshot."""
+    holder.renewed_us = holder.renewed_us or known.renewed_us
+    holder.renewals = max(holder.renewals, known.renewals)
+    holder.waited_ms = known.waited_ms if holder.waited_ms is None else holder.waited_ms
+    holder.revoke_reason = holder.revoke_reason or known.revoke_reason
 
 
-def _between_ms(start: datetime, end: datetime) -> int:
+def _between_ms(start_us: int, end_us: int) -> int:
     # Round down, so that a request never appears to have started earlier than it did.
-    return max(0, (end - start) // timedelta(milliseconds=1))
+    return (end_us - start_us) // 1_000 if end_us > start_us else 0
 
 
-_HANDLERS: dict[str, Callable[[LockRecordState, _EventData], LockRecordState]] = {
+_HANDLERS: dict[str, Callable[[LockRecordState, StoreEvent, GrantChanges], None]] = {
     "lock.waiting": _waiting,
-    "lock.handed": _handed,
-    "lock.granted": _granted,
+    "lock.handed": _add_holder,
+    "lock.granted": _add_holder,
     "lock.renewed": _renewed,
     "lock.released": _grant_ended,
     "lock.expired": _grant_ended,

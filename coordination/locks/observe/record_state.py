@@ -1,82 +1,120 @@
-"""Immutable types for the state of a lock as saved for monitoring in a `LockRecord` row.
+"""Types for the state of a lock as saved for monitoring in a `LockRecord` row.
 
-Their field names are stored as JSON keys.
+The observer updates them in place. Times are in microseconds by the store's clock, and are stored
+in ISO 8601.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field, fields, replace
-from datetime import datetime
+from collections import deque
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from itertools import islice
+from operator import attrgetter
 from typing import Any
+
+from coordination.kernel.timestamps import iso_to_us, to_us, us_to_iso
 
 FEED_WAITERS_MAX = 50
 """The maximum number of waiters per resource in the dashboard's change feed. The `waiting` column
 counts them all.
 """
+HOLD_TIMES_MAX = 50
+"""How many recent durations of holding a lock are kept, to compute their 95th percentile."""
+FORMER_HOLDERS_MAX = 8
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RecordedHolder:
+@dataclass(slots=True)
+class RecordedRequest:
+    """The fields that a lock's holders and waiters share."""
+
+    id: str
+    mode: str
+    limit: int
+    owner: str
+    context: str
+    node: str
+    metadata: Mapping[str, Any]
+    since_us: int
+
+    def as_json(self) -> dict[str, Any]:
+        """Return the request as JSON values."""
+        return {
+            "id": self.id,
+            "mode": self.mode,
+            "limit": self.limit,
+            "owner": self.owner,
+            "context": self.context,
+            "node": self.node,
+            "metadata": self.metadata,
+            "since": us_to_iso(self.since_us),
+        }
+
+
+@dataclass(slots=True)
+class RecordedWaiter(RecordedRequest):
+    """A request in the wait queue."""
+
+    @classmethod
+    def from_json(cls, values: Mapping[str, Any]) -> RecordedWaiter:
+        """Rebuild a waiter from the output of `as_json()`."""
+        return cls(**_request_fields(values))
+
+
+@dataclass(slots=True)
+class RecordedHolder(RecordedRequest):
     """A lock's holder, as recorded in its `LockRecord` row.
 
     This may also be a waiter that was handed the lock and has not confirmed it yet.
     """
 
-    id: str
-    mode: str
-    limit: int = 1
-    state: str = "held"
-    owner: str = ""
-    context: str = ""
-    node: str = ""
-    metadata: Mapping[str, Any] = field(default_factory=dict)
-    token: int = 0
-    since: datetime
-    until: datetime
-    renewed_at: datetime | None = None
-    renewals: int = 0
+    state: str
+    token: int
+    until_us: int
     waited_ms: int | None = None
     """How long the holder waited for the lock, or None if the start of its wait is unknown."""
-    revoked_at: datetime | None = None
+    renewed_us: int | None = None
+    renewals: int = 0
+    revoked_us: int | None = None
     revoke_reason: str = ""
 
+    @property
+    def requested_us(self) -> int | None:
+        """When the holder requested the lock, or None if that is unknown."""
+        return None if self.waited_ms is None else self.since_us - self.waited_ms * 1_000
+
     def as_json(self) -> dict[str, Any]:
-        """Return the holder as JSON values, with times in ISO 8601."""
-        return _as_json(self, HOLDER_COLUMNS, HOLDER_TIMES)
+        """Return the holder as JSON values."""
+        return RecordedRequest.as_json(self) | {
+            "state": self.state,
+            "token": self.token,
+            "until": us_to_iso(self.until_us),
+            "waited_ms": self.waited_ms,
+            "renewed_at": optional_iso(self.renewed_us),
+            "renewals": self.renewals,
+            "revoked_at": optional_iso(self.revoked_us),
+            "revoke_reason": self.revoke_reason,
+        }
 
     @classmethod
     def from_json(cls, values: Mapping[str, Any]) -> RecordedHolder:
         """Rebuild a holder from the output of `as_json()`."""
-        return cls(**_parse_times(values, HOLDER_COLUMNS, HOLDER_TIMES))
+        return cls(
+            **_request_fields(values),
+            state=values.get("state", "held"),
+            token=values.get("token", 0),
+            until_us=iso_to_us(values["until"]),
+            waited_ms=values.get("waited_ms"),
+            renewed_us=_optional_us(values.get("renewed_at")),
+            renewals=values.get("renewals", 0),
+            revoked_us=_optional_us(values.get("revoked_at")),
+            revoke_reason=values.get("revoke_reason", ""),
+        )
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RecordedWaiter:
-    """A request in the wait queue."""
-
-    id: str
-    mode: str
-    limit: int = 1
-    owner: str = ""
-    context: str = ""
-    node: str = ""
-    metadata: Mapping[str, Any] = field(default_factory=dict)
-    since: datetime
-
-    def as_json(self) -> dict[str, Any]:
-        """Return the waiter as JSON values, with times in ISO 8601."""
-        return _as_json(self, WAITER_COLUMNS, WAITER_TIMES)
-
-    @classmethod
-    def from_json(cls, values: Mapping[str, Any]) -> RecordedWaiter:
-        """Rebuild a waiter from the output of `as_json()`."""
-        return cls(**_parse_times(values, WAITER_COLUMNS, WAITER_TIMES))
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True)
 class FormerHolder:
-    """A holder whose grant has ended.
+    """A holder whose grant has ended. The field names are stored as JSON keys.
 
     The lock's record keeps recent former holders. When the store rejects a release that arrives too
     late, the history can then show which holder sent it.
@@ -87,7 +125,7 @@ class FormerHolder:
     owner: str
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)
 class LockRecordState:
     """The state of a lock, semaphore, election or barrier, as computed from its events.
 
@@ -97,65 +135,26 @@ class LockRecordState:
     key: str
     feed_seq: int = 0
     version: int = 0
-    holders: tuple[RecordedHolder, ...] = ()
-    waiters: tuple[RecordedWaiter, ...] = ()
+    holders: dict[str, RecordedHolder] = field(default_factory=dict)
+    """The holders, by request id."""
+    waiters: dict[str, RecordedWaiter] = field(default_factory=dict)
+    """The waiters in order of arrival, by request id."""
     token: int = 0
     last_end: str = ""
-    changed_at: datetime
+    changed_us: int
     disputed: str = ""
     gap: bool = False
     era: int = 0
-    held_ms: tuple[int, ...] = ()
-    former: tuple[FormerHolder, ...] = ()
+    held_ms: deque[int] = field(default_factory=lambda: deque(maxlen=HOLD_TIMES_MAX))
+    former: deque[FormerHolder] = field(default_factory=lambda: deque(maxlen=FORMER_HOLDERS_MAX))
 
-    def holder(self, id_: str) -> RecordedHolder | None:
-        """Return the holder with this request id, or None."""
-        return next((each for each in self.holders if each.id == id_), None)
-
-    def waiter(self, id_: str) -> RecordedWaiter | None:
-        """Return the waiter with this request id, or None."""
-        return next((each for each in self.waiters if each.id == id_), None)
-
-    def without_waiter(self, id_: str) -> LockRecordState:
-        """Return a copy without the waiter that has this request id."""
-        if self.waiter(id_) is None:
-            return self
-        return replace(self, waiters=tuple(each for each in self.waiters if each.id != id_))
-
-    def with_holder(self, changed: RecordedHolder) -> LockRecordState:
-        """Return a copy with the holder added or replaced. Holders are sorted by token."""
-        others = [each for each in self.holders if each.id != changed.id]
-        ordered = sorted((*others, changed), key=lambda each: each.token)
-        return replace(self, holders=tuple(ordered))
-
-    @property
-    def idle(self) -> bool:
-        """Whether the resource has no holders and no waiters."""
-        return not self.holders and not self.waiters
+    def holders_by_token(self) -> list[RecordedHolder]:
+        """Return the holders, sorted by fencing token."""
+        return sorted(self.holders.values(), key=attrgetter("token"))
 
     def as_row(self) -> dict[str, Any]:
         """Return the full database row as JSON values."""
-        store, kind, name = self.key.split(" ", 2)
-        return {
-            "key": self.key,
-            "store": store,
-            "kind": kind,
-            "name": name,
-            "feed_seq": self.feed_seq,
-            "version": self.version,
-            "holders": [each.as_json() for each in self.holders],
-            "waiters": [each.as_json() for each in self.waiters],
-            "holding": len(self.holders),
-            "waiting": len(self.waiters),
-            "owner": self.holders[0].owner if self.holders else "",
-            "token": self.token,
-            "until": _iso(max((each.until for each in self.holders), default=None)),
-            "waiting_since": _iso(self.waiters[0].since if self.waiters else None),
-            "last_end": self.last_end,
-            "changed_at": _iso(self.changed_at),
-            "hold_ms_p95": _p95(self.held_ms),
-            "disputed": self.disputed,
-            "gap": self.gap,
+        return self._visible_columns(waiters_max=None) | {
             "era": self.era,
             "held_ms": list(self.held_ms),
             "former": [{"id": e.id, "token": e.token, "owner": e.owner} for e in self.former],
@@ -165,11 +164,33 @@ class LockRecordState:
         """Return the row for the dashboard's change feed: no internal columns, and at most
         `FEED_WAITERS_MAX` waiters.
         """
-        row = self.as_row()
-        row["waiters"] = row["waiters"][:FEED_WAITERS_MAX]
-        for column in ("held_ms", "former", "era"):
-            del row[column]
-        return row
+        return self._visible_columns(waiters_max=FEED_WAITERS_MAX)
+
+    def _visible_columns(self, *, waiters_max: int | None) -> dict[str, Any]:
+        store, kind, name = self.key.split(" ", 2)
+        holders = self.holders_by_token()
+        waiters = [each.as_json() for each in islice(self.waiters.values(), waiters_max)]
+        return {
+            "key": self.key,
+            "store": store,
+            "kind": kind,
+            "name": name,
+            "feed_seq": self.feed_seq,
+            "version": self.version,
+            "holders": [each.as_json() for each in holders],
+            "waiters": waiters,
+            "holding": len(holders),
+            "waiting": len(self.waiters),
+            "owner": holders[0].owner if holders else "",
+            "token": self.token,
+            "until": us_to_iso(max(each.until_us for each in holders)) if holders else None,
+            "waiting_since": waiters[0]["since"] if waiters else None,
+            "last_end": self.last_end,
+            "changed_at": us_to_iso(self.changed_us),
+            "hold_ms_p95": _p95(self.held_ms),
+            "disputed": self.disputed,
+            "gap": self.gap,
+        }
 
     @classmethod
     def from_row(cls, row: Mapping[str, Any]) -> LockRecordState:
@@ -178,23 +199,17 @@ class LockRecordState:
             key=row["key"],
             feed_seq=row["feed_seq"],
             version=row["version"],
-            holders=tuple(map(RecordedHolder.from_json, row["holders"])),
-            waiters=tuple(map(RecordedWaiter.from_json, row["waiters"])),
+            holders={each["id"]: RecordedHolder.from_json(each) for each in row["holders"]},
+            waiters={each["id"]: RecordedWaiter.from_json(each) for each in row["waiters"]},
             token=row["token"],
             last_end=row["last_end"],
-            changed_at=row["changed_at"],
+            changed_us=to_us(row["changed_at"]),
             disputed=row["disputed"],
             gap=row["gap"],
             era=row["era"],
-            held_ms=tuple(row["held_ms"]),
-            former=tuple(FormerHolder(**each) for each in row["former"]),
+            held_ms=deque(row["held_ms"], HOLD_TIMES_MAX),
+            former=deque([FormerHolder(**each) for each in row["former"]], FORMER_HOLDERS_MAX),
         )
-
-
-HOLDER_COLUMNS = tuple(column.name for column in fields(RecordedHolder))
-HOLDER_TIMES = ("since", "until", "renewed_at", "revoked_at")
-WAITER_COLUMNS = tuple(column.name for column in fields(RecordedWaiter))
-WAITER_TIMES = ("since",)
 
 
 def snapshot_data(record: LockRecordState) -> dict[str, Any]:
@@ -208,28 +223,29 @@ def snapshot_data(record: LockRecordState) -> dict[str, Any]:
     return {column: row[column] for column in columns} | era
 
 
-def _as_json(value: object, columns: tuple[str, ...], times: tuple[str, ...]) -> dict[str, Any]:
-    parsed = {column: getattr(value, column) for column in columns}
-    for column in times:
-        parsed[column] = _iso(parsed[column])
-    return parsed
+def optional_iso(microseconds: int | None) -> str | None:
+    """Return a timestamp in ISO 8601, or None for None."""
+    return None if microseconds is None else us_to_iso(microseconds)
 
 
-def _parse_times(
-    values: Mapping[str, Any], columns: tuple[str, ...], times: tuple[str, ...]
-) -> dict[str, Any]:
-    parsed = {column: values[column] for column in columns if column in values}
-    for column in times:
-        if (text := parsed.get(column)) is not None:
-            parsed[column] = datetime.fromisoformat(text)
-    return parsed
+def _optional_us(text: str | None) -> int | None:
+    return None if text is None else iso_to_us(text)
 
 
-def _iso(at: datetime | None) -> str | None:
-    return None if at is None else at.isoformat()
+def _request_fields(values: Mapping[str, Any]) -> dict[str, Any]:
+    return {
+        "id": values["id"],
+        "mode": values["mode"],
+        "limit": values.get("limit", 1),
+        "owner": values.get("owner", ""),
+        "context": values.get("context", ""),
+        "node": values.get("node", ""),
+        "metadata": values.get("metadata", {}),
+        "since_us": iso_to_us(values["since"]),
+    }
 
 
-def _p95(held_ms: tuple[int, ...]) -> int | None:
+def _p95(held_ms: Collection[int]) -> int | None:
     """Return the 95th percentile by nearest rank, or None if there are no values."""
     if not held_ms:
         return None

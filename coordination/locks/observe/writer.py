@@ -15,14 +15,15 @@ from coordination.connections.django_db.database import Statement
 from coordination.kernel.events import StoreEvent
 from coordination.locks.observe import projection
 from coordination.locks.observe.history_rows import (
-    deadlock_rows,
+    ACTIONS,
+    REFUSED,
+    deadlock_row,
     grant_rows,
     intervention_row,
-    refusal_rows,
+    refusal_row,
 )
 from coordination.locks.observe.record_state import LockRecordState
 from coordination.observing import interventions
-from coordination.observing.projections import ProjectedEvent
 
 PRUNED_AT_ONCE = 5_000
 
@@ -146,37 +147,9 @@ class LockProjection:
         """Return the version of the last event applied to the record."""
         return record.version
 
-    def apply(self, record: LockRecordState | None, event: StoreEvent, seq: int) -> LockRecordState:
-        """Return a lock's monitoring record, updated with `event`.
-
-        `seq` is the event's sequence number in the feed of changes that the dashboard follows.
-        """
-        return projection.apply(record, event, seq)
-
-    def row(self, record: LockRecordState) -> dict[str, Any]:
-        """Return the record as JSON values for the dashboard's change feed."""
-        return record.as_feed_row()
-
-    def save(self, steps: Sequence[ProjectedEvent]) -> list[Statement]:
-        """Return the SQL statements that save the records and history rows for these events."""
-        if not steps:
-            return []
-        last = {step.event.name: step.after for step in steps}
-        # Write in key order, so that two writers cannot deadlock.
-        records = [last[key].as_row() for key in sorted(last)]
-        changed = {(row["key"], row["token"]): row for step in steps for row in grant_rows(step)}
-        history = (
-            (SAVE_GRANTS, [changed[each] for each in sorted(changed)]),
-            (SAVE_REFUSALS, [row for step in steps for row in refusal_rows(step)]),
-            (SAVE_DEADLOCKS, [row for step in steps for row in deadlock_rows(step)]),
-        )
-        return [
-            Statement(SAVE, (json.dumps(records),)),
-            *(Statement(sql, (json.dumps(rows),)) for sql, rows in history if rows),
-            *interventions.save(
-                [row for step in steps if (row := intervention_row(step)) is not None]
-            ),
-        ]
+    def batch(self, records: dict[str, LockRecordState]) -> LockBatch:
+        """Start a batch of lock events, which updates `records` in place."""
+        return LockBatch(records)
 
     def clear(self) -> list[Statement]:
         """Return the statements that delete everything the observer wrote about locks."""
@@ -191,6 +164,57 @@ class LockProjection:
         return [
             Statement(_PRUNE.format(table=table), (days, PRUNED_AT_ONCE))
             for table in ("concord_lock_refusal", "concord_lock_deadlock")
+        ]
+
+
+class LockBatch:
+    """Applies one batch of lock events. Implements `ProjectionBatch`."""
+
+    def __init__(self, records: dict[str, LockRecordState]) -> None:
+        self._records = records
+        self._changed: set[str] = set()
+        self._grants: projection.GrantChanges = {}
+        self._refusals: list[dict[str, Any]] = []
+        self._deadlocks: list[dict[str, Any]] = []
+        self._interventions: list[dict[str, Any]] = []
+
+    def apply(self, events: Sequence[StoreEvent]) -> None:
+        """Update the locks' records with `events`, and collect their history rows."""
+        for event in events:
+            record = self._records.get(event.name)
+            if record is None:
+                record = self._records[event.name] = projection.new_record(event)
+            self._changed.add(event.name)
+            if event.kind == REFUSED or event.kind in ACTIONS or "deadlock" in event.data:
+                self._add_history_rows(record, event)
+            projection.apply(record, event, self._grants)
+
+    def _add_history_rows(self, record: LockRecordState, event: StoreEvent) -> None:
+        for rows, row in (
+            (self._refusals, refusal_row(record, event)),
+            (self._deadlocks, deadlock_row(record, event)),
+            (self._interventions, intervention_row(record, event)),
+        ):
+            if row is not None:
+                rows.append(row)
+
+    def row(self, event: StoreEvent) -> dict[str, Any] | None:
+        """Return the record of the event's lock as JSON values for the dashboard's change feed."""
+        record = self._records.get(event.name)
+        return None if record is None else record.as_feed_row()
+
+    def statements(self) -> list[Statement]:
+        """Return the SQL statements that save the changed records and the history rows."""
+        tables = (
+            # Write in key order, so that two writers cannot deadlock.
+            (SAVE, [self._records[key].as_row() for key in sorted(self._changed)]),
+            (SAVE_GRANTS, grant_rows(self._grants)),
+            (SAVE_REFUSALS, self._refusals),
+            (SAVE_DEADLOCKS, self._deadlocks),
+        )
+        return [
+            *(Statement(sql, (json.dumps(rows),)) for sql, rows in tables if rows),
+            *interventions.save(self._interventions),
         ]
 
 

@@ -9,16 +9,17 @@ gets its own object name, ``<store> <queue> <time.number>``, and version 1.
 
 from __future__ import annotations
 
-import json
-from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
+
+from coordination.kernel.events import parse_event_data
+from coordination.kernel.timestamps import checked_us
 
 OBJECT: Final = "queue"
 """The value of the event table's `object` column for queue events."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True)
 class QueueChange:
     """One change to one queue, as its store recorded it."""
 
@@ -39,23 +40,14 @@ class QueueChange:
     """This event's number among the queue's events, counted without gaps. It is 0 if the store does
     not number events.
     """
-    data: Mapping[str, Any]
+    data: dict[str, Any]
 
 
 def parse_event(packed: str) -> QueueChange:
-    """Parse an event that `emit` in prelude.lua wrote. Raises ValueError."""
+    """Parse an event that `emit` in prelude.lua wrote. Raises ValueError or OverflowError."""
     kind, queue, at, node, op, version, data = packed.split("\n", 6)
-    fields = json.loads(data)
-    if not isinstance(fields, dict):
-        raise ValueError("the data of an event must be a JSON object")  # noqa: TRY004  it is bad input
     return QueueChange(
-        kind=kind,
-        queue=queue,
-        at_us=int(at),
-        node=node,
-        op=op,
-        version=int(version),
-        data=fields,
+        kind, queue, checked_us(int(at)), node, op, int(version), parse_event_data(data)
     )
 
 

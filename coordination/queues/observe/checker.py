@@ -15,7 +15,7 @@ from enum import StrEnum
 from typing import Any
 
 from coordination.kernel.events import StoreEvent
-from coordination.kernel.timestamps import from_us, to_us
+from coordination.kernel.timestamps import from_us
 from coordination.kernel.violations import Finding
 from coordination.queues.core.message_counts import QueueCounts
 from coordination.queues.observe.projection import message_ids_of
@@ -55,7 +55,7 @@ class QueueCheckCounts:
     unreadable: int = 0
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(slots=True, kw_only=True)
 class MessageAuditState:
     """What the invariant checker knows about one message: its current lease, or that it was acked.
 
@@ -149,6 +149,8 @@ def check_event(
     except (KeyError, IndexError, TypeError, ValueError, OverflowError):
         counts.unreadable += 1
         discard_messages(state)
+        return []
+    if not violations:
         return []
     at = event.at.isoformat()
     return [
@@ -268,7 +270,7 @@ def _on_reserved(
 ) -> Iterator[_Violation]:
     ids, until_us = message_ids_of(event), int(event.data["until"])
     attempts = event.data["attempts"]
-    reserved_by, at_us = str(event.data.get("op", "")), to_us(event.at)
+    reserved_by, at_us = str(event.data.get("op", "")), event.at_us
     counts.taken += len(ids)
     for id_, attempt in zip(ids, attempts, strict=True):
         previous = state.messages.get(id_)
@@ -301,7 +303,6 @@ def _on_extended(
 def _on_acked(
     state: QueueAuditState, event: StoreEvent, counts: QueueCheckCounts
 ) -> Iterator[_Violation]:
-    at_us = to_us(event.at)
     ids = message_ids_of(event)
     counts.acked += len(ids)
     for id_ in ids:
@@ -318,7 +319,7 @@ def _on_acked(
         attempt = 0 if previous is None else previous.attempt
         reserved_by = "" if previous is None else previous.taker
         state.messages[id_] = MessageAuditState(
-            acked=True, attempt=attempt, taker=reserved_by, at_us=at_us
+            acked=True, attempt=attempt, taker=reserved_by, at_us=event.at_us
         )
 
 

@@ -11,13 +11,13 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
+from functools import lru_cache
 from typing import Any, Final
 
 from coordination.kernel import text_sanitizer
 from coordination.kernel.events import StoreEvent
-from coordination.kernel.timestamps import from_us
+from coordination.kernel.timestamps import us_to_iso
 from coordination.observing.interventions import intervention
-from coordination.observing.projections import ProjectedEvent
 from coordination.queues.core.encrypted_formats import without_ciphertext
 from coordination.queues.core.events import queue_key_of_event
 
@@ -29,31 +29,8 @@ In a larger batch, only this many messages, the first ones, get a new row.
 HISTORY_LENGTH: Final = 40
 """The number of most recent events kept in a message's history."""
 _BATCH_EVENTS: Final = frozenset({"message.taken", "message.acked"})
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class QueueEventSummary:
-    """The summary of a queue event that is sent to readers of the live event feed."""
-
-    key: str
-    kind: str
-    count: int
-    """The number of messages affected."""
-    feed_seq: int
-
-    def as_json(self) -> dict[str, Any]:
-        """Return the summary as JSON values. It omits the queue's statistics, which `QueueSampler`
-        reads from the store separately.
-        """
-        store, _, name = self.key.partition(" ")
-        return {
-            "key": self.key,
-            "store": store,
-            "name": name,
-            "what": self.kind,
-            "count": self.count,
-            "feed_seq": self.feed_seq,
-        }
+# All messages of an event share its times.
+_iso = lru_cache(maxsize=16)(us_to_iso)
 
 
 @dataclass(slots=True)
@@ -91,46 +68,54 @@ class MessageHistory:
 def message_ids_of(event: StoreEvent) -> list[str]:
     """Return the ids of the event's messages, or an empty list if they are unreadable."""
     ids = event.data.get("ids")
-    if not isinstance(ids, Sequence) or isinstance(ids, str):
-        return []
-    return [each for each in ids if isinstance(each, str)]
+    return [each for each in ids if isinstance(each, str)] if isinstance(ids, list) else []
 
 
-def summarize(event: StoreEvent, seq: int) -> QueueEventSummary:
-    """Return a queue event's summary for the live event feed: queue, type and message count."""
-    return QueueEventSummary(
-        key=queue_key_of_event(event.name),
-        kind=event.kind,
-        count=len(message_ids_of(event)),
-        feed_seq=seq,
-    )
+def summarize(event: StoreEvent) -> dict[str, Any]:
+    """Return a queue event's summary for the live event feed: queue, type and message count.
 
-
-def fold(
-    histories: dict[tuple[str, str], MessageHistory], event: StoreEvent, event_id: int
-) -> None:
-    """Add the event's changes to the `MessageHistory` of each message that the event names.
-
-    `histories` is keyed by (queue key, message id), and is updated in place.
+    It omits the queue's statistics, which `QueueSampler` reads from the store separately.
     """
-    change = _CHANGES.get(event.kind)
-    if change is None:
-        return
-    key, ids = queue_key_of_event(event.name), message_ids_of(event)
-    if event.kind == "message.published":
-        ids = ids[:HISTORIES_PER_CALL]
-    for index, message in enumerate(ids):
-        history = histories.setdefault((key, message), MessageHistory(key, message))
-        try:
-            changed = change(event, index)
-        except (KeyError, IndexError, TypeError, ValueError, OverflowError):
-            changed = {}  # A later version may use another format.
-        # Messages beyond the limit get no new record, but an existing record is still updated.
-        creates_record = index < HISTORIES_PER_CALL or event.kind not in _BATCH_EVENTS
-        history.update_only = history.update_only and not (changed and creates_record)
-        _merge(history, event, changed)
-        history.event_id, history.changed_at = event_id, event.at.isoformat()
-        history.entries.append(_entry(event, event_id, changed, index))
+    key = queue_key_of_event(event.name)
+    store, _, name = key.partition(" ")
+    return {
+        "key": key,
+        "store": store,
+        "name": name,
+        "what": event.kind,
+        "count": len(message_ids_of(event)),
+        "feed_seq": event.seq,
+    }
+
+
+def fold(events: Sequence[StoreEvent]) -> list[MessageHistory]:
+    """Return the changes that one queue's events make to its messages, in order of arrival."""
+    histories: dict[str, MessageHistory] = {}
+    for event in events:
+        if event.kind not in _CHANGES:
+            continue
+        ids = message_ids_of(event)
+        if event.kind == "message.published":
+            ids = ids[:HISTORIES_PER_CALL]
+        for index, message in enumerate(ids):
+            if message not in histories:
+                histories[message] = MessageHistory(queue_key_of_event(event.name), message)
+            _apply(histories[message], event, index)
+    return list(histories.values())
+
+
+def _apply(history: MessageHistory, event: StoreEvent, index: int) -> None:
+    """Add the change that the event makes to its message number `index` to `history`."""
+    try:
+        changed = _CHANGES[event.kind](event, index)
+    except (KeyError, IndexError, TypeError, ValueError, OverflowError):
+        changed = {}  # A later version may use another format.
+    # Messages beyond the limit get no new record, but an existing record is still updated.
+    if changed and (index < HISTORIES_PER_CALL or event.kind not in _BATCH_EVENTS):
+        history.update_only = False
+    _merge(history, event, changed)
+    history.event_id, history.changed_at = event.id, _iso(event.at_us)
+    history.entries.append(_entry(event, changed))
 
 
 def _merge(history: MessageHistory, event: StoreEvent, changed: Mapping[str, Any]) -> None:
@@ -147,13 +132,11 @@ def _merge(history: MessageHistory, event: StoreEvent, changed: Mapping[str, Any
     history.columns.update(changed)
 
 
-def _entry(
-    event: StoreEvent, event_id: int, changed: Mapping[str, Any], index: int
-) -> dict[str, Any]:
+def _entry(event: StoreEvent, changed: Mapping[str, Any]) -> dict[str, Any]:
     data, metadata = event.data, event.data.get("said")
     entry = {
-        "event": event_id,
-        "at": event.at.isoformat(),
+        "event": event.id,
+        "at": _iso(event.at_us),
         "kind": event.kind.removeprefix("message."),
         "node": event.node,
         "op": data.get("op", ""),
@@ -166,7 +149,7 @@ def _entry(
     for field_name in ("to", "source", "lapsed"):
         if data.get(field_name):
             entry[field_name] = data[field_name]
-    if isinstance(metadata, Mapping):
+    if isinstance(metadata, dict):
         entry |= {
             field_name: metadata[field_name]
             for field_name in ("actor", "reason")
@@ -209,7 +192,7 @@ def _on_arrived(event: StoreEvent, index: int) -> dict[str, Any]:
         "error": "",
         "source": source if isinstance(source, str) else "",
         "went_to": "",
-        "published_at": event.at.isoformat(),
+        "published_at": _iso(event.at_us),
         "due_at": _time(_item(data, "dues", index)),
         "until": None,
         "ended_at": None,
@@ -225,7 +208,7 @@ def _on_reserved(event: StoreEvent, index: int) -> dict[str, Any]:
         "attempts": int(event.data["attempts"][index]),
         "taker": str(event.data.get("op", "")),
         "node": event.node,
-        "taken_at": event.at.isoformat(),
+        "taken_at": _iso(event.at_us),
         "due_at": None,
         "until": _time(event.data["until"]),
         "ended_at": None,
@@ -257,7 +240,7 @@ def _on_left(state: MessageRecordState) -> _Change:
             "state": state,
             "due_at": None,
             "until": None,
-            "ended_at": event.at.isoformat(),
+            "ended_at": _iso(event.at_us),
             "went_to": str(event.data.get("to", "")),
             **_without_empty(error=_error(event.data, index)),
         }
@@ -274,7 +257,7 @@ def _item(data: Mapping[str, Any], field_name: str, index: int) -> Any:
     or None if the event has no such list.
     """
     values = data.get(field_name)
-    return values[index] if isinstance(values, Sequence) and not isinstance(values, str) else None
+    return values[index] if isinstance(values, list) else None
 
 
 def _error(data: Mapping[str, Any], index: int) -> str:
@@ -290,7 +273,7 @@ def _without_empty(**columns: Any) -> dict[str, Any]:
 
 
 def _time(microseconds: Any) -> str | None:
-    return from_us(int(microseconds)).isoformat() if microseconds else None
+    return _iso(int(microseconds)) if microseconds else None
 
 
 _ARRIVALS: Final = frozenset(
@@ -312,15 +295,14 @@ _CHANGES: Final[Mapping[str, _Change]] = {
 }
 
 
-def intervention_row(step: ProjectedEvent) -> dict[str, Any] | None:
+def intervention_row(event: StoreEvent) -> dict[str, Any] | None:
     """Return the audit log row (`Intervention`) if the event is an operator's pause, resume, purge,
     move or redrive. Return None for any other event.
 
     The row includes the op id that all steps of a bulk operation share.
     """
-    event = step.event
     metadata = event.data.get("said")
-    if event.kind not in _ACTIONS or not isinstance(metadata, Mapping):
+    if event.kind not in _ACTIONS or not isinstance(metadata, dict):
         return None
     actor = metadata.get("actor") or event.actor
     if not actor:
@@ -331,13 +313,13 @@ def intervention_row(step: ProjectedEvent) -> dict[str, Any] | None:
     ):
         action = "resume"
     row = intervention(
-        step,
+        event,
         actor=actor,
         action=action,
         name=queue_key_of_event(event.name),
         reason=metadata.get("reason") or "",
     )
-    return row | {"op": str(event.data.get("op", "")).partition("-")[0] or str(step.event_id)}
+    return row | {"op": str(event.data.get("op", "")).partition("-")[0] or str(event.id)}
 
 
 _ACTIONS: Final = {

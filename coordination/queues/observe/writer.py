@@ -3,18 +3,18 @@
 from __future__ import annotations
 
 import json
-from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from coordination import conf
 from coordination.connections.django_db.database import Statement
 from coordination.kernel.events import StoreEvent
+from coordination.kernel.timestamps import us_to_iso
 from coordination.observing import interventions
-from coordination.observing.projections import ProjectedEvent
-from coordination.queues.core.events import OBJECT
+from coordination.queues.core.events import OBJECT, queue_key_of_event
 from coordination.queues.observe import projection
-from coordination.queues.observe.projection import HISTORY_LENGTH, MessageHistory, QueueEventSummary
+from coordination.queues.observe.projection import HISTORY_LENGTH, message_ids_of
 
 MESSAGE_RECORDS_MAX: Final = 500_000
 """The number of most recent message records kept, across all queues."""
@@ -162,40 +162,19 @@ class QueueProjection:
     object = OBJECT
     pruned = True
 
-    def load(self, _using: str, _names: Sequence[str]) -> Mapping[str, QueueEventSummary]:
+    def load(self, _using: str, _names: Sequence[str]) -> Mapping[str, None]:
         """Return an empty mapping, because applying a queue event needs no previously saved
         record.
         """
         return {}
 
-    def version(self, _record: QueueEventSummary) -> int:
+    def version(self, _record: None) -> int:
         """Return 1: the event table stores each queue event under its own name, with version 1."""
         return 1
 
-    def apply(
-        self, _record: QueueEventSummary | None, event: StoreEvent, seq: int
-    ) -> QueueEventSummary:
-        """Return a queue event's summary for the live event feed: queue, type and message count."""
-        return projection.summarize(event, seq)
-
-    def row(self, record: QueueEventSummary) -> dict[str, Any]:
-        """Return the summary of an event as JSON values."""
-        return record.as_json()
-
-    def save(self, steps: Sequence[ProjectedEvent]) -> list[Statement]:
-        """Return the SQL statements that save the effects of a batch of queue events.
-
-        They update the `QueueRecord` and `MessageRecord` tables and the audit log of operator
-        actions.
-        """
-        if not steps:
-            return []
-        batches = (
-            (SAVE_QUEUES, list(_queues(steps))),
-            (SAVE_HISTORIES, list(_histories(steps))),
-            (SAVE_INTERVENTIONS, list(_interventions(steps))),
-        )
-        return [Statement(sql, (json.dumps(rows),)) for sql, rows in batches if rows]
+    def batch(self, _records: dict[str, None]) -> QueueBatch:
+        """Start a batch of queue events."""
+        return QueueBatch()
 
     def clear(self) -> list[Statement]:
         """Return the SQL statements that delete the dashboard's data derived from queue events."""
@@ -212,36 +191,51 @@ class QueueProjection:
         ]
 
 
-def _queues(steps: Sequence[ProjectedEvent]) -> Iterator[dict[str, Any]]:
-    # Sort by key, so that two writers cannot deadlock.
-    by_key: dict[str, list[ProjectedEvent]] = {}
-    for step in steps:
-        by_key.setdefault(step.after.key, []).append(step)
-    for key in sorted(by_key):
-        queue_steps = by_key[key]
-        counts = Counter[str]()
-        for step in queue_steps:
-            counts[step.event.kind] += step.after.count
-        yield {
-            "key": key,
-            "feed_seq": queue_steps[-1].seq,
-            "event_at": max(step.event.at for step in queue_steps).isoformat(),
-            "events": len(queue_steps),
-            "retried": counts["message.retried"],
-            "refused": counts["message.refused"],
-        }
+class QueueBatch:
+    """Collects one batch of queue events. Implements `ProjectionBatch`."""
+
+    def __init__(self) -> None:
+        self._events: dict[str, list[StoreEvent]] = defaultdict(list)
+        """The events of each queue, by the queue's key."""
+
+    def apply(self, events: Sequence[StoreEvent]) -> None:
+        """Add `events` to the batch."""
+        for event in events:
+            self._events[queue_key_of_event(event.name)].append(event)
+
+    def row(self, event: StoreEvent) -> dict[str, Any]:
+        """Return the event's summary for the live event feed."""
+        return projection.summarize(event)
+
+    def statements(self) -> list[Statement]:
+        """Return the SQL statements that save the effects of the events.
+
+        They update the `QueueRecord` and `MessageRecord` tables and the audit log of operator
+        actions.
+        """
+        # Sort by key, so that two writers cannot deadlock.
+        queues = sorted(self._events.items())
+        actions = (projection.intervention_row(event) for _, events in queues for event in events)
+        # Messages keep their order of arrival, so that row ids reflect it.
+        histories = [each for _, events in queues for each in projection.fold(events)]
+        tables = (
+            (SAVE_QUEUES, [_queue_row(key, events) for key, events in queues]),
+            (SAVE_HISTORIES, [history.as_row() for history in histories]),
+            (SAVE_INTERVENTIONS, [row for row in actions if row is not None]),
+        )
+        return [Statement(sql, (json.dumps(rows),)) for sql, rows in tables if rows]
 
 
-def _histories(steps: Sequence[ProjectedEvent]) -> Iterator[dict[str, Any]]:
-    histories: dict[tuple[str, str], MessageHistory] = {}
-    for step in steps:
-        projection.fold(histories, step.event, step.event_id)
-    # Keep arrival order, so that row ids reflect it.
-    for history in histories.values():
-        yield history.as_row()
+def _queue_row(key: str, events: Sequence[StoreEvent]) -> dict[str, Any]:
+    return {
+        "key": key,
+        "feed_seq": events[-1].seq,
+        "event_at": us_to_iso(max(event.at_us for event in events)),
+        "events": len(events),
+        "retried": _message_count(events, "message.retried"),
+        "refused": _message_count(events, "message.refused"),
+    }
 
 
-def _interventions(steps: Sequence[ProjectedEvent]) -> Iterator[dict[str, Any]]:
-    for step in steps:
-        if (row := projection.intervention_row(step)) is not None:
-            yield row
+def _message_count(events: Sequence[StoreEvent], kind: str) -> int:
+    return sum(len(message_ids_of(event)) for event in events if event.kind == kind)

@@ -143,7 +143,7 @@ def mark_due_branches(record: ProjectedTransaction) -> ProjectedTransaction:
         else branch
         for branch in record.branches
     )
-    return replace(record, branches=branches)
+    return record if branches == record.branches else replace(record, branches=branches)
 
 
 def _is_due(
@@ -272,17 +272,14 @@ def _describe_retries(branches: Sequence[BranchRecord]) -> str:
     return f"{retry} after: {error}" if error else retry
 
 
-def apply(
-    record: ProjectedTransaction | None, event: StoreEvent, seq: int = 0
-) -> ProjectedTransaction:
+def apply(record: ProjectedTransaction | None, event: StoreEvent) -> ProjectedTransaction:
     """Return a transaction's dashboard record, updated with `event`.
 
-    `record` is None for the transaction's first event. `seq` is the event's sequence number in the
-    event feed, or 0 if it has none. An event that was already applied only advances the record's
-    `feed_seq`.
+    `record` is None for the transaction's first event. An event that was already applied only
+    advances the record's `feed_seq`.
     """
     before = ProjectedTransaction(gid=event.name) if record is None else record
-    feed_seq = max(seq, before.feed_seq)
+    feed_seq = max(event.seq, before.feed_seq)
     if event.version <= before.version:
         return replace(before, feed_seq=feed_seq)
     gap = before.gap or event.version > before.version + 1

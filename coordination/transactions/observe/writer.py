@@ -15,7 +15,6 @@ from coordination.connections.django_db.database import Statement
 from coordination.kernel.events import StoreEvent
 from coordination.observing import interventions, metric_totals
 from coordination.observing.interventions import intervention
-from coordination.observing.projections import ProjectedEvent
 from coordination.transactions.observe import projection as transaction_record
 from coordination.transactions.observe import rollups
 from coordination.transactions.observe.projection import COLUMNS, TIMES, ProjectedTransaction
@@ -92,44 +91,9 @@ class TransactionProjection:
         """
         return record.version
 
-    def apply(
-        self, record: ProjectedTransaction | None, event: StoreEvent, seq: int
-    ) -> ProjectedTransaction:
-        """Return a transaction's dashboard record, updated with `event`.
-
-        `seq` is the event's sequence number in the event feed.
-        """
-        return transaction_record.apply(record, event, seq)
-
-    def row(self, record: ProjectedTransaction) -> dict[str, Any]:
-        """Return a transaction's dashboard record as a JSON-serializable dict."""
-        return record.as_row()
-
-    def save(self, steps: Sequence[ProjectedEvent]) -> list[Statement]:
-        """Return the SQL statements that store the result of applying a batch of events (`steps`).
-
-        They save each transaction's latest dashboard record, add to the statistics, and log any
-        operator actions.
-        """
-        if not steps:
-            return []
-        last = {step.event.name: step.after for step in steps}
-        statements = [
-            # Sorted by gid, so that two writers cannot deadlock.
-            Statement(SAVE, (json.dumps([last[gid].as_row() for gid in sorted(last)]),))
-        ]
-        buckets = rollups.count((step.event, step.after) for step in steps)
-        if buckets:
-            rows = [{"bucket": at.isoformat(), **asdict(buckets[at])} for at in sorted(buckets)]
-            statements.append(Statement(COUNT, (json.dumps(rows),)))
-            sums = {name: sum(row[name] for row in rows) for name in _SUMS}
-            statements.append(
-                metric_totals.increment({TOTALS + name: sums[name] for name in _SUMS})
-            )
-        operator_actions = [
-            _intervention(step) for step in steps if step.event.kind == OPERATOR_EVENT
-        ]
-        return statements + interventions.save(operator_actions)
+    def batch(self, records: dict[str, ProjectedTransaction]) -> TransactionBatch:
+        """Start a batch of transaction events, which updates `records` in place."""
+        return TransactionBatch(records)
 
     def clear(self) -> list[Statement]:
         """Return the SQL statements that delete the dashboard's data about transactions.
@@ -143,16 +107,59 @@ class TransactionProjection:
         return [Statement(PRUNE, (ROLLUP_DAYS,))]
 
 
+class TransactionBatch:
+    """Applies one batch of transaction events. Implements `ProjectionBatch`."""
+
+    def __init__(self, records: dict[str, ProjectedTransaction]) -> None:
+        self._records = records
+        self._applied: list[tuple[StoreEvent, ProjectedTransaction]] = []
+        """Each event, with its transaction's record after the event."""
+
+    def apply(self, events: Sequence[StoreEvent]) -> None:
+        """Update the transactions' dashboard records with `events`."""
+        for event in events:
+            record = transaction_record.apply(self._records.get(event.name), event)
+            self._records[event.name] = record
+            self._applied.append((event, record))
+
+    def row(self, event: StoreEvent) -> dict[str, Any] | None:
+        """Return the dashboard record of the event's transaction as JSON values."""
+        record = self._records.get(event.name)
+        return None if record is None else record.as_row()
+
+    def statements(self) -> list[Statement]:
+        """Return the SQL statements that save each changed record, add to the statistics, and log
+        any operator actions.
+        """
+        if not self._applied:
+            return []
+        # Sorted by gid, so that two writers cannot deadlock.
+        gids = sorted({event.name for event, _ in self._applied})
+        statements = [Statement(SAVE, (json.dumps([self._records[gid].as_row() for gid in gids]),))]
+        buckets = rollups.count(self._applied)
+        if buckets:
+            rows = [{"bucket": at.isoformat(), **asdict(buckets[at])} for at in sorted(buckets)]
+            statements.append(Statement(COUNT, (json.dumps(rows),)))
+            sums = {name: sum(row[name] for row in rows) for name in _SUMS}
+            statements.append(
+                metric_totals.increment({TOTALS + name: sums[name] for name in _SUMS})
+            )
+        operator_actions = [
+            _intervention(event) for event, _ in self._applied if event.kind == OPERATOR_EVENT
+        ]
+        return statements + interventions.save(operator_actions)
+
+
 def _record(row: Sequence[Any]) -> ProjectedTransaction:
     values = dict(zip(COLUMNS, row, strict=True))
     values["branches"] = database.load_json(values["branches"])
     return ProjectedTransaction.from_row(values)
 
 
-def _intervention(step: ProjectedEvent) -> dict[str, Any]:
-    event, data = step.event, step.event.data
+def _intervention(event: StoreEvent) -> dict[str, Any]:
+    data = event.data
     return intervention(
-        step,
+        event,
         actor=data.get("actor") or event.actor,
         action=data.get("action") or "",
         name=event.name,

@@ -16,9 +16,8 @@ from coordination.counters.observe.checker import (
     check_event,
     compare_with_store,
 )
-from coordination.counters.observe.projection import RESYNCED, CounterRecordState, apply
+from coordination.counters.observe.projection import RESYNCED, CounterRecordState, apply, new_record
 from coordination.kernel.events import StoreEvent
-from coordination.kernel.timestamps import from_us
 from coordination.kernel.violations import Finding
 
 KEY = "redis a"
@@ -34,7 +33,7 @@ def change(number: int, before: int, after: int, **data: Any) -> StoreEvent:
         object="counter",
         name=KEY,
         version=number,
-        at=from_us(BEGIN_US + number * 1_000),
+        at_us=BEGIN_US + number * 1_000,
         node="test",
         actor=data.get("actor", ""),
         data=told | data,
@@ -172,13 +171,11 @@ def test_checked_events_are_ignored() -> None:
 @given(AMOUNTS)
 def test_record_matches_its_events_despite_repeats_and_reloads(amounts: list[int]) -> None:
     events = history(amounts)
-    record: CounterRecordState | None = None
+    record = new_record(events[0])
     for event in events:
-        record = apply(record, event)
-        again = apply(record, event)
-        assert replace(again, feed_seq=0) == replace(record, feed_seq=0)
+        apply(record, event)
         row = record.as_row()
+        apply(record, event)
         assert CounterRecordState.from_row(row) == record
-    assert record is not None
     assert (record.value, record.writes, record.gap) == (sum(amounts), len(amounts), False)
-    assert sum(count for _, count in record.rates) == record.changes == len(amounts)
+    assert sum(record.rates.values()) == record.changes == len(amounts)

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from coordination.kernel.events import StoreEvent
 from coordination.locks.core.events import LockEvent
 from coordination.locks.core.types import Resource, ResourceKind
-from coordination.locks.observe.projection import apply, fold
+from coordination.locks.observe.projection import apply, fold, new_record
 from coordination.locks.observe.record_state import LockRecordState, snapshot_data
 from coordination.locks.stores.event_source import LockEventPage, LockStreamEntry
 from coordination.observing.event_import.streams import StreamCursor, advance_cursor
@@ -29,9 +29,9 @@ def folded(events: list[StoreEvent]) -> LockRecordState:
 @settings(deadline=None)
 @given(histories())
 def test_record_tracks_holders_and_waiters(events: list[StoreEvent]) -> None:
-    record, held, waiting = None, set[str](), list[str]()
+    record, held, waiting = new_record(events[0]), set[str](), list[str]()
     for event in events:
-        record = apply(record, event)
+        apply(record, event, {})
         id_ = event.data["id"]
         match event.kind.removeprefix("lock."):
             case "granted" | "handed":
@@ -45,8 +45,8 @@ def test_record_tracks_holders_and_waiters(events: list[StoreEvent]) -> None:
                 waiting.remove(id_)
         row = record.as_row()
 
-        assert {each.id for each in record.holders} == held
-        assert [each.id for each in record.waiters] == waiting
+        assert record.holders.keys() == held
+        assert list(record.waiters) == waiting
         assert (row["holding"], row["waiting"]) == (len(held), len(waiting))
         assert (row["until"] is None) == (not held)
         assert not record.gap
@@ -101,10 +101,11 @@ def test_lost_events_mark_the_record_until_a_snapshot_comes(
         kind="lock.resynced",
         data=snapshot_data(whole),
         version=version,
-        at=whole.changed_at,
+        at_us=whole.changed_us,
     )
-    told = apply(record, snapshot)
+    told = fold([snapshot], record)
 
+    assert told is not None
     assert not told.gap
     assert (told.holders, told.waiters) == (whole.holders, whole.waiters)
     assert (told.token, told.version) == (whole.token, version)
@@ -114,7 +115,7 @@ def test_leaving_removes_the_waiter_and_its_handover() -> None:
     history = History().waiting(0, "a").handed(1, "a", 0).add("gave_up", 2, "a")
     record = folded(history.events)
 
-    assert (record.holders, record.waiters, record.held_ms, record.gap) == ((), (), (), False)
+    assert (record.holders, record.waiters, list(record.held_ms), record.gap) == ({}, {}, [], False)
 
 
 def test_unknown_release_sets_a_gap_that_an_uncontended_grant_clears() -> None:
@@ -123,18 +124,18 @@ def test_unknown_release_sets_a_gap_that_an_uncontended_grant_clears() -> None:
 
     record = folded(history.granted(1, "a", 6).events)
     assert not record.gap
-    assert [each.id for each in record.holders] == ["a"]
+    assert list(record.holders) == ["a"]
 
 
 def test_exclusive_grant_replaces_holders_from_before_a_gap() -> None:
     history = History().granted(0, "a", 5)
     history.era = 1
     record = folded(history.waiting(1, "b").events)
-    assert (record.gap, [each.id for each in record.holders]) == (True, ["a"])
+    assert (record.gap, list(record.holders)) == (True, ["a"])
 
     record = folded(history.granted(2, "c", 6).events)
-    assert (record.gap, [each.id for each in record.holders]) == (False, ["c"])
-    assert (record.last_end, record.waiters) == ("unseen", ())
+    assert (record.gap, list(record.holders)) == (False, ["c"])
+    assert (record.last_end, record.waiters) == ("unseen", {})
 
 
 def test_malformed_event_sets_a_gap() -> None:
@@ -147,7 +148,7 @@ def test_flat_event_format_is_understood() -> None:
     event = History().granted(0, "a", 5).events[0]
     data = {name: value for name, value in event.data.items() if name not in ("who", "limit")}
     flat = replace(event, data={**data, "owner": "me", "context": "task", "metadata": {"a": 1}})
-    (holder,) = folded([flat]).holders
+    (holder,) = folded([flat]).holders.values()
 
     assert (holder.owner, holder.context, holder.metadata) == ("me", "task", {"a": 1})
 

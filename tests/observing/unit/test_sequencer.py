@@ -6,6 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coordination.kernel.events import StoreEvent
+from coordination.kernel.timestamps import to_us
 from coordination.observing.event_ordering import (
     GAP_TIMEOUT,
     PendingEvent,
@@ -21,7 +22,7 @@ def pending(identity: int, name: str, version: int, *, listed: int = 0) -> Pendi
         object="transaction",
         name=name,
         version=version,
-        at=START,
+        at_us=to_us(START),
         node="bank",
         data={"ids": ["m"] * listed, "count": listed},
     )

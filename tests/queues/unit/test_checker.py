@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from coordination.kernel.events import StoreEvent
+from coordination.kernel.timestamps import to_us
 from coordination.kernel.violations import Finding
 from coordination.queues.core.message_counts import QueueCounts
 from coordination.queues.core.types import QueueTotals
@@ -46,7 +47,7 @@ class History:
             object="queue",
             name=f"redis a {self._number}",
             version=1,
-            at=at,
+            at_us=to_us(at),
             node="n",
             data={"ids": list(ids), "era": self.era} | version | data,
         )

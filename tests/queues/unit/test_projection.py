@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from dataclasses import replace
 from typing import Any
 
 from coordination.kernel.events import StoreEvent
@@ -10,12 +10,11 @@ from coordination.queues.observe.poll_schedule import BUSY_S, IDLE_S, TIME_SHARE
 from coordination.queues.observe.projection import (
     HISTORIES_PER_CALL,
     HISTORY_LENGTH,
-    MessageHistory,
     fold,
     summarize,
 )
 
-AT = datetime(2026, 11, 23, 12, tzinfo=UTC)
+AT_US = 1_795_000_000_000_000
 
 
 def event(kind: str, *ids: str, number: int = 1, **data: Any) -> StoreEvent:
@@ -24,17 +23,15 @@ def event(kind: str, *ids: str, number: int = 1, **data: Any) -> StoreEvent:
         object="queue",
         name=f"redis a {number}.1",
         version=1,
-        at=AT,
+        at_us=AT_US,
         node="orders",
         data={"ids": list(ids), "op": "op1", **data},
     )
 
 
 def lives(*events: StoreEvent) -> dict[str, dict[str, Any]]:
-    found: dict[tuple[str, str], MessageHistory] = {}
-    for number, each in enumerate(events, 1):
-        fold(found, each, number)
-    return {message: life.as_row() for (_, message), life in found.items()}
+    numbered = [replace(each, id=number) for number, each in enumerate(events, 1)]
+    return {history.message: history.as_row() for history in fold(numbered)}
 
 
 def test_history_lists_events_in_order() -> None:
@@ -89,7 +86,7 @@ def test_histories_are_limited_per_call_and_in_length() -> None:
 
 
 def test_summary_has_queue_and_message_count() -> None:
-    shown = summarize(event("message.acked", "a", "b"), 7).as_json()
+    shown = summarize(replace(event("message.acked", "a", "b"), seq=7))
     assert shown == {
         "key": "redis a",
         "store": "redis",

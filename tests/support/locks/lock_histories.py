@@ -8,7 +8,6 @@ from typing import Any
 from hypothesis import strategies as st
 
 from coordination.kernel.events import StoreEvent
-from coordination.kernel.timestamps import from_us
 from coordination.locks.core.types import LockMode
 
 KEY = "redis lock a"
@@ -34,7 +33,7 @@ class History:
                 object="lock",
                 name=self.key,
                 version=version,
-                at=from_us(BEGIN_US + round(at * SECOND)),
+                at_us=BEGIN_US + round(at * SECOND),
                 node="test",
                 data={"id": id_, "token": token, **era, **data},
             )

@@ -6,6 +6,7 @@ from typing import Any
 from hypothesis import strategies as st
 
 from coordination.kernel.events import StoreEvent
+from coordination.kernel.timestamps import to_us
 
 GID = "bank-6921c0bf-0123456789abcdef"
 START = datetime(2026, 11, 23, 12, 0, tzinfo=UTC)
@@ -27,7 +28,7 @@ class History:
                 object="transaction",
                 name=self.gid,
                 version=len(self.events) + 1,
-                at=at,
+                at_us=to_us(at),
                 node="bank",
                 data=data,
             )

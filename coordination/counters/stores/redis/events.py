@@ -6,7 +6,6 @@ in a stream is an entry's timestamp.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Mapping, Sequence
 
 from coordination.connections.redis.store import RedisStore
@@ -18,8 +17,9 @@ from coordination.counters.stores.event_source import (
     CounterStreamPage,
 )
 from coordination.counters.stores.redis.store import EVENTS_KEPT, SHARDS, shard_of, shard_prefix
+from coordination.kernel.events import parse_event_data
 from coordination.kernel.json_values import INTEGER_MAX
-from coordination.kernel.timestamps import from_us
+from coordination.kernel.timestamps import checked_us
 from coordination.observing.event_import.redis_streams import read_streams
 from coordination.observing.event_import.streams import entry_checksum
 
@@ -88,20 +88,12 @@ def _parse_entry(id_: bytes, packed: bytes) -> CounterStreamEntry:
 def _event(packed: bytes) -> CounterChangeEvent | None:
     try:
         kind, _object, name, at_us, node, id_, version, data = packed.decode().split("\n", 7)
-        fields = json.loads(data)
+        note = parse_event_data(data)
+        before, after = int(note.pop("before")), int(note.pop("after"))
         event = CounterChangeEvent(
-            kind=kind,
-            name=name,
-            at_us=int(at_us),
-            node=node,
-            id=id_,
-            version=int(version),
-            before=int(fields.pop("before")),
-            after=int(fields.pop("after")),
-            note=fields,
+            kind, name, checked_us(int(at_us)), node, id_, int(version), before, after, note
         )
-        from_us(event.at_us)
-    except (ValueError, OverflowError, KeyError, TypeError, AttributeError):
+    except (ValueError, OverflowError, KeyError, TypeError):
         return None
     # No valid name has a brace, which would make the key of its record ambiguous.
     readable = 0 < event.version <= INTEGER_MAX and "{" not in name and "}" not in name

@@ -10,7 +10,6 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import CoordinationError
-from coordination.kernel.timestamps import from_us
 from coordination.locks.core.events import LockEvent, parse_packed
 from coordination.locks.core.types import Resource, ResourceKind
 from coordination.locks.stores.event_source import LockEventPage, LockSnapshot, LockStreamEntry
@@ -93,11 +92,9 @@ def _stream_entry(id_: bytes, packed: bytes) -> LockStreamEntry:
 def _event(packed: bytes, position: int) -> LockEvent | None:
     try:
         event = parse_packed(packed.decode(), stamp=position)
-        from_us(event.at_us)
     except (ValueError, OverflowError):
         return None
-    readable = isinstance(event.data, dict) and 0 <= event.token <= TOKEN_MAX
-    return event if readable else None
+    return event if 0 <= event.token <= TOKEN_MAX else None
 
 
 def _resource_of(key: bytes) -> Resource | None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from coordination.connections.redis.store import RedisStore
-from coordination.kernel.timestamps import from_us
 from coordination.observing.event_import.redis_streams import read_streams
 from coordination.observing.event_import.streams import entry_checksum
 from coordination.queues.core.events import QueueChange, parse_event
@@ -60,8 +59,6 @@ def _stream_entry(id_: bytes, packed: bytes) -> QueueEventEntry:
 
 def _event(packed: bytes) -> QueueChange | None:
     try:
-        event = parse_event(packed.decode())
-        from_us(event.at_us)
+        return parse_event(packed.decode())
     except (ValueError, OverflowError):
         return None
-    return event

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from dataclasses import fields
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +11,6 @@ import pytest
 
 from coordination import lock, semaphore
 from coordination.locks.observe.reconciler import LockReconciler
-from coordination.locks.observe.record_state import RecordedHolder
 from coordination.locks.observe.records import LockDeadlock, LockGrant, LockRecord, LockRefusal
 from coordination.locks.observe.writer import LockProjection
 from coordination.locks.stores.backends import lock_store
@@ -40,7 +38,10 @@ __all__ = ["own", "own_redis"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
-HOLDER = {column.name for column in fields(RecordedHolder)}
+HOLDER = {
+    *("id", "mode", "limit", "state", "owner", "context", "node", "metadata", "token", "since"),
+    *("until", "renewed_at", "renewals", "waited_ms", "revoked_at", "revoke_reason"),
+}
 
 
 def test_a_lock_becomes_a_record_with_its_grants(own: OwnRedis) -> None:

@@ -6,10 +6,18 @@ Each primitive, such as locks or queues, has one implementation of `Projection`.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from coordination.connections.django_db.database import Statement
 from coordination.kernel.events import StoreEvent
+
+
+class RecordKeys(NamedTuple):
+    """Identifies the rows of `table` whose `column` has one of the values in `keys`."""
+
+    table: str
+    column: str
+    keys: Sequence[str]
 
 
 class ProjectionBatch(Protocol):
@@ -22,12 +30,15 @@ class ProjectionBatch(Protocol):
         """
 
     def row(self, event: StoreEvent) -> dict[str, Any] | None:
-        """Return the current record of the event's object, as the JSON object for the dashboard's
+        """Return the current record of the event's object, as a new JSON object for the dashboard's
         feed. Return None if the object has no record.
         """
 
     def statements(self) -> list[Statement]:
         """Return the statements that save the changed records, statistics and history rows."""
+
+    def written(self) -> list[RecordKeys]:
+        """Return the rows whose `feed_seq` the statements may set."""
 
 
 class Projection(Protocol):
@@ -147,3 +158,6 @@ class _MixedBatch:
 
     def statements(self) -> list[Statement]:
         return [statement for batch in self._batches.values() for statement in batch.statements()]
+
+    def written(self) -> list[RecordKeys]:
+        return [keys for batch in self._batches.values() for keys in batch.written()]

@@ -17,6 +17,7 @@ from coordination.kernel.events import StoreEvent
 from coordination.kernel.text_sanitizer import note_text, storable
 from coordination.observing import interventions
 from coordination.observing.interventions import intervention
+from coordination.observing.projections import RecordKeys
 
 OBJECT: Final = "cache"
 _ATTEMPTS: Final = 5
@@ -117,3 +118,7 @@ class CacheBatch:
     def statements(self) -> list[Statement]:
         """Return the SQL statements that add the operator actions to the intervention log."""
         return interventions.save(self._interventions)
+
+    def written(self) -> list[RecordKeys]:
+        """Return an empty list, because the statements save no record."""
+        return []

@@ -16,6 +16,7 @@ from coordination.counters.observe.projection import CounterRecordState
 from coordination.kernel.events import StoreEvent
 from coordination.observing import interventions
 from coordination.observing.interventions import intervention
+from coordination.observing.projections import RecordKeys
 
 _COLUMNS: Mapping[str, str] = {
     "key": "text",
@@ -196,6 +197,11 @@ class CounterBatch:
                 Statement(SUM_SHARDS, (sharded,)),
             ]
         return statements + interventions.save(list(self._interventions.values()))
+
+    def written(self) -> list[RecordKeys]:
+        """Return the keys of the changed counters, which cover all of their shards."""
+        keys = sorted({self._records[key].counter for key in self._changed})
+        return [RecordKeys("concord_counter_record", "counter", keys)] if keys else []
 
 
 def _record(row: Sequence[Any]) -> CounterRecordState:

@@ -24,6 +24,7 @@ from coordination.locks.observe.history_rows import (
 )
 from coordination.locks.observe.record_state import LockRecordState
 from coordination.observing import interventions
+from coordination.observing.projections import RecordKeys
 
 PRUNED_AT_ONCE = 5_000
 
@@ -216,6 +217,11 @@ class LockBatch:
             *(Statement(sql, (json.dumps(rows),)) for sql, rows in tables if rows),
             *interventions.save(self._interventions),
         ]
+
+    def written(self) -> list[RecordKeys]:
+        """Return the keys of the changed records."""
+        keys = sorted(self._changed)
+        return [RecordKeys("concord_lock_record", "key", keys)] if keys else []
 
 
 def _record(row: Sequence[Any]) -> LockRecordState:

@@ -12,6 +12,7 @@ from coordination.connections.django_db.database import Statement
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import us_to_iso
 from coordination.observing import interventions
+from coordination.observing.projections import RecordKeys
 from coordination.queues.core.events import OBJECT, queue_key_of_event
 from coordination.queues.observe import projection
 from coordination.queues.observe.projection import HISTORY_LENGTH, message_ids_of
@@ -137,15 +138,17 @@ CLEAR: Final = (
 # PostgreSQL may rerun an IN subquery per row and lock different rows.
 _DELETE_OLD_MESSAGES: Final = """
 DELETE FROM concord_message_record WHERE id = ANY(ARRAY(
-    SELECT id FROM (SELECT id, changed_at FROM concord_message_record ORDER BY id LIMIT %s
-        FOR UPDATE SKIP LOCKED) x
-    WHERE changed_at < now() - %s * interval '1 day'))
+    SELECT id FROM concord_message_record
+    WHERE id = ANY(ARRAY(SELECT id FROM concord_message_record ORDER BY id LIMIT %s))
+        AND changed_at < now() - %s * interval '1 day'
+    FOR UPDATE SKIP LOCKED))
 """
+# Ids are nearly consecutive, so the newest id gives the excess without counting the rows.
 _DELETE_EXCESS_MESSAGES: Final = """
 DELETE FROM concord_message_record WHERE id = ANY(ARRAY(
-    SELECT id FROM concord_message_record ORDER BY id
-    LIMIT least(%s, greatest(0, (SELECT count(*) FROM concord_message_record) - %s))
-    FOR UPDATE SKIP LOCKED))
+    SELECT id FROM concord_message_record
+    WHERE id <= (SELECT max(id) FROM concord_message_record) - %s
+    ORDER BY id LIMIT %s FOR UPDATE SKIP LOCKED))
 """
 _DELETE_OLD_BUCKETS: Final = """
 DELETE FROM concord_queue_bucket WHERE id IN (
@@ -186,7 +189,7 @@ class QueueProjection:
         """
         return [
             Statement(_DELETE_OLD_MESSAGES, (PRUNE_BATCH_SIZE, conf.current().history_days)),
-            Statement(_DELETE_EXCESS_MESSAGES, (PRUNE_BATCH_SIZE, MESSAGE_RECORDS_MAX)),
+            Statement(_DELETE_EXCESS_MESSAGES, (MESSAGE_RECORDS_MAX, PRUNE_BATCH_SIZE)),
             Statement(_DELETE_OLD_BUCKETS, (BUCKET_RETENTION_HOURS, PRUNE_BATCH_SIZE)),
         ]
 
@@ -224,6 +227,11 @@ class QueueBatch:
             (SAVE_INTERVENTIONS, [row for row in actions if row is not None]),
         )
         return [Statement(sql, (json.dumps(rows),)) for sql, rows in tables if rows]
+
+    def written(self) -> list[RecordKeys]:
+        """Return the keys of the changed queues."""
+        keys = sorted(self._events)
+        return [RecordKeys("concord_queue_record", "key", keys)] if keys else []
 
 
 def _queue_row(key: str, events: Sequence[StoreEvent]) -> dict[str, Any]:

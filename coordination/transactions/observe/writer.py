@@ -15,6 +15,7 @@ from coordination.connections.django_db.database import Statement
 from coordination.kernel.events import StoreEvent
 from coordination.observing import interventions, metric_totals
 from coordination.observing.interventions import intervention
+from coordination.observing.projections import RecordKeys
 from coordination.transactions.observe import projection as transaction_record
 from coordination.transactions.observe import rollups
 from coordination.transactions.observe.projection import COLUMNS, TIMES, ProjectedTransaction
@@ -133,9 +134,8 @@ class TransactionBatch:
         """
         if not self._applied:
             return []
-        # Sorted by gid, so that two writers cannot deadlock.
-        gids = sorted({event.name for event, _ in self._applied})
-        statements = [Statement(SAVE, (json.dumps([self._records[gid].as_row() for gid in gids]),))]
+        records = [self._records[gid].as_row() for gid in self._gids()]
+        statements = [Statement(SAVE, (json.dumps(records),))]
         buckets = rollups.count(self._applied)
         if buckets:
             rows = [{"bucket": at.isoformat(), **asdict(buckets[at])} for at in sorted(buckets)]
@@ -148,6 +148,15 @@ class TransactionBatch:
             _intervention(event) for event, _ in self._applied if event.kind == OPERATOR_EVENT
         ]
         return statements + interventions.save(operator_actions)
+
+    def written(self) -> list[RecordKeys]:
+        """Return the gids of the changed records."""
+        gids = self._gids()
+        return [RecordKeys("concord_transaction_record", "gid", gids)] if gids else []
+
+    def _gids(self) -> list[str]:
+        # Sorted, so that two writers cannot deadlock.
+        return sorted({event.name for event, _ in self._applied})
 
 
 def _record(row: Sequence[Any]) -> ProjectedTransaction:

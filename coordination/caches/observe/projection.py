@@ -23,12 +23,12 @@ OBJECT: Final = "cache"
 _ATTEMPTS: Final = 5
 _UNIQUE_VIOLATION: Final = "23505"
 _APPEND: Final = """
-INSERT INTO concord_event (kind, object, name, version, at, node, actor, data)
+INSERT INTO concord_event_row (kind, object, name, version, at, node, actor, data)
 SELECT %s, 'cache', %s, coalesce(max(version), 0) + 1, clock_timestamp(), %s, %s, %s::jsonb
-FROM concord_event WHERE object = 'cache' AND name = %s
+FROM concord_event_row WHERE object = 'cache' AND name = %s
 """
 _VERSIONS: Final = """
-SELECT name, max(version) FROM concord_event
+SELECT name, max(version) FROM concord_event_row
 WHERE object = 'cache' AND name = ANY(%s::text[]) AND seq IS NOT NULL GROUP BY name
 """
 _CLEAR: Final = "DELETE FROM concord_intervention WHERE object = 'cache'"

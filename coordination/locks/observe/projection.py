@@ -102,8 +102,8 @@ def fold(
     return record
 
 
-# Each handler reads all that it needs from the event before it changes the record, so that a
-# malformed event changes nothing.
+# Each handler reads all that it needs from the event before it changes holders or waiters, so
+# that a malformed event leaves them as they are.
 
 
 def _ignore(_record: LockRecordState, _event: StoreEvent, _grants: GrantChanges) -> None:
@@ -229,13 +229,13 @@ def _revoke_asked(record: LockRecordState, event: StoreEvent, grants: GrantChang
 
 def _resynced(record: LockRecordState, event: StoreEvent, grants: GrantChanges) -> None:
     data = event.data
+    if isinstance(changed_at := data.get("changed_at"), str):
+        record.changed_us = iso_to_us(changed_at)
     holders = {each["id"]: RecordedHolder.from_json(each) for each in data["holders"]}
     waiters = {each["id"]: RecordedWaiter.from_json(each) for each in data["waiters"]}
     token = max(record.token, int(data.get("token") or 0), *(h.token for h in holders.values()))
     former = [FormerHolder(**each) for each in data.get("former", ())]
     held_ms = list(data.get("held_ms", ()))
-    if isinstance(changed_at := data.get("changed_at"), str):
-        record.changed_us = iso_to_us(changed_at)
     for known in record.holders_by_token():
         if known.id not in holders:
             _remove_holder(record, known, event, grants)

@@ -119,7 +119,7 @@ CLEAR = (
     Statement("DELETE FROM concord_lock_deadlock"),
     # Keep interventions whose event was pruned, because they cannot be rebuilt.
     Statement("""
-        DELETE FROM concord_intervention i USING concord_event e
+        DELETE FROM concord_intervention i USING concord_event_row e
         WHERE i.object = 'lock' AND e.id = i.event_id
             AND e.kind IN ('lock.forced', 'lock.revoke_asked')
     """),

@@ -118,7 +118,7 @@ SELECT DISTINCT ON (x.name, x.op) x.event_id, x.at, x.actor, x.action, x.object,
 FROM jsonb_to_recordset(%s::jsonb) AS x(event_id bigint, at timestamptz, actor text, action text,
     object text, name text, reason text, op text)
 WHERE NOT EXISTS (
-    SELECT FROM concord_intervention i JOIN concord_event e ON e.id = i.event_id
+    SELECT FROM concord_intervention i JOIN concord_event_row e ON e.id = i.event_id
     WHERE i.object = x.object AND i.name = x.name AND i.action = x.action
         AND i.at > x.at - interval '1 hour' AND split_part(e.data->>'op', '-', 1) = x.op)
 ORDER BY x.name, x.op, x.event_id

@@ -1,17 +1,20 @@
-"""Runs the lock benchmarks: uncontended, contended, and asyncio waiters."""
+"""Runs the lock benchmarks: uncontended, contended, asyncio waiters and idle waiters."""
 
 import os
+import sys
 from contextlib import ExitStack
 
 from bench.harness.agents import Agent
+from bench.harness.chunks import CaseFailed, Series
 from bench.harness.measurement import measure_agents
 from bench.harness.report import Report
 from bench.locks import case_names
 from bench.locks.contention_stats import Contest
 from bench.locks.goals import goals
 from bench.locks.groups import groups
-from bench.locks.tables import ContendedTable, UncontendedTable, WaitersTable
+from bench.locks.tables import ContendedTable, IdleTable, UncontendedTable, WaitersTable
 from bench.servers import bench_servers
+from config.servers import Servers
 
 NOTES = """
 Redis fsyncs once a second, PostgreSQL and ZooKeeper at each commit; all are single servers on this
@@ -24,25 +27,27 @@ once. Figures are medians over the cycles, and waits include those unfinished at
 retries every millisecond. hand-off: from just before a release to the next acquisition. same: the
 share of grants that went to the previous holder. violated: how often two held the lock at once.
 Peers that poll use their default interval, and redis-py also 1 ms. Waiters: 100 tasks of one event
-loop each hold one lock once, for 1 ms. CPU is that of the calling processes, per grant.
+loop each hold one lock once, for 1 ms. CPU is that of the calling processes, per grant. Idle: 1,000
+threads of one process wait for held locks; cores is the CPU of that process and the server.
 """
 
 
 def measure(*, seconds: float, broker: str) -> Report:
     """Start the servers and measure two tables for `seconds` each and a third for half as long.
 
-    `broker` is not used.
+    Each case of idle waiters then waits for a quarter as long. `broker` is not used.
     """
-    with bench_servers(broker, optional=("zookeeper",)):
+    with bench_servers(broker, optional=("zookeeper",)) as servers:
         load = os.getloadavg()[0]
         failures: list[str] = []
         free = _free(seconds, failures)
         contended = _contended(seconds, failures)
         waiters = _waiters(seconds / 2, failures)
+        idle = _idle(seconds / 4, servers, failures)
         return Report(
             notes=" ".join(NOTES.split()),
-            tables=(free, contended, waiters),
-            goals=goals(free, contended, waiters),
+            tables=(free, contended, waiters, idle),
+            goals=goals(free, contended, waiters, idle),
             failures=failures,
             load=(load, os.getloadavg()[0]),
         )
@@ -69,3 +74,16 @@ def _waiters(seconds: float, failures: list[str]) -> WaitersTable:
         result = measure_agents("waiters of an event loop", [agent], seconds, failures)
     title = "waiters, 100 tasks of one event loop, held for 1 ms"
     return WaitersTable(title=title, base=case_names.ASYNC_REDIS_PY, series=result.series)
+
+
+def _idle(seconds: float, servers: Servers, failures: list[str]) -> IdleTable:
+    sys.stderr.write("measuring idle waiters\n")
+    series = {}
+    pids = (str(servers.pid(name)) for name in ("redis", "postgresql"))
+    with Agent("bench.locks.idle_waiters", *pids) as agent:
+        for case in agent.cases():
+            try:
+                series[case.name] = Series(case.name, [case.run(seconds)])
+            except CaseFailed as error:
+                failures.append(f"idle waiters, {case.name}: {error}")
+    return IdleTable(title="idle, 1,000 threads of one process", base="", series=series)

@@ -65,3 +65,10 @@ class WaitersTable(ColumnTable):
         "wait_p50_ms": lambda series: series.percentile_us(50) / 1e3,
         "wait_p99_ms": lambda series: series.percentile_us(99) / 1e3,
     }
+
+
+class IdleTable(ColumnTable):
+    """Results for many threads that wait for held locks."""
+
+    columns: ClassVar = {"cores": ("cores", ".3f")}
+    own: ClassVar = {"cores": lambda series: series.cpu_us / series.per_operation_us}

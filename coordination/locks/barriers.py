@@ -7,7 +7,7 @@ from coordination import registry
 from coordination.connections.thread_pools import require_no_event_loop
 from coordination.exceptions import LockTimeout
 from coordination.kernel.names import Name
-from coordination.locks.client import acquisition, async_acquisition, thread_pool
+from coordination.locks.client import acquisition, async_acquisition
 from coordination.locks.client.options import (
     DEFAULT,
     Seconds,
@@ -79,9 +79,7 @@ class Barrier:
         request = build_request(self.resource, self._options)
         acquired = await async_acquisition.acquire(self._locks, request, wait_s=wait_s)
         held = self._require_granted(acquired, wait_s)
-        await thread_pool.in_thread(
-            lambda: acquisition.cancel_request(self._locks, request), store=self._locks
-        )
+        await async_acquisition.cancel(self._locks, request)
         return held.index
 
     def info(self) -> LockInfo:

@@ -15,7 +15,6 @@ from coordination.exceptions import (
 )
 from coordination.kernel.callables import require_eager_result, require_sync_function
 from coordination.kernel.names import Name
-from coordination.locks.client.acquisition import never_cancelled
 from coordination.locks.client.base_lock import BaseLock
 from coordination.locks.client.grant import Grant
 from coordination.locks.client.options import (
@@ -25,6 +24,7 @@ from coordination.locks.client.options import (
     validate_resource,
 )
 from coordination.locks.client.release import release_grant
+from coordination.locks.client.waiter import never_cancelled
 from coordination.locks.core.types import LockInfo, ResourceKind
 from coordination.runtime.retry import pause_ms
 

@@ -1,12 +1,13 @@
 """Wakes waiting threads and tasks. One listener per store notifies all waiters of a process.
 
-A notification can be lost, so waiters also poll, and a listener that reconnects wakes them all.
+A notification can be lost, so waiters also poll or send heartbeats, and a listener that reconnects
+tells them all.
 """
 
 import asyncio
 import threading
 from collections import OrderedDict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
 from coordination import runtime
@@ -23,6 +24,8 @@ class Wakeup:
     """
 
     def __init__(self) -> None:
+        self.on_missed: Callable[[], None] | None = None
+        """If set, is called instead of `notify()` when a notification may have been lost."""
         self._payload: bytes | None = None
         # `get_running_loop()` raises outside a loop, which takes longer than this whole method.
         self.loop: asyncio.AbstractEventLoop | None = asyncio._get_running_loop()
@@ -122,6 +125,6 @@ class WakeupRegistry:
             self._early.popitem(last=False)
 
     def notify_all(self) -> None:
-        """Wake every waiter, because a notification may have been lost."""
+        """Wake every waiter, or call its `on_missed`, because a notification may have been lost."""
         for wakeup in list(self._wakeups.values()):
-            wakeup.notify()
+            (wakeup.on_missed or wakeup.notify)()

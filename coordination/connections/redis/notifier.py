@@ -1,7 +1,7 @@
 """Wakes this process's waiting callers through one Pub/Sub connection per Redis store.
 
 A Lua script publishes a request id, and optionally a payload, on the channel of the waiter's
-process. Messages can be lost, so every waiter is woken whenever the connection is reopened.
+process. Messages can be lost, so every waiter is told whenever the connection is reopened.
 
 One of the waiting threads reads the connection itself and notifies the others, so its own
 notification needs no thread switch. A background thread reads when no waiting thread does, or when
@@ -14,6 +14,7 @@ thread may take over.
 """
 
 import logging
+import math
 import secrets
 import threading
 import weakref
@@ -169,7 +170,7 @@ class RedisNotifier:
             try:
                 self._read_while_needed(wakeup)
             except CoordinationError:
-                # Waiters poll the store themselves, and get the error from that call.
+                # The waiters' polls or heartbeats report the error.
                 threading.Event().wait(RECONNECT_DELAY_S)
             except Exception:
                 logger.exception("The Redis notification thread failed; will retry.")
@@ -199,7 +200,7 @@ class RedisNotifier:
             self._thread = None
             return True
 
-    def _read(self, seconds: float, *, connect_s: float | None = None) -> None:
+    def _read(self, seconds: float, *, connect_s: float = math.inf) -> None:
         """Read one Pub/Sub message within `seconds`, and wake the waiter that it names.
 
         If the subscription is missing, broken or has been idle for too long, subscribe again
@@ -209,10 +210,13 @@ class RedisNotifier:
         now, subscriptions = clock.monotonic(), self._subscriptions
         if not subscriptions or subscriptions[0].is_disconnected or now - self._read_at > IDLE_S:
             _close(subscriptions)
-            deadline_ms = None if connect_s is None else max(1, int(connect_s * 1000))
+            deadline_ms = max(1, int(min(connect_s * 1000, self._store.deadline_ms)))
             subscriptions.append(self._store.subscribe(self.channel, deadline_ms=deadline_ms))
             self._read_at = now
             self._wakeups.notify_all()
+            # A waiter that reads would be slow to notice what its `on_missed` callback finds.
+            if (reader := self._reader.get(None)) is not None:
+                reader.notify()
             if self._preload is not None:
                 with suppress(CoordinationError):  # the script is then loaded on first use
                     self._preload.load(deadline_ms=deadline_ms)

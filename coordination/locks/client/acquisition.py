@@ -1,16 +1,16 @@
 """Acquires a lock from a thread: joins the store's wait queue and blocks until it is granted.
 
-A waiter is normally woken by a notification. Notifications can be lost and holders can die, so the
-waiter also polls: when the current lease expires, and often enough to keep its queue position. A
-waiter keeps retrying through a short store outage. A new request during an outage fails at once.
+A waiter sleeps until a notification or the process's `heartbeat` wakes it, and then polls the
+store. A waiter keeps retrying through a short store outage. A new request during an outage fails at
+once.
 """
 
 import logging
 import math
 import sys
-from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext
-from dataclasses import replace
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from functools import partial
 
 from coordination.connections import tracing
 from coordination.connections.tracing import RecordedSpan
@@ -21,7 +21,10 @@ from coordination.exceptions import (
     OutcomeUnknown,
     StoreUnavailable,
 )
+from coordination.locks.client.call_limits import limits_of
 from coordination.locks.client.deadlock_detector import deadlock_detector
+from coordination.locks.client.outages import OutageTracker
+from coordination.locks.client.waiter import never_cancelled, waiting
 from coordination.locks.core.deadlocks import DeadlockCycle
 from coordination.locks.core.types import (
     AcquiredLease,
@@ -31,7 +34,6 @@ from coordination.locks.core.types import (
     LastPoll,
     LockRequest,
     RequestFinished,
-    Resource,
 )
 from coordination.locks.stores.protocol import LockStore
 from coordination.runtime import clock
@@ -39,29 +41,13 @@ from coordination.runtime.retry import retry_if_unknown
 
 logger = logging.getLogger(__name__)
 
-POLL_INTERVAL_S = 1.2
-"""How often a caller that is waiting for a lock polls the store if no notification arrives.
-
-A waiter that is offered a released lock must accept it within a time limit. This interval is
-shorter than that limit, so a waiter that misses the notification still gets the lock.
-"""
 WAITER_TTL_MS = 8_000
-"""How long the store keeps a waiter's queue position without a poll."""
+"""How long the store keeps a waiter's queue position without a heartbeat or poll."""
 CANCEL_DEADLINE_MS = 250
-"""The deadline for the call that removes a cancelled request from the lock's wait queue.
+"""The deadline for the call that removes a request from the lock's wait queue after an error.
 
 It is short because an abandoned queue entry expires anyway.
 """
-EXPIRY_MARGIN_S = 0.01
-"""How long after a lease's expiry the waiter polls, so that the store sees it as expired."""
-MAX_OUTAGE_S = 30.0
-"""How long a waiter retries through an outage such as a restart, even with `wait=None`."""
-OUTAGE_POLL_MS = 250
-"""How often a waiter polls during an outage."""
-
-
-def never_cancelled() -> bool:
-    return False
 
 
 def acquire(
@@ -74,7 +60,8 @@ def acquire(
 ) -> AcquiredLease | None:
     """Acquire the lock and return its lease, or None if it is still busy after `wait_s`.
 
-    `wait_s=None` waits forever and 0 does not wait. `is_cancelled` is checked on every poll.
+    `wait_s=None` waits forever and 0 does not wait. `is_cancelled` is checked about once a
+    second, also from another thread.
 
     When the store passes a released lock to a waiter, the waiter must confirm that it takes the
     lock. With `auto_renew`, this function may return without waiting for the reply to that
@@ -90,7 +77,11 @@ def acquire(
     sent_at = clock.monotonic()
     try:
         try:
-            reply = send_acquire(store, request, waiter_ttl_ms=WAITER_TTL_MS if wait_s != 0 else 0)
+            reply, sent_at = limits_of(store).joins.run(
+                partial(send_acquire, store, request, WAITER_TTL_MS if wait_s != 0 else 0),
+                deadline_ms=store.deadline_ms,
+                until=until,
+            )
         except OutcomeUnknown as error:
             outage = OutageTracker(request.resource, until=until)
             reply = outage.first_reply_lost(error, store, sent_at=sent_at)
@@ -122,117 +113,59 @@ def _wait(
     store: LockStore,
     request: LockRequest,
     last_poll: LastPoll,
-    outage: "OutageTracker",
+    outage: OutageTracker,
     *,
     until: float,
     is_cancelled: Callable[[], bool],
     auto_renew: bool,
 ) -> AcquiredLease | None:
-    # A handover that happened before the wakeup was registered also notifies it.
-    with store.wakeup(request) as wakeup, deadlock_detector.monitor(request, wakeup) as waiter:
-        while clock.monotonic() < until and not is_cancelled():
-            wakeup.wait(poll_delay_s(last_poll.result, until=until))
-            # After an outage the notification may come from another server with another clock.
-            if auto_renew and not outage.is_active and (message := wakeup.take_payload()):
-                acquired = store.accept_handover(request, message, last_poll)
+    poll, blocked = partial(send_acquire, store, request, WAITER_TTL_MS), last_poll.result
+    with (
+        waiting(store, request, waiter_ttl_ms=WAITER_TTL_MS, is_cancelled=is_cancelled) as waiter,
+        deadlock_detector.monitor(request, waiter.wakeup) as monitored,
+    ):
+        waiter.last_poll = None if outage.is_active else last_poll
+        while (left_s := until - clock.monotonic()) > 0 and not is_cancelled():
+            waiter.wakeup.wait(
+                waiter.plan_sleep(blocked, left_s=left_s, must_poll=outage.is_active)
+            )
+            waiter.raise_if_failed()
+            # After a failed call, the notification may come from another server with another clock.
+            message, latest = waiter.wakeup.take_payload(), waiter.last_poll
+            if auto_renew and message and latest is not None:
+                acquired = store.accept_handover(request, message, latest)
                 if acquired is not None:
                     return acquired
-            sent_at = clock.monotonic()
             try:
-                reply = send_acquire(store, request, waiter_ttl_ms=WAITER_TTL_MS)
+                reply, sent_at = limits_of(store).polls.run(poll, deadline_ms=store.deadline_ms)
             except (StoreUnavailable, OutcomeUnknown) as error:
-                last_poll = last_poll._replace(result=outage.tolerate(error, last_poll.result))
+                blocked, waiter.last_poll = outage.tolerate(error), None
                 continue
             outage.end()
             result = require_active(reply, request, store)
             if isinstance(result, Granted):
                 return AcquiredLease(result, sent_at)
-            if waiter.deadlocked is not None:
-                raise deadlock_error(waiter.deadlocked, request)
-            last_poll = LastPoll(result, sent_at)
+            if monitored.deadlocked is not None:
+                raise deadlock_error(monitored.deadlocked, request)
+            blocked, waiter.last_poll = result, LastPoll(result, sent_at)
     outage.raise_if_timed_out()
     cancel_request(store, request)
     return None
 
 
-class OutageTracker:
-    """Decides how long one waiter keeps retrying while its store is unreachable."""
+def send_acquire(
+    store: LockStore, request: LockRequest, waiter_ttl_ms: int, deadline_ms: int
+) -> tuple[AcquireResult, float]:
+    """Call `store.acquire()`, retrying once if the reply is lost. The call is idempotent.
 
-    def __init__(self, resource: Resource, *, until: float) -> None:
-        """Start tracking store outages during one wait for the lock `resource`.
-
-        `until` is the monotonic time at which the wait times out.
-        """
-        self._resource = resource
-        self._until = until
-        self._error: CoordinationError | None = None
-        self._retry_until = until
-
-    @property
-    def is_active(self) -> bool:
-        """Whether the most recent call to the store failed."""
-        return self._error is not None
-
-    def tolerate(self, error: CoordinationError, last_result: Blocked) -> Blocked:
-        """Handle a failed poll of the store: keep waiting, or raise `error` if time has run out.
-
-        To keep the caller waiting, return the store's last reply, `last_result`, with a short retry
-        delay.
-        """
-        now = clock.monotonic()
-        if self._error is None:
-            self._retry_until = min(self._until, now + MAX_OUTAGE_S)
-            logger.warning(
-                "The store of %s is unreachable; still waiting: %s", self._resource, error
-            )
-        self._error = error
-        if now >= self._retry_until:
-            raise error
-        return replace(last_result, retry_after_ms=OUTAGE_POLL_MS)
-
-    def first_reply_lost(
-        self, error: OutcomeUnknown, store: LockStore, *, sent_at: float
-    ) -> Blocked:
-        """Decide whether to keep waiting after the reply to the first acquire call was lost.
-
-        A quick failure means a broken connection, and the store may already have queued the
-        request. Return a `Blocked` result in that case, so that the caller keeps polling.
-
-        Raise `error` if the wait has timed out, or if the call used at least half of the store's
-        deadline. Such a store is unresponsive, and the caller must learn that within the deadline.
-        """
-        now = clock.monotonic()
-        if now >= self._until or now - sent_at >= store.deadline_ms / 1000 / 2:
-            raise error
-        return self.tolerate(error, Blocked(position=1, retry_after_ms=0))
-
-    def raise_if_timed_out(self) -> None:
-        """Raise the store's last error if the wait timed out during an outage.
-
-        Reporting the lock as busy would be wrong, because its state is unknown.
-        """
-        if self._error is not None and clock.monotonic() >= self._until:
-            raise self._error
-
-    def end(self) -> None:
-        """Mark the outage as over, because the store has responded again."""
-        self._error = None
-
-
-def poll_delay_s(result: Blocked, *, until: float) -> float:
-    """Return how long a waiter may sleep before it polls the store again."""
-    lease_left_s = result.retry_after_ms / 1000 + EXPIRY_MARGIN_S
-    return max(0.0, min(until - clock.monotonic(), lease_left_s, POLL_INTERVAL_S))
-
-
-def send_acquire(store: LockStore, request: LockRequest, *, waiter_ttl_ms: int) -> AcquireResult:
-    """Call `store.acquire()`, retrying once if the reply is lost. The call is idempotent."""
-    return retry_if_unknown(
-        lambda deadline_ms: store.acquire(
-            request, waiter_ttl_ms=waiter_ttl_ms, deadline_ms=deadline_ms
-        ),
-        deadline_ms=store.deadline_ms,
+    Return the reply, and the monotonic time just before the call.
+    """
+    sent_at = clock.monotonic()
+    reply = retry_if_unknown(
+        lambda left_ms: store.acquire(request, waiter_ttl_ms=waiter_ttl_ms, deadline_ms=left_ms),
+        deadline_ms=deadline_ms,
     )
+    return reply, sent_at
 
 
 def require_active(
@@ -271,8 +204,18 @@ def cancel_request(
     Store errors are logged, not raised.
     """
     details = {"deadlock": {"cycle": cause.cycle}} if isinstance(cause, Deadlock) else {}
+    with logging_cancel_errors(request):
+        limits_of(store).polls.run(
+            lambda left_ms: store.release(request, details=details, deadline_ms=left_ms),
+            deadline_ms=store.deadline_ms if cause is None else CANCEL_DEADLINE_MS,
+        )
+
+
+@contextmanager
+def logging_cancel_errors(request: LockRequest) -> Iterator[None]:
+    """Log and suppress a store error from the block, which cancels the request."""
     try:
-        store.release(request, details=details, deadline_ms=CANCEL_DEADLINE_MS)
+        yield
     except CoordinationError as error:
         logger.warning(
             "Could not leave the wait queue of %s; the queued request will expire: %s",

@@ -10,19 +10,20 @@ from functools import partial
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
 from coordination.locks.client.acquisition import (
     WAITER_TTL_MS,
-    OutageTracker,
     cancel_request,
     deadlock_error,
-    poll_delay_s,
+    logging_cancel_errors,
     require_active,
     send_acquire,
     wait_span,
 )
+from coordination.locks.client.call_limits import limits_of
 from coordination.locks.client.deadlock_detector import deadlock_detector
-from coordination.locks.client.thread_pool import in_thread, lock_threads
+from coordination.locks.client.outages import OutageTracker
+from coordination.locks.client.thread_pool import lock_threads
+from coordination.locks.client.waiter import waiting
 from coordination.locks.core.types import (
     AcquiredLease,
-    AcquireResult,
     Blocked,
     Granted,
     LockRequest,
@@ -44,7 +45,8 @@ async def acquire(
     sent_at = clock.monotonic()
     try:
         try:
-            reply = await _send(store, request, WAITER_TTL_MS if wait_s != 0 else 0)
+            join = partial(send_acquire, store, request, WAITER_TTL_MS if wait_s != 0 else 0)
+            reply, sent_at = await limits_of(store).joins.arun(join, store=store, until=until)
         except OutcomeUnknown as error:
             reply = outage.first_reply_lost(error, store, sent_at=sent_at)
         result = require_active(reply, request, store)
@@ -65,28 +67,35 @@ async def acquire(
 async def _wait(
     store: LockStore, request: LockRequest, blocked: Blocked, outage: OutageTracker, *, until: float
 ) -> AcquiredLease | None:
-    with store.wakeup(request) as wakeup, deadlock_detector.monitor(request, wakeup) as waiter:
-        while clock.monotonic() < until:
-            await wakeup.wait_async(poll_delay_s(blocked, until=until))
-            sent_at = clock.monotonic()
+    poll = partial(send_acquire, store, request, WAITER_TTL_MS)
+    with (
+        waiting(store, request, waiter_ttl_ms=WAITER_TTL_MS) as waiter,
+        deadlock_detector.monitor(request, waiter.wakeup) as monitored,
+    ):
+        while (left_s := until - clock.monotonic()) > 0:
+            sleep_s = waiter.plan_sleep(blocked, left_s=left_s, must_poll=outage.is_active)
+            await waiter.wakeup.wait_async(sleep_s)
+            waiter.raise_if_failed()
             try:
-                reply = await _send(store, request, WAITER_TTL_MS)
+                reply, sent_at = await limits_of(store).polls.arun(poll, store=store)
             except (StoreUnavailable, OutcomeUnknown) as error:
-                blocked = outage.tolerate(error, blocked)
+                blocked = outage.tolerate(error)
                 continue
             outage.end()
             result = require_active(reply, request, store)
             if isinstance(result, Granted):
                 return AcquiredLease(result, sent_at)
-            if waiter.deadlocked is not None:
-                raise deadlock_error(waiter.deadlocked, request)
+            if monitored.deadlocked is not None:
+                raise deadlock_error(monitored.deadlocked, request)
             blocked = result
     outage.raise_if_timed_out()
-    await in_thread(lambda: cancel_request(store, request), store=store)
+    await cancel(store, request)
     return None
 
 
-async def _send(store: LockStore, request: LockRequest, waiter_ttl_ms: int) -> AcquireResult:
-    return await in_thread(
-        lambda: send_acquire(store, request, waiter_ttl_ms=waiter_ttl_ms), store=store
-    )
+async def cancel(store: LockStore, request: LockRequest) -> None:
+    """Async version of `cancel_request()`."""
+    with logging_cancel_errors(request):
+        await limits_of(store).polls.arun(
+            lambda left_ms: store.release(request, deadline_ms=left_ms), store=store
+        )

@@ -21,6 +21,7 @@ from coordination.locks.client.options import (
 )
 from coordination.locks.client.release import arelease_grant, reenter, release_after_commit
 from coordination.locks.client.request_builder import build_request
+from coordination.locks.client.waiter import never_cancelled
 from coordination.locks.core.types import (
     AcquiredLease,
     LockInfo,
@@ -69,7 +70,7 @@ class BaseLock:
         self,
         wait_s: float | None,
         *,
-        is_cancelled: Callable[[], bool] = acquisition.never_cancelled,
+        is_cancelled: Callable[[], bool] = never_cancelled,
         reentrant: bool = False,
     ) -> Grant | None:
         """Acquire the lock and return the grant, or None if it is still busy after `wait_s`.

@@ -1,8 +1,9 @@
 """The background thread that detects deadlocks involving this process's waiters.
 
-A deadlock is broken by aborting one waiter, the victim. Every process reads all wait queues of the
-stores in use and picks the same victim. The victim's own process aborts it, so the processes need
-not exchange messages.
+A deadlock is broken by aborting one waiter, the victim. Every process that reads the wait queues of
+the stores in use picks the same victim. The victim's own process aborts it, so the processes need
+not exchange messages. A victim always holds a lock, so a process reads the queues only while one of
+its waiters does.
 
 Reading several stores is not atomic, so a cycle of waiters counts as a deadlock only if two
 consecutive scans show it. A waiter does nothing else while it waits, so the whole cycle must have
@@ -10,6 +11,7 @@ existed between those scans.
 """
 
 import logging
+import math
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -31,6 +33,11 @@ logger = logging.getLogger(__name__)
 MIN_WAIT_AGE_S = 1.0
 """A cycle counts as a deadlock only if all of its requests have waited at least this long."""
 SCAN_INTERVAL_S = 1.0
+SLOW_SCAN_INTERVAL_S = 5.0
+"""The time between scans when all waiters that hold a lock have waited at least this long.
+
+A deadlock nearly always begins with its victim's wait, so the earlier scans would have found it.
+"""
 SKIP_STORE_S = 10.0
 """How long to skip a store after it failed to respond."""
 
@@ -39,6 +46,7 @@ SKIP_STORE_S = 10.0
 class MonitoredWaiter:
     """A waiting lock request of this process, which the detector can abort."""
 
+    context: str
     wakeup: Wakeup
     since: float = field(default_factory=clock.monotonic)
     deadlocked: DeadlockCycle | None = None
@@ -46,10 +54,7 @@ class MonitoredWaiter:
 
 
 class DeadlockDetector:
-    """Scans the lock stores for deadlocks in a background thread.
-
-    Scans run only while some request of this process has waited for at least `MIN_WAIT_AGE_S`.
-    """
+    """Scans the lock stores for deadlocks in a background thread."""
 
     def __init__(self) -> None:
         self._reset()
@@ -63,6 +68,7 @@ class DeadlockDetector:
         self._waiters: dict[str, MonitoredWaiter] = {}
         self._thread: threading.Thread | None = None
         self._skip_until: dict[str, float] = {}
+        self._scanned_at = -math.inf
 
     def _pause(self) -> None:
         with self._mutex:
@@ -76,7 +82,7 @@ class DeadlockDetector:
         `wakeup`.
         """
         runtime.check_fork()
-        waiter = MonitoredWaiter(wakeup)
+        waiter = MonitoredWaiter(request.context, wakeup)
         with self._mutex:
             if self._thread is None:
                 self._thread = runtime.start_thread(self._run, "concord-deadlocks")
@@ -88,14 +94,16 @@ class DeadlockDetector:
                 self._waiters.pop(request.id, None)
 
     def _run(self) -> None:
-        while self._await_old_waiter():
+        while self._await_waiters():
             try:
-                self._abort_victims(self._confirmed_cycles())
+                if self._is_scan_due():
+                    self._scanned_at = clock.monotonic()
+                    self._abort_victims(self._confirmed_cycles())
             except Exception:
                 logger.exception("The scan for deadlocks failed; will retry.")
 
-    def _await_old_waiter(self) -> bool:
-        """Block until a lock request has waited for `MIN_WAIT_AGE_S`, then return True.
+    def _await_waiters(self) -> bool:
+        """Sleep for `SCAN_INTERVAL_S`, and return True once a lock request is waiting.
 
         Return False instead if no request is waiting and the detector's thread should exit.
         """
@@ -103,12 +111,22 @@ class DeadlockDetector:
         with self._mutex:
             while idle < 5 and (self._waiters or not runtime.pausing()):
                 self._changed.wait(SCAN_INTERVAL_S)
-                oldest = min((each.since for each in self._waiters.values()), default=None)
-                if oldest is not None and clock.monotonic() - oldest >= MIN_WAIT_AGE_S:
+                if self._waiters:
                     return True
-                idle = 0 if self._waiters else idle + 1
+                idle += 1
             self._thread = None
             return False
+
+    def _is_scan_due(self) -> bool:
+        """Return whether to scan now, because a waiter of this process could be a victim."""
+        now, holding = clock.monotonic(), grant.holding_contexts()
+        ages = [
+            now - each.since for each in list(self._waiters.values()) if each.context in holding
+        ]
+        youngest = min((age for age in ages if age >= MIN_WAIT_AGE_S), default=None)
+        if youngest is None:
+            return False
+        return youngest < SLOW_SCAN_INTERVAL_S or now - self._scanned_at >= SLOW_SCAN_INTERVAL_S
 
     def _confirmed_cycles(self) -> list[DeadlockCycle]:
         first = self._scan()

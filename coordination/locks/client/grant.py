@@ -374,6 +374,11 @@ def held_request_ids() -> set[str]:
     return {each.request.id for each in _all_grants() if each.lost is None and not each.released}
 
 
+def holding_contexts() -> set[str]:
+    """Return the ids of this process's threads and tasks that have an unreleased grant."""
+    return {each.request.context for each in _all_grants() if not each.released}
+
+
 def unreleased_tokens() -> frozenset[int]:
     """Return the tokens of the grants that this process has not released, lost ones included."""
     return frozenset(each.token for each in _all_grants() if not each.released)

@@ -24,13 +24,14 @@ from coordination.connections.django_db.lifecycle import (
     return_pooled_connections,
 )
 from coordination.exceptions import CoordinationError
-from coordination.locks.client.acquisition import EXPIRY_MARGIN_S, POLL_INTERVAL_S
+from coordination.locks.client.call_limits import limits_of
 from coordination.locks.client.thread_pool import in_thread
+from coordination.locks.client.waiter import waiting
 from coordination.locks.continuations import dispatch, repository
 from coordination.locks.continuations.enqueue import WAITER_TTL_MS
 from coordination.locks.continuations.tables import Continuation
 from coordination.locks.continuations.types import ContinuationState
-from coordination.locks.core.types import Blocked, Granted, RequestFinished
+from coordination.locks.core.types import AcquireResult, Blocked, Granted, RequestFinished
 from coordination.locks.stores.backends import lock_store
 from coordination.locks.stores.protocol import LockStore
 from coordination.runtime import clock, timeouts
@@ -111,30 +112,36 @@ class ContinuationScheduler:
 
 
 async def _wait_for_lock(row: Continuation) -> None:
-    """Wait until the continuation is granted its lock or times out. Each poll of the store also
-    keeps its position in the wait queue.
-    """
-    store, request = lock_store(row.store), row.request()
-    with store.wakeup(request) as wakeup:
-        while True:
-            if _seconds_to_deadline(row) <= 0:
-                await _time_out(row, store)
-                return
-            result = await in_thread(
-                lambda: store.acquire(request, waiter_ttl_ms=WAITER_TTL_MS), store=store
-            )
-            if isinstance(result, Granted):
-                await _in_database(dispatch.mark_granted, row, result.token)
-                await _renew_until_started(row)
-                return
-            if isinstance(result, RequestFinished):
-                await _in_database(
-                    repository.requeue,
-                    row,
-                    "the lease expired before the scheduler learned of the grant",
-                )
-                return
-            await wakeup.wait_async(_poll_delay_s(result, row))
+    """Wait until the continuation is granted its lock or times out, and record the result."""
+    store = lock_store(row.store)
+    result = await _wait_in_queue(row, store)
+    if isinstance(result, Granted):
+        await _in_database(dispatch.mark_granted, row, result.token)
+        await _renew_until_started(row)
+    elif isinstance(result, RequestFinished):
+        await _in_database(
+            repository.requeue, row, "the lease expired before the scheduler learned of the grant"
+        )
+    else:
+        await _time_out(row, store)
+
+
+async def _wait_in_queue(row: Continuation, store: LockStore) -> Granted | RequestFinished | None:
+    """Keep the continuation in the lock's wait queue. Return None if its deadline passes."""
+    request = row.request()
+
+    def poll(deadline_ms: int) -> AcquireResult:
+        return store.acquire(request, waiter_ttl_ms=WAITER_TTL_MS, deadline_ms=deadline_ms)
+
+    with waiting(store, request, waiter_ttl_ms=WAITER_TTL_MS) as waiter:
+        while _seconds_to_deadline(row) > 0:
+            result = await limits_of(store).polls.arun(poll, store=store)
+            if not isinstance(result, Blocked):
+                return result
+            sleep_s = waiter.plan_sleep(result, left_s=_seconds_to_deadline(row))
+            await waiter.wakeup.wait_async(sleep_s)
+            waiter.raise_if_failed()
+    return None
 
 
 async def _renew_until_started(row: Continuation) -> None:
@@ -204,17 +211,6 @@ def _seconds_to_deadline(row: Continuation) -> float:
     if row.deadline_at is None:
         return float("inf")
     return seconds_until(row.deadline_at)
-
-
-def _poll_delay_s(result: Blocked, row: Continuation) -> float:
-    return max(
-        0.0,
-        min(
-            result.retry_after_ms / 1000 + EXPIRY_MARGIN_S,
-            POLL_INTERVAL_S,
-            _seconds_to_deadline(row),
-        ),
-    )
 
 
 async def _log_errors(handler: Callable[[Continuation], Any], row: Continuation) -> None:

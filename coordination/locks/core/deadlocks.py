@@ -6,7 +6,7 @@ waiters ahead of it, because the queue is served in order. A lock waiter needs *
 to finish. A semaphore waiter needs only *enough* of them to free a permit.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 
@@ -27,6 +27,8 @@ class BlockedRequest:
     since: datetime
     waited: timedelta
     """How long the request has waited, by the store's clock."""
+    holds_lock: bool
+    """Whether the request's thread or task holds a resource that has waiters."""
     dependency: Dependency
     """The threads or tasks that must finish before this request can be granted."""
 
@@ -45,9 +47,9 @@ class DeadlockCycle:
     def victim(self) -> BlockedRequest:
         """Return the waiting request to abort in order to break the deadlock.
 
-        The newest request is chosen, so that every process picks the same victim.
+        This is the newest request of a lock holder, so that every process picks the same victim.
         """
-        return min(self.waits, key=lambda wait: (wait.waited, wait.id))
+        return min(self.waits, key=lambda wait: (not wait.holds_lock, wait.waited, wait.id))
 
     @property
     def ids(self) -> frozenset[str]:
@@ -78,8 +80,27 @@ class DeadlockCycle:
 
 
 def collect_waits(infos: Iterable[LockInfo]) -> list[BlockedRequest]:
-    """Return a `BlockedRequest` for each waiter of the given resources."""
-    return [_blocked_request(info, index) for info in infos for index in range(len(info.waiters))]
+    """Return a `BlockedRequest` for each waiter of the resources that may be deadlocked."""
+    suspects = _held_by_waiters(list(infos))
+    holding = {holder.context for info in suspects for holder in info.holders}
+    return [
+        _blocked_request(info, index, holding)
+        for info in suspects
+        for index in range(len(info.waiters))
+    ]
+
+
+def _held_by_waiters(infos: list[LockInfo]) -> list[LockInfo]:
+    """Drop the resources whose holders can all finish, directly or after a chain of waits.
+
+    This takes linear time for a long queue, while the wait-for graph grows with its square.
+    """
+    while True:
+        waiting = {waiter.context for info in infos for waiter in info.waiters}
+        suspects = [info for info in infos if any(each.context in waiting for each in info.holders)]
+        if len(suspects) == len(infos):
+            return suspects
+        infos = suspects
 
 
 def find_deadlocks(
@@ -97,7 +118,7 @@ def find_deadlocks(
     ]
 
 
-def _blocked_request(info: LockInfo, index: int) -> BlockedRequest:
+def _blocked_request(info: LockInfo, index: int, holding: Container[str]) -> BlockedRequest:
     waiter = info.waiters[index]
     ahead = {each.context for each in info.waiters[:index] if _conflicts(waiter, each)}
     holders = [each for each in info.holders if each.id != waiter.id]
@@ -110,6 +131,7 @@ def _blocked_request(info: LockInfo, index: int) -> BlockedRequest:
         resource=info.resource,
         since=waiter.since,
         waited=info.at - waiter.since,
+        holds_lock=waiter.context in holding,
         dependency=Dependency(
             all_of=frozenset(
                 ahead

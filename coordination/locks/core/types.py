@@ -1,6 +1,6 @@
 """Value types for locks: requests, store results and the state of a resource."""
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import StrEnum
@@ -112,12 +112,16 @@ class Granted:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Blocked:
-    """The resource is busy. `position` counts from 1, and is None if the request was not queued."""
+    """The resource is busy."""
 
     position: int | None
+    """The position in the queue from 1, or None if the request was not queued.
+
+    PostgreSQL always reports 1, because counting would read the whole queue.
+    """
     retry_after_ms: int
     """The time until the current lease expires. The lock may then become free without any
-    notification, so the waiter must poll.
+    notification, so the store must be called again.
     """
     now_us: int = 0
     """The store's current time in microseconds, or 0 if the store does not report it.
@@ -136,6 +140,15 @@ class RequestFinished:
 
 
 AcquireResult = Granted | Blocked | RequestFinished
+
+
+class HeartbeatReply(NamedTuple):
+    """A store's reply to the heartbeat of one resource's waiters. See `Blocked` for the times."""
+
+    to_wake: Collection[str]
+    """The ids of the requests that no longer wait: they were handed the lock, or are unknown."""
+    retry_after_ms: int
+    now_us: int = 0
 
 
 class ReleaseResult(StrEnum):
@@ -160,7 +173,7 @@ class Claimant:
     token: int | None
     since: datetime
     until: datetime
-    """When the lease expires. A waiter is dropped at this time unless it polls again."""
+    """When the lease expires. A waiter is dropped at this time unless a heartbeat extends it."""
     context: str
     metadata: Mapping[str, Any] = field(default_factory=lambda: MappingProxyType({}))
     revoked_at: datetime | None = None

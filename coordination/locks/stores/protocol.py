@@ -9,6 +9,7 @@ from coordination.locks.core.types import (
     AcquiredLease,
     AcquireResult,
     Granted,
+    HeartbeatReply,
     LastPoll,
     LockInfo,
     LockRequest,
@@ -26,6 +27,9 @@ class LockStore(Protocol):
     store's deadline. Wait queues follow `core.grant_rules`. When the store passes a released lock
     to a waiter, the waiter must promptly confirm that it takes the lock, or the next waiter gets
     it.
+
+    A store that has few connections also has an attribute `joins_max`: the number of new requests
+    that one process may send to it at once.
     """
 
     alias: str
@@ -38,8 +42,8 @@ class LockStore(Protocol):
         """Acquire the lock if it is available, or else join its wait queue.
 
         The request stays queued for `waiter_ttl_ms`; with 0, it does not join the queue. A waiter
-        calls this again to keep its place in the queue, and to confirm a lock that the store has
-        handed to it.
+        calls this again to confirm a lock that the store has handed to it. That call (a poll) also
+        restarts the waiter's TTL.
         """
 
     def release(
@@ -101,4 +105,17 @@ class LockStore(Protocol):
         """Return the lease in `message`, the store's notification that this waiter got the lock.
 
         Return None if the waiter must call `acquire()` to get the lease.
+        """
+
+
+class HeartbeatStore(Protocol):
+    """A lock store that serves all waiters of a process with one call. Other stores are polled."""
+
+    def heartbeat(
+        self, waiters: Mapping[Resource, Sequence[str]], *, waiter_ttl_ms: int
+    ) -> Sequence[HeartbeatReply | CoordinationError]:
+        """Restart the TTL of the waiters, which are given as request ids by resource.
+
+        Also remove expired holders, and hand each resource to the waiters that can have it now.
+        Return one reply for each resource, or the error that the store returned for it.
         """

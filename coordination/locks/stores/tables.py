@@ -1,7 +1,6 @@
 """The tables of the PostgreSQL lock store.
 
-Only the SQL functions of migration 0004 write to them. Times are microseconds on the server's
-clock.
+Only the SQL functions `concord_lock_*` write to them. Times are microseconds on the server's clock.
 """
 
 from django.db import models
@@ -29,7 +28,7 @@ class LockRow(models.Model):
     free. NULL means that the `LockClaim` rows must be read.
     """
     ends_us = models.BigIntegerField()
-    """When the resource's last holder or waiter expires or expired."""
+    """When the `sole` holder's lease expires. Otherwise, when the resource was last in use."""
 
     class Meta:
         db_table = "concord_lock"
@@ -55,7 +54,7 @@ class LockClaim(models.Model):
     token = models.BigIntegerField(null=True)
     since_us = models.BigIntegerField()
     until_us = models.BigIntegerField()
-    """When the lease expires. A waiter is dropped at this time unless it polls again."""
+    """When the lease expires. A waiter is dropped at this time unless a heartbeat extends it."""
     revoked_at_us = models.BigIntegerField(null=True)
     place = models.IntegerField()
     """For a barrier, the party's index from 0 within the group that passed together."""
@@ -68,6 +67,18 @@ class LockClaim(models.Model):
     class Meta:
         db_table = "concord_lock_claim"
         verbose_name = "claim"
+        indexes = [
+            models.Index(
+                fields=["lock_id", "position"],
+                condition=models.Q(token__isnull=True),
+                name="concord_lock_claim_queue",
+            ),
+            models.Index(
+                fields=["lock_id", "token"],
+                condition=models.Q(token__isnull=False),
+                name="concord_lock_claim_holders",
+            ),
+        ]
 
     def __str__(self) -> str:
         return f"{self.owner} {self.state}"

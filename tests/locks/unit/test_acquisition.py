@@ -137,7 +137,7 @@ GRANTED = Granted(token=7, since_us=0, until_us=1_000_000, now_us=0)
 def acquire(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Acquire:
     """Each way to acquire a lock, without the deadlock detector, which reads real stores."""
     monkeypatch.setattr(
-        deadlock_detector, "monitor", lambda _request, wakeup: nullcontext(MonitoredWaiter(wakeup))
+        deadlock_detector, "monitor", lambda _, wakeup: nullcontext(MonitoredWaiter("test", wakeup))
     )
     function: Acquire = request.param
     return function

@@ -3,6 +3,7 @@
 import pytest
 from hypothesis import given
 
+from coordination.locks.core.deadlocks import collect_waits
 from coordination.locks.core.types import (
     LockInfo,
     LockMode,
@@ -82,6 +83,24 @@ def test_barrier_waiters_are_never_deadlocked() -> None:
         snapshot("gate", held=[], waiting=[("one", LockMode.PARTY, 2)]),
         snapshot("a", held=[("one", X)], waiting=[("two", X)]),
     )
+
+
+def test_victim_holds_a_lock_even_if_another_wait_is_as_new() -> None:
+    """Only the process of a holder scans for deadlocks."""
+    (cycle,) = deadlocks_in(
+        snapshot("a", held=[("reader", S)], waiting=[("a-writer", X), ("late", S)]),
+        snapshot("b", held=[("late", X)], waiting=[("reader", X)]),
+    )
+    assert cycle.victim.context == "late"
+
+
+def test_long_queue_behind_a_running_holder_adds_nothing_to_the_graph() -> None:
+    queue = [(f"c{number}", X) for number in range(100)]
+    infos = [
+        snapshot("a", held=[("running", X)], waiting=[("nested", X)]),
+        snapshot("b", held=[("nested", X)], waiting=queue),
+    ]
+    assert collect_waits(infos) == []
 
 
 def ends(infos: list[LockInfo]) -> bool:

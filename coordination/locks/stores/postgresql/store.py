@@ -18,6 +18,7 @@ from coordination.connections.postgresql.listener import PostgreSQLListener
 from coordination.connections.postgresql.pool import (
     CONNECT_MS,
     DEADLINE_MS,
+    OPEN_MAX,
     PostgreSQLPool,
     Row,
     Value,
@@ -33,6 +34,7 @@ from coordination.locks.core.types import (
     Claimant,
     ClaimState,
     Granted,
+    HeartbeatReply,
     LastPoll,
     LockInfo,
     LockMode,
@@ -54,11 +56,13 @@ NO_LEASE_RETRY_MS = 60_000
 Normally the delay is the time until the current lease expires.
 """
 NO_LISTEN_POLL_MS = 500
-"""The polling interval while LISTEN is not delivering notifications."""
+"""The time between heartbeats while LISTEN is not delivering notifications."""
 
 ACQUIRE = "SELECT * FROM concord_lock_acquire($1,$2,$3,$4,$5,$6,$7,$8,$9,$10,$11,$12,$13)"
 RELEASE = "SELECT concord_lock_release($1,$2,$3,$4,$5,$6)"
 RENEW = "SELECT * FROM concord_lock_renew($1,$2)"
+HEARTBEAT = "SELECT * FROM concord_lock_heartbeat($1,$2)"
+SERVE = "SELECT concord_lock_expire($1,$2)"
 FORCE = "SELECT unnest(concord_lock_force($1,$2,$3,$4,$5,$6,$7))"
 REVOKE = "SELECT concord_lock_revoke($1,$2,$3,$4,$5,$6)"
 RAISE = "SELECT concord_lock_raise($1)"
@@ -83,7 +87,10 @@ ORDER BY l.kind, l.name, c.token, c.position"""  # noqa: S608
 
 
 class PostgresLocks:
-    """Implements `LockStore` for a PostgreSQL database."""
+    """Implements `LockStore` and `HeartbeatStore` for a PostgreSQL database."""
+
+    joins_max = OPEN_MAX // 2
+    """New requests leave half of the pool's connections to holders and waiters."""
 
     def __init__(self, settings: StoreSettings, *, node: str) -> None:
         limits: Mapping[str, Any] = settings.options
@@ -131,13 +138,33 @@ class PostgresLocks:
         if status == "held":
             return _parse_lease((*rest, position))
         _, _, until, now, _ = rest
-        retry_ms = NO_LEASE_RETRY_MS if until is None else -(-(int(until) - _int(now)) // 1_000)
-        if not self._listener.is_receiving:
-            # Poll often enough to confirm a handover before it expires.
-            retry_ms = min(retry_ms, NO_LISTEN_POLL_MS)
         return Blocked(
-            position=_int(position) if status == "waiting" else None, retry_after_ms=retry_ms
+            position=1 if status == "waiting" else None, retry_after_ms=self._retry_ms(until, now)
         )
+
+    def _retry_ms(self, until_us: str | None, now_us: str | None) -> int:
+        retry_ms = NO_LEASE_RETRY_MS
+        if until_us is not None:
+            retry_ms = max(0, -(-(int(until_us) - _int(now_us)) // 1_000))
+        # Without notifications, a handover must be noticed well before it expires.
+        return retry_ms if self._listener.is_receiving else min(retry_ms, NO_LISTEN_POLL_MS)
+
+    def heartbeat(
+        self, waiters: Mapping[Resource, Sequence[str]], *, waiter_ttl_ms: int
+    ) -> list[HeartbeatReply]:
+        """Restart the waiters' TTL in one statement, and serve blocked queues in a second."""
+        calls = [
+            {"kind": resource.kind, "name": resource.name, "calls": ids}
+            for resource, ids in waiters.items()
+        ]
+        rows = self._run(HEARTBEAT, json.dumps(calls), waiter_ttl_ms)
+        expired = [lock_id for lock_id, until, now, _ in rows if until and int(until) <= _int(now)]
+        if expired:
+            self._run(SERVE, f"{{{','.join(map(str, expired))}}}", self._node)
+        return [
+            HeartbeatReply(set(json.loads(ids)) if ids else (), self._retry_ms(until, now))
+            for _, until, now, ids in rows
+        ]
 
     def release(
         self,

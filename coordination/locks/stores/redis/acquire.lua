@@ -4,7 +4,7 @@
 --     ARGV[5]  mode        exclusive | shared | permit | party
 --     ARGV[6]  limit       number of permits or parties
 --     ARGV[7]  ttl         length of the lease, in ms
---     ARGV[8]  waiter_ttl  how long to stay queued without another poll, in ms; 0 does not queue
+--     ARGV[8]  waiter_ttl  how long to stay queued without a heartbeat, in ms; 0 does not queue
 --     ARGV[9]  result_ttl  how long the result is remembered, in ms
 --     ARGV[10] channel     Pub/Sub channel of the caller's process
 --     ARGV[11] requester   JSON for the history
@@ -20,14 +20,14 @@ local id, mode, ttl, waiter_ttl = ARGV[4], ARGV[5], tonumber(ARGV[7]), tonumber(
 
 -- Fast path for a new request on a free lock. It comes before the shared functions, because
 -- defining them takes longer than this whole path.
-if mode ~= 'party' and redis.call('EXISTS', HELD, QUEUE, RESULT) == 0 then
+if mode ~= 'party' and not op_id_result and redis.call('EXISTS', HELD, QUEUE, RESULT) == 0 then
     local since, ends = NOW, text(now + ttl * 1000)
     local token = emit('lock.granted', id, '', claim_json(mode, ARGV[6], ends, ARGV[11]))
     redis.call('HSET', HELD, id,
         pack('held', mode, ARGV[6], token, since, ends, ARGV[7], '', '0', ARGV[10], ARGV[11]))
     redis.call('PEXPIRE', HELD, text(ttl + ABANDONED_MS))
     -- If the lease outlasts the result TTL, the lease itself identifies a retry.
-    if tonumber(ARGV[9]) > ttl then redis.call('SET', RESULT, token, 'PX', ARGV[9]) end
+    if tonumber(ARGV[9]) > ttl then save_result(token, ARGV[9]) end
     return granted_reply(token, since, ends, '', '0')
 end
 
@@ -36,7 +36,7 @@ if mode ~= 'party' and waiter_ttl > 0 then
     local all = redis.call('HGETALL', HELD)
     local ends = all[1] and not all[3] and all[1] ~= id
         and tonumber(string.match(all[2], '^%a+\nexclusive\n%d+\n%d+\n%d+\n(%d+)\n'))
-    if ends and ends > now and redis.call('EXISTS', RESULT) == 0 then
+    if ends and ends > now and not op_id_result and redis.call('EXISTS', RESULT) == 0 then
         local waiter_ends = text(now + waiter_ttl * 1000)
         local packed = pack('waiting', mode, ARGV[6], '0', NOW, waiter_ends, ARGV[7], '', '0',
             ARGV[10], ARGV[11])
@@ -45,7 +45,7 @@ if mode ~= 'party' and waiter_ttl > 0 then
             redis.call('ZADD', QUEUE, emit('lock.waiting', id, '0', waiting), id)
             local position = redis.call('ZCARD', QUEUE)
             if position == 1 then
-                -- Later polls extend this expiry.
+                -- Heartbeats extend this expiry.
                 local key_ttl = text((ends - now) / 1000 + ABANDONED_MS)
                 redis.call('PEXPIRE', QUEUE, key_ttl)
                 redis.call('PEXPIRE', WAITING, key_ttl)
@@ -66,7 +66,7 @@ local function held(record)
         record.state = 'held'
         record.ends = text(now + ttl * 1000)
         redis.call('HSET', HELD, id, packed(record))
-        redis.call('SET', RESULT, record.token, 'PX', ARGV[9])
+        save_result(record.token, ARGV[9])
         emit('lock.granted', id, record.token, record_json(record))
     end
     set_key_expiry(current)
@@ -74,7 +74,7 @@ local function held(record)
 end
 
 if current[id] then return held(current[id]) end
-local stored_result = redis.call('GET', RESULT)
+local stored_result = op_id_result or redis.call('GET', RESULT)
 if stored_result then return {'over', stored_result} end
 
 serve_queue(current, count)
@@ -93,7 +93,7 @@ local record = {
 count = redis.call('HLEN', HELD)
 if mode ~= 'party' and redis.call('EXISTS', QUEUE) == 0 and compatible(record, current, count) then
     current[id] = grant(id, record, 'held', ttl)
-    redis.call('SET', RESULT, record.token, 'PX', ARGV[9])
+    save_result(record.token, ARGV[9])
     return held(current[id])
 end
 if waiter_ttl > 0 or mode == 'party' then

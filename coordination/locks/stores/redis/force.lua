@@ -7,7 +7,7 @@
 
 --#include wait_queue.lua
 
-local stored_result = redis.call('GET', RESULT)
+local stored_result = op_id_result or redis.call('GET', RESULT)
 if stored_result then return cjson.decode(stored_result) end
 local lost = {}
 for id, record in pairs(holders()) do
@@ -16,7 +16,7 @@ for id, record in pairs(holders()) do
     table.insert(lost, record.token)
 end
 -- cjson would encode an empty table as an object.
-redis.call('SET', RESULT, #lost > 0 and cjson.encode(lost) or '[]', 'PX', ARGV[5])
+save_result(#lost > 0 and cjson.encode(lost) or '[]', ARGV[5])
 local current = {}
 serve_queue(current, 0)
 set_key_expiry(current)

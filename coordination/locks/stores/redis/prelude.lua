@@ -32,6 +32,12 @@ local now = clock[1] * 1000000 + clock[2]
 local NOW = clock[1] .. string.sub('000000', #clock[2] + 1) .. clock[2]
 local stamp, digits = now, NOW
 
+-- For a call with an op id, op_id.lua sets both of these.
+local op_id_result
+local function save_result(result, ttl_ms)
+    redis.call('SET', RESULT, result, 'PX', ttl_ms)
+end
+
 -- Append an event and return its id: the current time, or the last id plus one if that is greater.
 -- A stream rejects an id that is not greater than its last, so the stream itself keeps tokens
 -- increasing. The event is one string field, because an entry with many fields takes twice as long.

@@ -15,7 +15,7 @@ if all[1] == id and not all[3] then
     local head = tonumber(ends) > now and redis.call('ZRANGE', QUEUE, 0, 0)
     if head and not head[1] then
         redis.call('DEL', HELD)
-        redis.call('SET', RESULT, 'released', 'PX', ARGV[5])
+        save_result('released', ARGV[5])
         emit('lock.released', id, token, ARGV[6])
         return 'released'
     end
@@ -30,7 +30,7 @@ if all[1] == id and not all[3] then
         -- Delete first. When Redis is out of memory, it allows a script's writes only after a first
         -- write that needs no memory.
         redis.call('HDEL', HELD, id)
-        redis.call('SET', RESULT, 'released', 'PX', ARGV[5])
+        save_result('released', ARGV[5])
         emit('lock.released', id, token, ARGV[6])
         local new_token = emit('lock.handed', waiter, '',
             claim_json('exclusive', '1', claimed, requester))
@@ -58,20 +58,20 @@ if own then
     current[id] = nil
     count = count - 1
     -- A retry of this call gets the same result.
-    redis.call('SET', RESULT, 'released', 'PX', ARGV[5])
+    save_result('released', ARGV[5])
     emit('lock.released', id, own.token, ARGV[6])
     result = 'released'
 elseif redis.call('ZSCORE', QUEUE, id) then
     leave_queue(id)
     -- Store the result, so that a delayed duplicate of the acquire call is not granted.
-    redis.call('SET', RESULT, 'left', 'PX', ARGV[5])
+    save_result('left', ARGV[5])
     emit('lock.gave_up', id, '0', ARGV[6])
     result = 'left'
-elseif redis.call('GET', RESULT) == 'released' then
+elseif (op_id_result or redis.call('GET', RESULT)) == 'released' then
     result = 'released'
 else
     emit('lock.release_refused', id, '0', '{}')
-    redis.call('SET', RESULT, 'left', 'PX', ARGV[5])
+    save_result('left', ARGV[5])
 end
 if redis.call('EXISTS', HELD, QUEUE) > 0 then serve_queue(current, count) end
 set_key_expiry(current)

@@ -22,16 +22,19 @@ from types import MappingProxyType
 from typing import Any
 
 from coordination.connections.redis.notifier import RedisNotifier
+from coordination.connections.redis.op_id_results import with_op_id_results
 from coordination.connections.redis.store import Command, RedisStore
 from coordination.exceptions import CoordinationError
 from coordination.kernel.timestamps import from_us
 from coordination.locks.core.types import (
+    RESULT_TTL_MS,
     AcquiredLease,
     AcquireResult,
     Blocked,
     Claimant,
     ClaimState,
     Granted,
+    HeartbeatReply,
     LastPoll,
     LockInfo,
     LockMode,
@@ -60,21 +63,25 @@ STREAM_LENGTH = 10_000
 This must equal STREAM_LENGTH in prelude.lua.
 """
 _HERE = Path(__file__).parent
-OPERATIONS = ("acquire", "release", "renew", "force", "revoke", "info")
+OPERATIONS = ("acquire", "release", "renew", "force", "revoke", "info", "heartbeat")
 
 
 @cache
-def script_source(operation: str) -> str:
-    """Return the complete Lua source of an operation, including the shared files."""
-    included = (_HERE / "wait_queue.lua").read_text()
-    own = (_HERE / f"{operation}.lua").read_text()
-    return (_HERE / "prelude.lua").read_text() + own.replace(
-        "--#include wait_queue.lua\n", included
+def script_source(operation: str, *, op_id: bool = False) -> str:
+    """Return the complete Lua source of an operation, including the shared files.
+
+    With `op_id`, return the variant for calls whose result is stored for long.
+    """
+    prelude, wait_queue, own = (
+        (_HERE / f"{name}.lua").read_text() for name in ("prelude", "wait_queue", operation)
     )
+    if op_id:
+        prelude += with_op_id_results((_HERE / "op_id.lua").read_text())
+    return prelude + own.replace("--#include wait_queue.lua\n", wait_queue)
 
 
 class RedisLocks:
-    """Implements `LockStore` for Redis."""
+    """Implements `LockStore` and `HeartbeatStore` for Redis."""
 
     def __init__(self, store: RedisStore, *, node: str) -> None:
         self.alias = store.alias
@@ -83,6 +90,10 @@ class RedisLocks:
         self._node = node
         self._scripts = {
             operation: store.script(script_source(operation)) for operation in OPERATIONS
+        }
+        self._op_id_scripts = {
+            operation: store.script(script_source(operation, op_id=True))
+            for operation in ("acquire", "release", "force")
         }
         self._notifier = RedisNotifier(store, preload=self._scripts["renew"])
         self._raise = store.script((_HERE / "raise_tokens.lua").read_text())
@@ -112,6 +123,7 @@ class RedisLocks:
                 request.result_ttl_ms,
             ),
             *(self._notifier.channel, requester),
+            result_ttl_ms=request.result_ttl_ms,
             deadline_ms=deadline_ms,
         )
         if (held := parse_lease(reply)) is not None:
@@ -140,6 +152,7 @@ class RedisLocks:
         reply: bytes = self._run(
             *("release", request.resource, request.id, request.id, request.result_ttl_ms),
             json.dumps(details) if details else "{}",
+            result_ttl_ms=request.result_ttl_ms,
             deadline_ms=deadline_ms,
         )
         return ReleaseResult(reply.decode())
@@ -155,6 +168,30 @@ class RedisLocks:
             for reply in replies
         ]
 
+    def heartbeat(
+        self, waiters: Mapping[Resource, Sequence[str]], *, waiter_ttl_ms: int
+    ) -> list[HeartbeatReply | CoordinationError]:
+        """Restart the waiters' TTL and serve their queues, with one script call for each shard."""
+        by_shard: dict[int, list[Resource]] = {}
+        for resource in waiters:
+            by_shard.setdefault(shard_of(resource.name), []).append(resource)
+        calls = []
+        for resources in by_shard.values():
+            shared_keys, arguments = self._call(resources[0], "", waiter_ttl_ms)
+            keys = [key for each in resources for key in keys_of(each)[:3]]
+            lists = ["\n".join((each.kind, each.name, *waiters[each])) for each in resources]
+            calls.append(((*shared_keys, *keys), (*arguments, *lists)))
+        results: dict[Resource, HeartbeatReply | CoordinationError] = {}
+        replies = self._scripts["heartbeat"].many(calls)
+        for resources, reply in zip(by_shard.values(), replies, strict=True):
+            for index, resource in enumerate(resources, 1):
+                if isinstance(reply, CoordinationError):
+                    results[resource] = reply
+                else:
+                    left, *to_wake = reply[index].decode().split("\n")
+                    results[resource] = HeartbeatReply(set(to_wake), _ms(left), int(reply[0]))
+        return [results[each] for each in waiters]
+
     def force_release(
         self, resource: Resource, *, call: str, result_ttl_ms: int, actor: str, reason: str
     ) -> list[int]:
@@ -163,7 +200,9 @@ class RedisLocks:
 
         def force(deadline_ms: int) -> Any:
             return self._run(
-                "force", resource, call, details, result_ttl_ms, deadline_ms=deadline_ms
+                *("force", resource, call, details, result_ttl_ms),
+                result_ttl_ms=result_ttl_ms,
+                deadline_ms=deadline_ms,
             )
 
         return [int(token) for token in retry_if_unknown(force, deadline_ms=self.deadline_ms)]
@@ -252,10 +291,12 @@ class RedisLocks:
         resource: Resource,
         call: str,
         *arguments: Any,
+        result_ttl_ms: int = 0,
         deadline_ms: int | None = None,
     ) -> Any:
         keys, given = self._call(resource, call, *arguments)
-        return self._scripts[operation](keys, given, deadline_ms=deadline_ms)
+        scripts = self._op_id_scripts if result_ttl_ms > RESULT_TTL_MS else self._scripts
+        return scripts[operation](keys, given, deadline_ms=deadline_ms)
 
     def _call(self, resource: Resource, call: str, *arguments: Any) -> tuple[Command, Command]:
         """Return the KEYS and ARGV for a lock's Lua script, in the order that `prelude.lua`
@@ -305,7 +346,7 @@ def _resource(member: bytes) -> Resource:
     return Resource(ResourceKind(kind), name)
 
 
-def _ms(microseconds: bytes) -> int:
+def _ms(microseconds: bytes | str) -> int:
     return -(-int(microseconds) // 1_000)
 
 

@@ -94,7 +94,8 @@ local function hand_over(waiter, current)
         .. granted_reply(record.token, record.since, record.ends, record.revoke, record.index))
 end
 
--- Hand the lock to the waiters at the head of the queue that can have it now.
+-- Hand the lock to the waiters at the head of the queue that can have it now. Return true if it
+-- stopped at SERVED_MAX, so that more of them may be left.
 local function serve_queue(current, count)
     for _ = 1, SERVED_MAX do
         local head = first_live_waiters(1)[1]
@@ -115,6 +116,7 @@ local function serve_queue(current, count)
         end
         count = count + 1
     end
+    return true
 end
 
 -- Return when the earliest lease expires, in microseconds, or nil if there are no holders.

@@ -152,8 +152,13 @@ class SqliteLockState:
         """The waiters, in order of arrival."""
         return [each for each in self.claims.values() if each.state is ClaimState.WAITING]
 
+    @property
+    def first_expiry_us(self) -> int | None:
+        """When the earliest lease expires, or None if there are no holders."""
+        return min((each.until_us for each in self.holders), default=None)
+
     def remove_expired(self) -> None:
-        """Remove holders whose lease expired and waiters that stopped polling."""
+        """Remove holders whose lease expired and waiters whose heartbeats stopped."""
         for claim in [each for each in self.claims.values() if each.until_us <= self.now_us]:
             self.remove(claim)
             if claim.state is ClaimState.WAITING:

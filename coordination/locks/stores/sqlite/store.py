@@ -26,6 +26,7 @@ from coordination.locks.core.types import (
     Blocked,
     ClaimState,
     Granted,
+    HeartbeatReply,
     LastPoll,
     LockInfo,
     LockMode,
@@ -52,7 +53,7 @@ NO_LEASE_RETRY_MS = 60_000
 Normally the delay is the time until the current lease expires.
 """
 NO_PIPE_POLL_MS = 250
-"""The polling interval when a named pipe cannot be created."""
+"""The time between heartbeats when a named pipe cannot be created."""
 EVENTS_RETAINED = 100_000
 CLEANUP_SHARE = 0.02
 """The probability that a call of `release()` also deletes expired rows from the lock file."""
@@ -60,6 +61,13 @@ ABANDONED_US = 60_000_000
 
 CONTENDED = """
 SELECT DISTINCT kind, name FROM claim WHERE state = 'waiting' AND until_us > ? ORDER BY kind, name
+"""
+EXTEND_WAITER = """
+UPDATE claim SET until_us = ? WHERE kind = ? AND name = ? AND call = ? AND state = 'waiting'
+"""
+EXCLUSIVE_LEASE = """
+SELECT min(until_us), min(until_us) FILTER (WHERE state <> 'waiting' AND mode = 'exclusive')
+FROM claim WHERE kind = ? AND name = ?
 """
 HIGHEST = "SELECT token FROM clock"
 RAISE = "UPDATE clock SET token = max(token, ?)"
@@ -72,7 +80,10 @@ PRUNE_EVENTS = "DELETE FROM event WHERE position <= (SELECT max(position) FROM e
 
 
 class SqliteLocks:
-    """Implements `LockStore` for a SQLite database."""
+    """Implements `LockStore` and `HeartbeatStore` for a SQLite database."""
+
+    joins_max = 2
+    """All threads share one connection, so more new requests would only delay the other calls."""
 
     def __init__(self, settings: StoreSettings, *, node: str) -> None:
         limits: Mapping[str, Any] = settings.options
@@ -148,12 +159,45 @@ class SqliteLocks:
         return own
 
     def _blocked(self, lock: SqliteLockState, own: SqliteClaim) -> Blocked:
-        ends_us = min((each.until_us for each in lock.holders), default=None)
-        retry_ms = NO_LEASE_RETRY_MS if ends_us is None else -(-(ends_us - lock.now_us) // 1_000)
-        if not self._pipe.is_available:
-            retry_ms = min(retry_ms, NO_PIPE_POLL_MS)
         position = lock.queue.index(own) + 1 if own.call in lock.claims else None
+        retry_ms = self._retry_ms(lock.first_expiry_us, lock.now_us)
         return Blocked(position=position, retry_after_ms=retry_ms)
+
+    def _retry_ms(self, ends_us: int | None, now_us: int) -> int:
+        retry_ms = NO_LEASE_RETRY_MS if ends_us is None else -(-(ends_us - now_us) // 1_000)
+        return retry_ms if self._pipe.is_available else min(retry_ms, NO_PIPE_POLL_MS)
+
+    def heartbeat(
+        self, waiters: Mapping[Resource, Sequence[str]], *, waiter_ttl_ms: int
+    ) -> list[HeartbeatReply]:
+        """Restart the waiters' TTL and serve their queues, in one transaction."""
+        with self._transaction(None) as transaction:
+            until_us = transaction.now_us + waiter_ttl_ms * 1_000
+            return [
+                self._heartbeat(transaction, resource, ids, until_us=until_us)
+                for resource, ids in waiters.items()
+            ]
+
+    def _heartbeat(
+        self,
+        transaction: "_LockTransaction",
+        resource: Resource,
+        ids: Sequence[str],
+        *,
+        until_us: int,
+    ) -> HeartbeatReply:
+        db, key = transaction.db, (resource.kind.value, resource.name)
+        to_wake = {
+            id_ for id_ in ids if not db.execute(EXTEND_WAITER, (until_us, *key, id_)).rowcount
+        }
+        ((earliest_us, ends_us),) = db.execute(EXCLUSIVE_LEASE, key)
+        # Loading a long queue is slow, and nothing can change behind a live exclusive holder.
+        if ends_us is None or earliest_us <= transaction.now_us:
+            lock = transaction.load(resource)
+            lock.remove_expired()
+            lock.serve_queue()
+            ends_us = lock.first_expiry_us
+        return HeartbeatReply(to_wake, self._retry_ms(ends_us, transaction.now_us))
 
     def release(
         self,

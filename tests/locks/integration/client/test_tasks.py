@@ -68,8 +68,20 @@ def test_an_op_id_is_remembered_longer_than_its_lock_was_held(own_redis: OwnRedi
     taken = tasks.acquire("a", op_id="1")
     tasks.release("a", grant=taken["grant"])
 
-    (answer,) = own_redis.client().keys("*:answer:*")
+    assert own_redis.client().keys("*:answer:*") == []  # a key of its own takes much more memory
+    (answer,) = own_redis.client().keys("*:results:*")
     assert own_redis.client().pttl(answer) > 23 * 3_600_000
+
+
+def test_op_id_that_the_first_release_stored_is_remembered(own_redis: OwnRedis) -> None:
+    taken = tasks.acquire("a", op_id="1")
+    tasks.release("a", grant=taken["grant"])
+    (stream,) = own_redis.client().keys("*:events")
+    own_redis.client().flushall()
+    own_redis.client().set(stream.replace("events", f"answer:{taken['grant']}"), "released")
+
+    assert tasks.acquire("a", op_id="1")["lost"]
+    assert tasks.release("a", grant=taken["grant"])["ok"]
 
 
 def test_a_renewal_never_cuts_a_lease_short() -> None:

@@ -10,7 +10,7 @@ import pytest
 
 from coordination import lock, multilock
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
-from coordination.locks.client import acquisition, thread_pool
+from coordination.locks.client import outages, thread_pool
 from coordination.locks.client.grant import Grant
 from tests.support.connections.own_redis import OwnRedis, own_redis
 from tests.support.deadlines import within
@@ -153,7 +153,7 @@ def test_new_request_during_an_outage_fails_at_once(own: OwnRedis) -> None:
 def test_unlimited_wait_fails_after_the_maximum_outage(
     own: OwnRedis, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(acquisition, "MAX_OUTAGE_S", 0.5)
+    monkeypatch.setattr(outages, "MAX_OUTAGE_S", 0.5)
     held(lock("a", renew=False).acquire())
     with ThreadPoolExecutor(1) as thread:
         waiter = thread.submit(lock("a", wait=None).acquire)
@@ -162,3 +162,17 @@ def test_unlimited_wait_fails_after_the_maximum_outage(
         with pytest.raises((OutcomeUnknown, StoreUnavailable)):
             waiter.result(20)
     own.start()
+
+
+@pytest.mark.parametrize("acquire", [waits, waits_in_loop])
+def test_waiter_notices_that_redis_lost_its_data(
+    own: OwnRedis, acquire: Callable[[float], object]
+) -> None:
+    held(lock("a", ttl=600, renew=False).acquire())
+    with ThreadPoolExecutor(1) as thread:
+        waiter = thread.submit(acquire, 600)
+        until(lambda: len(lock("a").info().waiters) == 1)
+        until(lambda: own.client().pubsub_channels() != [])
+        own.client().flushall()
+
+        assert isinstance(waiter.result(20), Grant)

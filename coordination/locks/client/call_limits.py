@@ -1,0 +1,114 @@
+"""Limits how many waiters of this process call a store at the same time.
+
+A thousand callers may join a queue, time out or be woken together. They take turns, so that they
+neither run out of connections or threads, nor delay the releases and renewals of lock holders.
+
+A call's deadline starts again whenever the store answers a call ahead of it. Waiting for a turn
+therefore fails a call only if the store is unresponsive, or if the caller's own time is up.
+"""
+
+import asyncio
+import math
+from collections.abc import Callable
+from typing import NamedTuple, TypeVar
+from weakref import WeakKeyDictionary, WeakValueDictionary
+
+from coordination import runtime
+from coordination.exceptions import StoreUnavailable
+from coordination.locks.client.thread_pool import in_thread
+from coordination.locks.stores.protocol import LockStore
+from coordination.runtime import clock
+from coordination.runtime.semaphore import SignalSafeSemaphore
+
+T = TypeVar("T")
+
+POLLS_MAX = 6
+"""How many queued requests may poll a store or leave their queues at once."""
+ASYNC_JOINS_MAX = 20
+"""How many tasks of an event loop may send a new request at once, each in a thread of the pool."""
+
+
+class CallLimit:
+    """Lets a limited number of threads, and of each event loop's tasks, call one store at once."""
+
+    def __init__(self, alias: str, *, threads: int | None, tasks: int) -> None:
+        """Create the limit. With `threads=None`, only tasks are limited."""
+        self._alias = alias
+        self._threads = None if threads is None else SignalSafeSemaphore(threads)
+        self._tasks_max = tasks
+        self._tasks: WeakValueDictionary[object, asyncio.Semaphore] = WeakValueDictionary()
+        """The semaphore of each event loop that is calling the store."""
+        self._answered_at = 0.0
+
+    def run(self, call: Callable[[int], T], *, deadline_ms: int, until: float = math.inf) -> T:
+        """Wait for a turn, and return the result of `call(milliseconds left)`.
+
+        Raises StoreUnavailable if the store answers no call for `deadline_ms`, or if there is no
+        turn within `deadline_ms` after the monotonic time `until`.
+        """
+        turns, left_ms = self._threads, deadline_ms
+        if turns is None:
+            return call(left_ms)
+        since = clock.monotonic()
+        has_turn = turns.acquire()
+        waits = not has_turn
+        while not has_turn:
+            has_turn = turns.acquire(timeout=self._left_ms(since, until, deadline_ms) / 1000)
+        try:
+            result = call(self._left_ms(since, until, deadline_ms) if waits else left_ms)
+            self._answered_at = clock.monotonic()
+            return result
+        finally:
+            turns.release()
+
+    async def arun(
+        self, call: Callable[[int], T], *, store: LockStore, until: float = math.inf
+    ) -> T:
+        """Async version of `run()`, with the store's deadline. `call` runs in the thread pool."""
+        since, left_ms = clock.monotonic(), store.deadline_ms
+        turns = self._tasks.setdefault(
+            asyncio.get_running_loop(), asyncio.Semaphore(self._tasks_max)
+        )
+        waits = turns.locked()
+        async with turns:  # each call ahead has a deadline
+            if waits:
+                left_ms = self._left_ms(since, until, left_ms)
+            result = await in_thread(lambda: call(left_ms), store=store)
+            self._answered_at = clock.monotonic()
+            return result
+
+    def _left_ms(self, since: float, until: float, deadline_ms: int) -> int:
+        starts_at = max(since, min(self._answered_at, until))
+        left_ms = deadline_ms - int((clock.monotonic() - starts_at) * 1000)
+        if left_ms <= 0:
+            reason = "it has not answered the earlier lock calls of this process in time"
+            raise StoreUnavailable(
+                f"Store {self._alias!r}: nothing was sent: {reason}.",
+                store=self._alias,
+                reason=reason,
+            )
+        return left_ms
+
+
+class StoreCallLimits(NamedTuple):
+    """The limits of one store. They are separate, so that new requests cannot delay a handover."""
+
+    joins: CallLimit
+    """For the first call of a request."""
+    polls: CallLimit
+    """For the later calls of a request that waits."""
+
+
+_limits: WeakKeyDictionary[LockStore, StoreCallLimits] = WeakKeyDictionary()
+runtime.register(reset=_limits.clear)
+
+
+def limits_of(store: LockStore) -> StoreCallLimits:
+    """Return this process's limits for the store."""
+    runtime.check_fork()
+    if (limits := _limits.get(store)) is not None:
+        return limits
+    joins_max: int | None = getattr(store, "joins_max", None)
+    joins = CallLimit(store.alias, threads=joins_max, tasks=joins_max or ASYNC_JOINS_MAX)
+    polls = CallLimit(store.alias, threads=POLLS_MAX, tasks=POLLS_MAX)
+    return _limits.setdefault(store, StoreCallLimits(joins, polls))

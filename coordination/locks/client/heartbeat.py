@@ -1,0 +1,243 @@
+"""The background thread that keeps this process's waiters in their queues, in one call per store.
+
+A waiter sleeps until it is notified. The heartbeat covers what no notification reports: it has the
+store remove expired holders, and wakes a waiter whose notification was lost or whose request the
+store no longer has. It runs once a second, and also when a lease that blocks a waiter expires.
+"""
+
+import logging
+import math
+import threading
+from collections.abc import Callable, Mapping
+from copy import copy
+from dataclasses import dataclass, field
+from weakref import WeakValueDictionary
+
+from coordination import runtime
+from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
+from coordination.locks.client.outages import OutageTracker
+from coordination.locks.core.types import Blocked, HeartbeatReply, LastPoll, LockRequest, Resource
+from coordination.locks.stores.protocol import HeartbeatStore
+from coordination.runtime import clock
+from coordination.runtime.wakeup import Wakeup
+
+logger = logging.getLogger(__name__)
+
+INTERVAL_S = 1.0
+"""The time between two heartbeats.
+
+It is shorter than the time in which a waiter must accept a released lock, so a waiter that misses
+the notification still gets the lock.
+"""
+MIN_INTERVAL_S = 0.025
+"""The least time between two heartbeats, so that leases that expire together share one."""
+EXPIRY_MARGIN_S = 0.01
+"""How long after a lease's expiry the store is called, so that it sees the lease as expired."""
+IDLE_S = 5.0
+"""How long the thread keeps running after the last waiter has left."""
+
+
+@dataclass(slots=True, eq=False)
+class HeartbeatWaiter:
+    """A queued request of this process, and what the heartbeat has learned about it."""
+
+    request: LockRequest
+    wakeup: Wakeup
+    is_cancelled: Callable[[], bool]
+    last_poll: LastPoll | None = None
+    """The latest heartbeat or poll that found the request waiting. None after one that failed."""
+    error: CoordinationError | None = None
+    """Set when the store has been down for too long. The wait must end with this error."""
+
+
+@dataclass(slots=True)
+class _ResourceWaiters:
+    """This process's waiters for one resource."""
+
+    outage: OutageTracker
+    waiters: set[HeartbeatWaiter] = field(default_factory=set)
+    due_at: float = math.inf
+    """When the resource needs a heartbeat, if that is before the regular one."""
+
+
+class Heartbeat:
+    """Sends the heartbeats to one store. Get an instance from `heartbeat_of()`."""
+
+    def __init__(self, store: HeartbeatStore, *, waiter_ttl_ms: int) -> None:
+        self._store = store
+        self._waiter_ttl_ms = waiter_ttl_ms
+        self._reset()
+        runtime.register(
+            after_fork=self._reset,
+            after_patch=self._replace_mutex,
+            pause=self._pause,
+            resume=self._resume,
+        )
+
+    def _reset(self) -> None:
+        self._replace_mutex()
+        self._resources: dict[Resource, _ResourceWaiters] = {}
+        self._thread: threading.Thread | None = None
+        self._all_due_at = 0.0
+        """When the next regular heartbeat, which covers every resource, is due."""
+        self._sleeps_until = self._sent_at = 0.0
+
+    def _replace_mutex(self) -> None:
+        # Reentrant, because the garbage collector can end an abandoned task's wait at any point.
+        self._mutex = threading.RLock()
+        self._changed = threading.Condition(self._mutex)
+
+    def _pause(self) -> None:
+        with self._mutex:
+            self._changed.notify()
+
+    def _resume(self) -> None:
+        with self._mutex:
+            if self._resources:
+                self._start()
+
+    def _start(self) -> None:
+        if self._thread is None:
+            self._all_due_at = clock.monotonic() + INTERVAL_S
+            self._thread = runtime.start_thread(self._run, "concord-heartbeat")
+
+    def add(self, waiter: HeartbeatWaiter) -> None:
+        """Include the waiter in the heartbeats until `remove()` is called."""
+        runtime.check_fork()
+        resource = waiter.request.resource
+        with self._mutex:
+            self._start()
+            if (group := self._resources.get(resource)) is None:
+                outage = OutageTracker(resource, until=math.inf)
+                group = self._resources[resource] = _ResourceWaiters(outage)
+            group.waiters.add(waiter)
+
+    def remove(self, waiter: HeartbeatWaiter) -> None:
+        """Stop the heartbeats of the waiter. Does nothing if it was not added."""
+        resource = waiter.request.resource
+        with self._mutex:
+            if (group := self._resources.get(resource)) is not None:
+                group.waiters.discard(waiter)
+                if not group.waiters:
+                    del self._resources[resource]
+
+    def schedule(self, resource: Resource, *, after_ms: int) -> None:
+        """Send the resource's next heartbeat no later than just after `after_ms` from now."""
+        due_at = clock.monotonic() + after_ms / 1000 + EXPIRY_MARGIN_S
+        with self._mutex:
+            if (group := self._resources.get(resource)) is not None:
+                group.due_at = min(group.due_at, due_at)
+                self._wake_by(due_at)
+
+    def send_now(self) -> None:
+        """Send a heartbeat for all waiters at once, because notifications may have been lost."""
+        with self._mutex:
+            self._all_due_at = 0.0
+            self._wake_by(0.0)
+
+    def _wake_by(self, due_at: float) -> None:
+        if due_at < self._sleeps_until:
+            self._sleeps_until = due_at
+            self._changed.notify()
+
+    def _run(self) -> None:
+        while (due := self._await_due()) is not None:
+            self._send(due)
+
+    def _await_due(self) -> dict[Resource, list[HeartbeatWaiter]] | None:
+        """Block until a heartbeat is due and return its waiters, or None if the thread must end."""
+        needed_at = clock.monotonic()
+        with self._mutex:
+            while not runtime.pausing():
+                now, groups = clock.monotonic(), list(self._resources.values())
+                if groups:
+                    needed_at = now
+                elif now - needed_at > IDLE_S:
+                    break
+                due_at = min([self._all_due_at, *(each.due_at for each in groups)])
+                self._sleeps_until = max(due_at, self._sent_at + MIN_INTERVAL_S)
+                if now < self._sleeps_until:
+                    self._changed.wait(self._sleeps_until - now)
+                elif due := self._take_due(now):
+                    self._sent_at = now
+                    return due
+            self._thread = None
+            return None
+
+    def _take_due(self, now: float) -> dict[Resource, list[HeartbeatWaiter]]:
+        """Return the waiters whose heartbeat is due, by resource."""
+        all_due = now >= self._all_due_at
+        if all_due:
+            self._all_due_at = now + INTERVAL_S
+        due = {}
+        for resource, group in self._resources.copy().items():
+            if all_due or now >= group.due_at:
+                group.due_at = math.inf
+                due[resource] = list(group.waiters)
+        return due
+
+    def _send(self, due: Mapping[Resource, list[HeartbeatWaiter]]) -> None:
+        ids = {resource: [each.request.id for each in waiters] for resource, waiters in due.items()}
+        sent_at = clock.monotonic()
+        replies: list[HeartbeatReply | Exception]
+        try:
+            replies = [*self._store.heartbeat(ids, waiter_ttl_ms=self._waiter_ttl_ms)]
+        except CoordinationError as error:
+            replies = [error] * len(due)
+        except Exception as error:
+            logger.exception("The heartbeat of lock waiters failed; they will poll instead.")
+            replies = [error] * len(due)
+        for (resource, waiters), reply in zip(due.items(), replies, strict=True):
+            if (group := self._resources.get(resource)) is None:
+                continue
+            if isinstance(reply, HeartbeatReply):
+                group.outage.end()
+                retry_ms = _handle_reply(waiters, reply, sent_at=sent_at)
+            else:
+                retry_ms = _handle_error(waiters, reply, group.outage)
+            if retry_ms < INTERVAL_S * 1000:
+                self.schedule(resource, after_ms=retry_ms)
+
+
+def _handle_reply(waiters: list[HeartbeatWaiter], reply: HeartbeatReply, *, sent_at: float) -> int:
+    """Wake the waiters that must act. Return the milliseconds until the next heartbeat is due."""
+    blocked = Blocked(position=1, retry_after_ms=reply.retry_after_ms, now_us=reply.now_us)
+    last_poll = LastPoll(blocked, sent_at)
+    for waiter in waiters:
+        if waiter.request.id in reply.to_wake or waiter.is_cancelled():
+            waiter.wakeup.notify()
+        else:
+            waiter.last_poll = last_poll
+    return reply.retry_after_ms
+
+
+def _handle_error(waiters: list[HeartbeatWaiter], error: Exception, outage: OutageTracker) -> int:
+    """Let the waiters sleep through a short outage. Return the milliseconds until the retry."""
+    retry_ms = int(INTERVAL_S * 1000)
+    if not isinstance(error, StoreUnavailable | OutcomeUnknown):
+        for waiter in waiters:
+            waiter.wakeup.notify()  # its own poll raises the error
+        return retry_ms
+    try:
+        retry_ms = outage.tolerate(error).retry_after_ms
+    except (StoreUnavailable, OutcomeUnknown):
+        outage.end()
+        for waiter in waiters:
+            waiter.error = copy(error)  # each thread adds its own traceback
+    for waiter in waiters:
+        waiter.last_poll = None
+        if waiter.error is not None or waiter.is_cancelled():
+            waiter.wakeup.notify()
+    return retry_ms
+
+
+_heartbeats: WeakValueDictionary[tuple[HeartbeatStore, int], Heartbeat] = WeakValueDictionary()
+"""The heartbeats in use. Each is kept alive by its thread."""
+
+
+def heartbeat_of(store: HeartbeatStore, *, waiter_ttl_ms: int) -> Heartbeat:
+    """Return this process's heartbeat for the store's waiters with this TTL."""
+    key = (store, waiter_ttl_ms)
+    return _heartbeats.get(key) or _heartbeats.setdefault(
+        key, Heartbeat(store, waiter_ttl_ms=waiter_ttl_ms)
+    )

@@ -21,6 +21,7 @@ from coordination import counter
 from coordination.counters.api import Counter
 from coordination.counters.core.types import CounterChange, CounterOperation
 from coordination.counters.stores.backends import counter_store
+from coordination.counters.stores.postgresql import store as postgresql_store
 from coordination.counters.stores.postgresql.store import PostgresCounter, PostgresCounterStore
 from coordination.exceptions import BoundExceeded, InvalidArgument, OutcomeUnknown, StoreUnavailable
 from tests.support.connections.postgresql_proxy import PostgresProxy, proxied
@@ -220,6 +221,38 @@ def test_expired_results_are_deleted() -> None:
     assert execute("default", "SELECT call FROM concord_counter_answer") == [("kept",)]
     assert c.add(1, op_id="kept") == 51
     assert c.add(1, op_id="op-3") == 52
+
+
+def test_calls_in_transactions_delete_expired_results(monkeypatch: pytest.MonkeyPatch) -> None:
+    c = counter("a")
+    c.add(1, op_id="old")
+    execute("default", "UPDATE concord_counter_answer SET until_us = 1")
+    monkeypatch.setattr(postgresql_store, "CLEANUP_SHARE", 1.0)
+    with transaction.atomic():
+        c.add(1, op_id="new")
+
+    assert execute("default", "SELECT call FROM concord_counter_answer") == [("new",)]
+
+
+def test_cleanup_keeps_up_with_batches() -> None:
+    c = counter("a")
+    for _ in range(3):
+        execute("default", "UPDATE concord_counter_answer SET until_us = 1")
+        c.add_many([1] * 100)
+
+    assert execute("default", "SELECT count(*) FROM concord_counter_answer") == [(100,)]
+
+
+def test_cleanup_reads_no_live_results() -> None:
+    execute(
+        "default",
+        "INSERT INTO concord_counter_answer (name, call, ending, value, version, said, until_us) "
+        "SELECT 'a', n, 'done', n, n, '+1', 4e15 + n FROM generate_series(1, 5000) n",
+    )
+    execute("default", "ANALYZE concord_counter_answer")
+
+    plan = execute("default", f"EXPLAIN ANALYZE {postgresql_store.CLEAN_UP}")
+    assert "Rows Removed by Filter: 5000" not in str(plan)
 
 
 def test_inside_a_transaction_only_op_ids_are_remembered() -> None:

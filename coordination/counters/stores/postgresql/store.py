@@ -14,10 +14,10 @@ from contextlib import suppress
 from random import random
 from typing import Any
 
-from django.db import connections
+from django.db import connections, transaction
 
 from coordination import conf
-from coordination.connections.django_db import database
+from coordination.connections.django_db import database, patches, testcase
 from coordination.connections.django_db.database import ConnectionLost, Statement, StatementError
 from coordination.connections.django_db.orm_isolation import raise_if_conflict
 from coordination.connections.postgresql.pool import CONNECT_MS, DEADLINE_MS, PostgreSQLPool
@@ -49,9 +49,9 @@ the caller declared it without `shards`.
 WAIT_SHARE = 0.8
 """The fraction of a call's timeout that it may spend waiting for the counter's row lock."""
 CLEANUP_SHARE = 0.01
-"""The fraction of counter calls that also delete the stored results of expired op ids.
+"""The probability, for each change, that its call also deletes expired results.
 
-This is often enough to delete results faster than new ones are added.
+One cleanup deletes twice as many results as the largest batch adds, so it keeps up.
 """
 
 READ = """
@@ -60,7 +60,7 @@ WHERE name = {}
 """
 HISTORY = """
 SELECT kind, version, (extract(epoch FROM at) * 1000000)::bigint, node, data::text
-FROM concord_event WHERE object = 'counter' AND name = ANY (string_to_array({}, E'\\n'))
+FROM concord_recent_counter_events(string_to_array({}, E'\\n'), {})
 ORDER BY at DESC, version DESC LIMIT {}
 """
 CHANGE = """
@@ -68,7 +68,15 @@ SELECT * FROM concord_counter_change(
     {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}::jsonb)
 """
 CHANGE_MANY = "SELECT * FROM concord_counter_change_many({}, {}, {}, {}, {}, {}::jsonb)"
-DELETE_EXPIRED_RESULTS = "SELECT concord_counter_forget()"
+# The subquery makes the time a constant, so that the index scan stops at the first live result. The
+# event table's trigger cannot cap it if every writer is SERIALIZABLE, so that is done here too.
+CLEAN_UP = """
+WITH expired AS (
+    DELETE FROM concord_counter_answer WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM concord_counter_answer WHERE until_us <= (SELECT concord_now_us())
+        ORDER BY until_us LIMIT 2000 FOR UPDATE SKIP LOCKED))
+) SELECT concord_event_cap(max(id)) FROM concord_event_row
+"""
 
 Value = str | int | None
 Rows = Sequence[tuple[Any, ...]]
@@ -106,8 +114,10 @@ class PostgresCounterStore:
         )
 
     def tidy(self) -> None:
-        """Delete the stored results of expired op ids."""
-        self._pool.run(DELETE_EXPIRED_RESULTS, (), deadline_ms=self.deadline_ms)
+        """Delete a batch of expired results and excess events, on a separate connection."""
+        # The caller's change has succeeded. If the cleanup fails, a later call repeats it.
+        with suppress(CoordinationError):
+            self._pool.run(CLEAN_UP, (), deadline_ms=self.deadline_ms)
 
     @property
     def joined(self) -> bool:
@@ -164,7 +174,7 @@ class PostgresCounter:
         """
         joined = self._store.joined
         (row,) = self._store.run(CHANGE, *self._common, *self._arguments(change, joined=joined))
-        self._maybe_clean_up(joined=joined)
+        self._maybe_clean_up(1)
         return self._parse_result(row)
 
     def change_many(
@@ -180,16 +190,17 @@ class PostgresCounter:
         rows = self._store.run(
             CHANGE_MANY, *self._common, json.dumps([each for _, each in requests])
         )
-        self._maybe_clean_up(joined=joined)
+        self._maybe_clean_up(len(changes))
         results = {
             index: self._parse_result(row) for (index, _), row in zip(requests, rows, strict=True)
         }
         return [results[index] for index in range(len(changes))]
 
     def history(self, limit: int) -> list[CounterHistoryEntry]:
-        """Return the latest changes in `concord_event`, newest first."""
+        """Return the latest changes in the event log, newest first."""
         alias, name = self._store.alias, self._rules.name
         keys = [counter_key(alias, name, shard) for shard in range(self._rules.shards)]
+        rows = self._store.run(HISTORY, "\n".join(keys), limit, limit)
         return [
             history_entry(
                 json.loads(data),
@@ -198,7 +209,7 @@ class PostgresCounter:
                 at_us=int(at_us),
                 node=node,
             )
-            for kind, version, at_us, node, data in self._store.run(HISTORY, "\n".join(keys), limit)
+            for kind, version, at_us, node, data in rows
         ]
 
     def _arguments(self, change: CounterChange, *, joined: bool) -> tuple[Value, ...]:
@@ -235,12 +246,16 @@ class PostgresCounter:
             )
         return ChangeResult(ChangeStatus(status), int(value), int(version), signature)
 
-    def _maybe_clean_up(self, *, joined: bool) -> None:
-        # Never in the caller's transaction, which would keep the deleted rows locked.
-        if not joined and random() < CLEANUP_SHARE:  # noqa: S311
-            # The change has succeeded. If the cleanup fails, a later call repeats it.
-            with suppress(CoordinationError):
-                self._store.tidy()
+    def _maybe_clean_up(self, changes: int) -> None:
+        using = self._store.using
+        if random() >= CLEANUP_SHARE * changes or testcase.is_open(using):  # noqa: S311
+            return
+        # Wait until the caller's transaction has released the counter. One that is to be prepared
+        # has no on_commit().
+        if connections[using].in_atomic_block and not patches.commit_is_intercepted(using):
+            transaction.on_commit(self._store.tidy, using=using, robust=True)
+        else:
+            self._store.tidy()
 
 
 def _storable(note: Mapping[str, object]) -> dict[str, object]:

@@ -88,7 +88,7 @@ CASE WHEN t.ended_at IS NULL THEN 'unfinished'
             AND v.acknowledged_at IS NULL)
         OR t.heuristic <> '' AND NOT EXISTS (SELECT FROM concord_violation v
             WHERE v.verdict = 'atomicity' AND v.gid = t.gid) THEN 'unacknowledged'
-    WHEN EXISTS (SELECT FROM concord_event e WHERE e.object = 'transaction' AND e.name = t.gid
+    WHEN EXISTS (SELECT FROM concord_event_row e WHERE e.object = 'transaction' AND e.name = t.gid
             AND e.seq IS NULL) THEN 'unobserved'
     ELSE '' END"""
 # Uses statement_timestamp(), because clock_timestamp() is volatile and prevents an index scan.
@@ -116,7 +116,7 @@ WITH old AS (
 ), branches AS (
     DELETE FROM concord_branch b USING old WHERE b.transaction_id = old.gid
 ), events AS (
-    DELETE FROM concord_event e USING old WHERE e.object = 'transaction' AND e.name = old.gid
+    DELETE FROM concord_event_row e USING old WHERE e.object = 'transaction' AND e.name = old.gid
 ), records AS (
     DELETE FROM concord_transaction_record r USING old WHERE r.gid = old.gid
 ), violations AS (

@@ -20,6 +20,7 @@ from coordination.kernel.settings.values import DATABASE
 from coordination.transactions.participants.registry import registered
 from coordination.transactions.recovery.pruner import TransactionPruner
 from coordination.transactions.recovery.stale_witnesses import StaleWitnessPruner
+from coordination.transactions.recovery.unobserved_transactions import skip_audits
 from coordination.transactions.registers.pruner import prune_registers
 
 logger = logging.getLogger(__name__)
@@ -62,6 +63,7 @@ def databases() -> list[str]:
 
 def _steps() -> list[Callable[[], int]]:
     return [
+        skip_audits,
         TransactionPruner().step,
         *(StaleWitnessPruner(using).step for using in databases()),
         prune_registers,

@@ -1,0 +1,52 @@
+"""Release old transactions for pruning in a project that runs no observer.
+
+The pruner keeps a transaction until the observer has read and audited it. Without an observer, the
+rows would stay for good. The audit is skipped before any witness row is deleted, so an observer
+that starts later reports a gap and does not mistake a missing witness for a violation.
+"""
+
+from coordination import conf
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
+from coordination.observing.event_log import FEED_CURSOR
+
+PAGE = 200
+RETENTION_FACTOR = 2
+"""How many retention periods a transaction waits for an observer."""
+
+# A heuristic outcome and an operator's action remain for the next observer to report.
+SKIP_AUDIT = """
+WITH old AS (
+    SELECT t.gid FROM concord_transaction t
+    WHERE t.audited_at IS NULL AND t.node = %s AND t.heuristic = ''
+        AND t.ended_at < statement_timestamp() - %s * interval '1 millisecond'
+        AND t.deadline_at < statement_timestamp() - %s * interval '1 millisecond'
+        AND NOT EXISTS (SELECT FROM concord_cursor c WHERE c.name = %s
+            AND c.updated_at > statement_timestamp() - %s * interval '1 millisecond')
+        AND NOT EXISTS (SELECT FROM concord_event_row e
+            WHERE e.object = 'transaction' AND e.name = t.gid AND e.seq IS NULL
+                AND e.kind = 'transaction.resolved')
+    ORDER BY t.ended_at LIMIT %s FOR UPDATE SKIP LOCKED
+), events AS (
+    DELETE FROM concord_event_row e USING old
+    WHERE e.object = 'transaction' AND e.name = old.gid AND e.seq IS NULL
+), skipped AS (
+    UPDATE concord_transaction t SET audited_at = clock_timestamp() FROM old WHERE t.gid = old.gid
+    RETURNING 1
+)
+SELECT count(*), concord_event_gap_add('transaction', count(*)) FROM skipped HAVING count(*) > 0
+"""
+
+
+def skip_audits() -> int:
+    """Skip the audit of a batch of old transactions, and return how many there were.
+
+    Does nothing if an observer ran within the retention period. Raises the errors of
+    `database.run`.
+    """
+    settings = conf.current()
+    retention_ms = settings.transactions.retention_ms
+    wait_ms = RETENTION_FACTOR * retention_ms
+    values = (settings.node, wait_ms, wait_ms, FEED_CURSOR, retention_ms, PAGE)
+    rows = database.run(settings.transactions.using, Statement(SKIP_AUDIT, values))[0].rows
+    return int(rows[0][0]) if rows else 0

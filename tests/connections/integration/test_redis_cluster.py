@@ -19,6 +19,10 @@ from coordination.connections.redis.single_server_client import RedisServer
 from coordination.connections.redis.slots import NodeAddress
 from coordination.connections.redis.store import RedisStore
 from coordination.consensus.stores.redis.acceptor import RedisAcceptor
+from coordination.counters.core.types import CounterChange, CounterOperation, CounterRules
+from coordination.counters.stores.redis.store import RedisCounterStore
+from coordination.counters.stores.redis.store import shard_of as counter_shard_of
+from coordination.counters.stores.redis.store import shard_prefix as counter_shard_prefix
 from coordination.doctor import broker
 from coordination.doctor import redis as redis_probe
 from coordination.exceptions import NotSupportedByStore, StoreUnavailable
@@ -120,6 +124,28 @@ def test_keys_are_found_during_a_slot_migration(
         redis_cluster.migrate_keys(name, source, to)
         redis_cluster.finish_migration(name, source, to)
         assert waiting.result() == [b"old", b"new"]
+
+
+def test_op_id_is_not_applied_again_during_a_slot_migration(redis_cluster: RedisCluster) -> None:
+    store = RedisStore("redis", redis_cluster.url)
+    rules, prefix = CounterRules("moving"), counter_shard_prefix(counter_shard_of("moving"))
+    cell = RedisCounterStore(store, node="test").cell(rules)
+    store.call("SET", f"{prefix}results", "1 1")  # in case another test has used the shard
+    change = CounterChange(CounterOperation.ADD, "five", 5, op_id=True)
+    first = cell.change(change)
+    source = redis_cluster.server_of(prefix)
+    to = next(each for each in redis_cluster.servers if each is not source)
+    redis_cluster.start_migration(prefix, to)
+    with source.client() as client:
+        client.migrate("127.0.0.1", to.port, f"{prefix}results:0", 0, 10_000)
+
+    with pytest.raises(StoreUnavailable):
+        cell.change(change)
+    redis_cluster.migrate_keys(prefix, source, to)
+    redis_cluster.finish_migration(prefix, source, to)
+
+    assert (cell.change(change), cell.read()) == (first, (5, 1))
+    store.close()
 
 
 def test_removed_server_is_ignored_and_disconnected(

@@ -14,10 +14,10 @@ from config.servers.ports import free_port
 
 START_S = 60
 WARM_UP_S = 2
-_SEQUENCED = "SELECT coalesce(max(seq), 0) FROM concord_event WHERE seq IS NOT NULL"
+_SEQUENCED = "SELECT coalesce(max(seq), 0) FROM concord_cursor WHERE name = 'feed'"
 _LAG = """
-SELECT extract(epoch FROM clock_timestamp() - at) * 1000 FROM concord_event
-WHERE seq IS NOT NULL ORDER BY seq DESC LIMIT 1"""
+SELECT extract(epoch FROM clock_timestamp()) * 1000 - newest_us / 1000.0 FROM concord_event_batch
+WHERE object = 'counter' ORDER BY last_seq DESC LIMIT 1"""
 
 
 def sequenced_events() -> float:
@@ -26,7 +26,7 @@ def sequenced_events() -> float:
 
 
 def observer_lag_ms() -> float:
-    """Return the age of the newest event that the observer has sequenced."""
+    """Return the age of the newest counter event that the observer has sequenced."""
     return _read_number(_LAG)
 
 

@@ -22,8 +22,8 @@ from coordination.kernel.settings.values import Settings
 from coordination.locks.core import wait_graph
 from coordination.locks.core.types import LockMode
 from coordination.locks.core.wait_graph import ContendedResource, Contender
-from coordination.observing.audit.auditor import UNIMPORTED_MAX
-from coordination.observing.event_log import BATCH_EVENTS_MAX, FEED_CURSOR
+from coordination.observing.cursors import FEED_CURSOR
+from coordination.observing.event_import.repository import UNIMPORTED_MAX
 from coordination.queues.core.declarations import DEAD_LETTER_SUFFIX
 
 MARKER: Final = "/* concord health */"
@@ -31,6 +31,7 @@ MARKER: Final = "/* concord health */"
 ROWS_MAX: Final = 1_000
 """The maximum number of rows to count, so that the query stays fast during an outage."""
 QUEUES_MAX: Final = 50
+PENDING_EVENTS_MAX: Final = 500
 _OBJECT_KINDS: Final = {
     "atomicity": "transaction",
     "mutual_exclusion": "lock",
@@ -61,17 +62,16 @@ def _sample(rows: str, since: str, order: str = "") -> str:
         ) AS listed)) FROM {rows})"""
 
 
-# The records are complete up to the observer's last report, unless it has more than one batch to
-# apply or to import. Fewer events may be old because their transaction was long.
+# The records are complete up to the observer's last report, unless it has many events to apply or
+# to import. Fewer events may be old because their transaction was long.
 OBSERVER: Final = f"""
 SELECT json_build_object('now_ms', {_ms("statement_timestamp()")},
     'reported_ms', (SELECT {_ms("updated_at")} FROM concord_cursor WHERE name = '{FEED_CURSOR}'),
-    'pending_ms', (SELECT {_ms("at")} FROM concord_event WHERE seq IS NULL
-        ORDER BY id OFFSET {BATCH_EVENTS_MAX} LIMIT 1),
+    'pending_ms', (SELECT {_ms("at")} FROM concord_event_row WHERE seq IS NULL
+        ORDER BY id OFFSET {PENDING_EVENTS_MAX} LIMIT 1),
     'importing_ms', (SELECT min((
-        SELECT {_ms("max(at)")} FROM (
-            SELECT at, object FROM concord_event ORDER BY id DESC LIMIT {ROWS_MAX}) AS e
-        WHERE e.object = split_part(c.name, ':', 1)))
+        SELECT newest_us / 1000 FROM concord_event_batch
+        WHERE object = split_part(c.name, ':', 1) ORDER BY last_seq DESC LIMIT 1))
         FROM concord_cursor c WHERE c.name ~ '^(lock|counter|queue):[^:]+$'
             AND c.seq > {UNIMPORTED_MAX}
             AND c.updated_at > {sql_ago(thresholds.OBSERVER_STALE_MS)}))

@@ -2,8 +2,8 @@
 
 Two cursors record the progress: the last event that was counted, and the time up to which queue and
 cache samples were copied. They move by compare-and-set in the transaction that adds the
-measurements, so nothing is counted twice however many observers run. PostgreSQL aggregates the
-events, so the number of statements and of written rows does not depend on the number of events.
+measurements, so nothing is counted twice however many observers run. The number of statements and
+of written rows does not depend on the number of events.
 """
 
 from __future__ import annotations
@@ -30,8 +30,12 @@ from coordination.history.buckets import (
     roll_up,
     round_down,
 )
-from coordination.observing.cursors import CursorMoved, move_cursor, run_if_cursor_unchanged
-from coordination.observing.event_log import FEED_CURSOR
+from coordination.observing.cursors import (
+    FEED_CURSOR,
+    CursorMoved,
+    move_cursor,
+    run_if_cursor_unchanged,
+)
 from coordination.observing.pipeline import LoopRole, ObserverLoop
 from coordination.runtime import clock
 
@@ -126,7 +130,7 @@ class HistorySampler:
 
         Return the number of batches added, 0 or 1. Raises the errors of `database.run`.
         """
-        if clock.monotonic() < self._due_at:
+        if not self.is_due():
             return 0
         started_at, position = clock.monotonic(), self.read_position()
         with suppress(CursorMoved):  # another observer has added this batch
@@ -135,6 +139,10 @@ class HistorySampler:
                 self._due_at = started_at + wait_s
             return 1
         return 0
+
+    def is_due(self) -> bool:
+        """Return whether `step` has a batch to add."""
+        return clock.monotonic() >= self._due_at
 
     def read_position(self) -> HistoryPosition:
         """Return the last event and the time up to which the history charts have been filled.
@@ -157,18 +165,17 @@ class HistorySampler:
         Raises CursorMoved if another observer has already added this batch. Also raises the errors
         of `database.run`.
         """
-        using, since_s = self._using, position.sampled_until_s
+        using, since_s, now_s = self._using, position.sampled_until_s, int(position.now_s)
         seq = min(position.feed_seq, position.counted_seq + EVENTS_MAX)
         until_s = self._period_end(position)
         recent = _recent_buckets(since_s, until_s) if until_s == position.settled_s else []
         parts = [
-            *sources.read_events(using, position.counted_seq, seq),
+            *sources.read_events(using, position.counted_seq, seq, now_s=now_s),
             *sources.read_period(using, since_s, until_s, recent),
         ]
         # Without current records, the absence of events does not show that nothing happened.
         if recent and seq == position.feed_seq and not read_observer_progress().is_stale:
             parts += sources.read_current(using, recent)
-        now_s = int(position.now_s)
         run_if_cursor_unchanged(
             using,
             move_cursor(EVENT_CURSOR, before=position.counted_seq, after=seq),
@@ -219,4 +226,7 @@ def make_loops(using: str) -> list[ObserverLoop]:
     """Return the loops that `concord observe` runs to fill the history charts in the database
     `using`. Does no I/O.
     """
-    return [ObserverLoop("history sampler", LoopRole.SAMPLER, HistorySampler(using).step)]
+    sampler = HistorySampler(using)
+    return [
+        ObserverLoop("history sampler", LoopRole.SAMPLER, sampler.step, is_behind=sampler.is_due)
+    ]

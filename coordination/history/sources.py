@@ -6,14 +6,24 @@ caches are sampled, so they have no measurements for a time when no observer ran
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.counters.observe.projection import CHANGES
-from coordination.history.buckets import BUCKET_S, TOTAL, BucketId, Measurements, Primitive
+from coordination.history.buckets import (
+    BUCKET_S,
+    TOTAL,
+    BucketId,
+    Measurements,
+    Primitive,
+    round_down,
+)
+from coordination.kernel.events import StoreEvent
 from coordination.locks.observe.history_rows import VICTIM_EVENTS
+from coordination.observing.storage import reading
 from coordination.queues.observe.sampler import SAMPLE_GAP_MAX_S
 
 Parts = Iterator[tuple[BucketId, Measurements]]
@@ -29,37 +39,26 @@ _COUNTED: Final = {
 
 They are zero for a time interval without events.
 """
-_EVENT_COLUMNS: Final = (
-    *("committed", "aborted", "decide_ms", "decide_ms_max", "grants", "waits", "deadlocks"),
-    "changes",
-)
 
 
 def _bucket_of(time: str) -> str:
     return f"floor(extract(epoch FROM {time}) / {BUCKET_S})::bigint * {BUCKET_S}"
 
 
-# A store's clock may be ahead. One counter event can stand for the changes `first` to `v`.
-_EVENTS: Final = f"""
-SELECT e.object || 's', {_bucket_of("least(e.at, now())")},
+_DECISIONS: Final = f"""
+SELECT {_bucket_of("least(e.at, now())")},
     count(*) FILTER (WHERE t.outcome = 'committed'),
     count(*) FILTER (WHERE t.outcome <> 'committed'),
-    coalesce(sum(t.decide_ms), 0)::bigint, coalesce(max(t.decide_ms), 0)::bigint,
-    count(*) FILTER (WHERE e.kind = 'lock.granted'),
-    count(*) FILTER (WHERE e.kind = 'lock.waiting'),
-    count(*) FILTER (WHERE e.object = 'lock' AND e.data->>'deadlock' IS NOT NULL),
-    sum(CASE WHEN e.object <> 'counter' THEN 0
-        WHEN (e.data->>'first') || ' ' || (e.data->>'v') ~ '^[0-9]{{1,15}} [0-9]{{1,15}}$'
-        THEN (e.data->>'v')::bigint - (e.data->>'first')::bigint + 1 ELSE 1 END)::bigint
-FROM concord_event e LEFT JOIN LATERAL (
+    coalesce(sum(t.decide_ms), 0)::bigint, coalesce(max(t.decide_ms), 0)::bigint
+FROM concord_event_row e LEFT JOIN LATERAL (
     SELECT outcome, greatest(0, extract(epoch FROM e.at - begun_at) * 1000) AS decide_ms
-    FROM concord_transaction_record WHERE e.kind = 'transaction.decided' AND gid = e.name LIMIT 1
+    FROM concord_transaction_record WHERE gid = e.name LIMIT 1
 ) t ON true
-WHERE e.seq > %s AND e.seq <= %s AND (e.kind = ANY(%s::text[])
-    OR e.kind = ANY(%s::text[]) AND jsonb_typeof(e.data->'deadlock') = 'object')
-GROUP BY 1, 2
+WHERE e.seq > %s AND e.seq <= %s AND e.kind = 'transaction.decided'
+GROUP BY 1
 """  # noqa: S608
-_COUNTED_KINDS: Final = ["transaction.decided", "lock.granted", "lock.waiting", *sorted(CHANGES)]
+_LOCK_MEASUREMENTS: Final = {"lock.granted": "grants", "lock.waiting": "waits"}
+_MERGED_CHANGES_MAX: Final = 10**15
 
 _FIRST_STORED: Final = """
 SELECT floor(extract(epoch FROM least(
@@ -101,18 +100,38 @@ SELECT EXISTS (SELECT FROM concord_transaction_record), EXISTS (SELECT FROM conc
 """  # noqa: S608
 
 
-def read_events(using: str, after: int, until: int) -> Parts:
+def read_events(using: str, after: int, until: int, *, now_s: int) -> Parts:
     """Yield counts of commits, lock grants, counter changes and so on, for each time bucket.
 
     Only events whose sequence number is above `after` and at most `until` are counted.
     """
-    statement = Statement(_EVENTS, (after, until, _COUNTED_KINDS, list(VICTIM_EVENTS)))
-    for name, start_s, *counts in database.run(using, statement)[0].rows:
-        primitive, values = Primitive(name), dict(zip(_EVENT_COLUMNS, counts, strict=True))
-        yield (
-            BucketId(primitive, TOTAL, start_s),
-            {column: values.get(column, 0) for column in _COUNTED[primitive]},
-        )
+    for start_s, *counts in database.run(using, Statement(_DECISIONS, (after, until)))[0].rows:
+        values = dict(zip(_COUNTED[Primitive.TRANSACTIONS], counts, strict=True))
+        yield BucketId(Primitive.TRANSACTIONS, TOTAL, start_s), values
+    by_second: Counter[tuple[str, int, str]] = Counter()
+    for event in reading.read_events(using, after, until, "lock", "counter"):
+        if (measured := _measure(event)) is not None:
+            by_second[event.object, event.at_us // 1_000_000, measured[0]] += measured[1]
+    for (object_type, at_s, name), count in by_second.items():
+        primitive = Primitive(f"{object_type}s")
+        # A store's clock may be ahead.
+        bucket = BucketId(primitive, TOTAL, round_down(min(at_s, now_s)))
+        yield bucket, dict.fromkeys(_COUNTED[primitive], 0) | {name: count}
+
+
+def _measure(event: StoreEvent) -> tuple[str, int] | None:
+    """Return the measurement that a lock or counter event adds to and the amount, if any."""
+    if event.kind in _LOCK_MEASUREMENTS:
+        return _LOCK_MEASUREMENTS[event.kind], 1
+    if event.kind in VICTIM_EVENTS and isinstance(event.data.get("deadlock"), dict):
+        return "deadlocks", 1
+    if event.kind not in CHANGES:
+        return None
+    # One counter event can stand for the changes `first` to `v`.
+    first, last = event.data.get("first"), event.data.get("v")
+    if type(first) is int and type(last) is int and 0 <= first <= last < _MERGED_CHANGES_MAX:
+        return "changes", last - first + 1
+    return "changes", 1
 
 
 def first_stored(using: str, since_s: int) -> int | None:

@@ -19,7 +19,7 @@ from coordination.exceptions import CoordinationError
 from coordination.health.api import read_health
 from coordination.health.types import Health
 from coordination.observing import metric_totals
-from coordination.observing.event_log import FEED_CURSOR
+from coordination.observing.cursors import FEED_CURSOR
 from coordination.observing.verdict_state import VerdictState
 from coordination.transactions.diagnostics.stuck_transactions import IS_STUCK
 from coordination.workers.heartbeat_store import get_heartbeat_store

@@ -19,6 +19,8 @@ SET CONSTRAINTS ALL IMMEDIATE;
 DROP TABLE concord_event_batch, concord_event_gap CASCADE;
 DROP FUNCTION concord_event_write, concord_batch_data, concord_last_lock_version;
 ALTER TABLE concord_event_row RENAME TO concord_event;
+CREATE INDEX concord_event_counter_op ON concord_event (name, (data->>'id'))
+    WHERE object = 'counter';
 """
 FUNCTIONS = r"""
 SELECT pg_get_functiondef(oid) FROM pg_proc

@@ -6,10 +6,22 @@ of them commits its results.
 
 from __future__ import annotations
 
-from typing import Final
+import json
+from collections.abc import Sequence
+from typing import Final, NamedTuple
 
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement, StatementError, StatementResult
+
+FEED_CURSOR: Final = "feed"
+"""The name of the cursor that holds the last feed position assigned."""
+FEED_SHIFT: Final = f"""(SELECT coalesce(
+    (SELECT seq FROM concord_cursor WHERE name = '{FEED_CURSOR}') - %s::bigint, 0) AS shift) f"""  # noqa: S608
+"""A FROM item whose column `shift` turns a batch's guessed feed positions into the real ones.
+
+Use it after the batch has reserved its positions. The parameter is the guessed position of the
+batch's last event, or null for positions that are already real.
+"""
 
 # Divides by zero, and so aborts the whole transaction, if the cursor has moved since it was read.
 _MOVE: Final = """
@@ -18,7 +30,32 @@ WITH moved AS (
     WHERE name = %s AND seq = %s RETURNING 1
 ) SELECT 1 / count(*) FROM moved
 """
+# Locks the cursors in name order, so that two observers cannot deadlock.
+_MOVE_MANY: Final = """
+WITH given AS (
+    SELECT x->>0 AS name, (x->>1)::bigint AS old_seq, x->>2 AS old_epoch, (x->>3)::bigint AS seq,
+        x->>4 AS epoch
+    FROM jsonb_array_elements(%s::jsonb) AS x
+), moved AS (
+    INSERT INTO concord_cursor AS c (name, seq, epoch)
+    SELECT name, seq, epoch FROM given ORDER BY name
+    ON CONFLICT (name) DO UPDATE
+    SET seq = excluded.seq, epoch = excluded.epoch, updated_at = clock_timestamp()
+    WHERE (c.name, c.seq, c.epoch) IN (SELECT name, old_seq, old_epoch FROM given)
+    RETURNING 1
+) SELECT 1 / (count(*) = (SELECT count(*) FROM given))::int FROM moved
+"""
 _DIVIDED_BY_ZERO: Final = "22012"
+
+
+class CursorMove(NamedTuple):
+    """The old and new values of one cursor."""
+
+    name: str
+    old_seq: int
+    old_epoch: str
+    seq: int
+    epoch: str
 
 
 class CursorMoved(Exception):
@@ -34,6 +71,11 @@ def move_cursor(name: str, *, before: int, after: int) -> Statement:
     This is a compare-and-set: the statement fails if the cursor is no longer at `before`.
     """
     return Statement(_MOVE, (after, name, before))
+
+
+def move_cursors(moves: Sequence[CursorMove]) -> Statement:
+    """Return SQL that moves or creates several cursors, and fails if one has other old values."""
+    return Statement(_MOVE_MANY, (json.dumps(moves),))
 
 
 def run_if_cursor_unchanged(using: str, *statements: Statement) -> list[StatementResult]:

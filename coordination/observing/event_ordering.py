@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from typing import Any
 
 from coordination.kernel.events import StoreEvent
 
@@ -45,19 +46,20 @@ class EventSelection:
     late: frozenset[tuple[str, str]]
 
 
-def limit_batch(pending: Sequence[PendingEvent], *, most: int) -> Sequence[PendingEvent]:
-    """Return the first events of `pending`, so that one batch does not take too long to process.
+def count_within_limit(datas: Iterable[Mapping[str, Any]], *, most: int) -> int:
+    """Return how many events, given their data, fit into one batch.
 
     One event can cover many items, such as a thousand messages published in one call. So `most`
     limits the total length of the lists in the events' data, not the number of events. The first
-    event is always included.
+    event always fits.
     """
-    listed = 0
-    for index, item in enumerate(pending):
-        listed += sum(len(each) for each in item.event.data.values() if isinstance(each, list))
-        if listed > most and index:
-            return pending[:index]
-    return pending
+    count = listed = 0
+    for data in datas:
+        listed += sum([len(each) for each in data.values() if type(each) is list])
+        if listed > most and count:
+            break
+        count += 1
+    return count
 
 
 def select_events(

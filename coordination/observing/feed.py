@@ -1,9 +1,11 @@
 """The ordered feed of all events: a Redis stream that observers append to and the dashboard reads.
 
 For node `N`, the stream is `concord:{N}:feed` and its epoch is in `concord:{N}:feed:epoch`. Entry
-ids are `<seq>-0`, and `seq` has no gaps. Each entry has one field, `m`, which is a JSON object:
+ids are `<seq>-0`. Each entry has one field, `m`, which is a JSON object:
 
     seq      int, the position in the feed
+    after    int, the position of the previous entry; `seq` - 1 if the key is missing. Of a large
+             batch, only each lock's, counter's or queue's last event gets an entry.
     epoch    str; if it changes, the feed was lost and the reader must take a new snapshot
     kind     str, e.g. `branch.voted`
     object   str, the object type, e.g. `transaction`
@@ -16,9 +18,9 @@ ids are `<seq>-0`, and `seq` has no gaps. Each entry has one field, `m`, which i
     row      object or null: the object's record after this event, or a later one after a repair.
              Apply it unless `row.version` is older than the version that you have.
 
-If the next entry is not the reader's last `seq` + 1, entries were trimmed and the reader must take
-a new snapshot. The feed is not a source of truth: the database has every event, and observers
-repair the stream from it.
+If the next entry's `after` is above the reader's last `seq`, entries were trimmed and the reader
+must take a new snapshot. The feed is not a source of truth: the database has every event, and
+observers repair the stream from it.
 """
 
 from __future__ import annotations
@@ -33,6 +35,7 @@ from typing import Any
 from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import CoordinationError
 from coordination.kernel.events import StoreEvent
+from coordination.kernel.timestamps import us_to_iso
 
 ENTRIES_MAX = 20_000
 DATA_BYTES_MAX = 8_192
@@ -62,27 +65,25 @@ class AppendStatus(StrEnum):
 
 # Append messages that continue the stream, and skip those that it already has.
 #   KEYS     stream, epoch key
-#   ARGV     epoch, fresh ('1' restarts the stream), maximum length, then pairs of seq and message
-#   Returns  the status, and the seq of the stream's last entry ('0' if it is empty)
+#   ARGV     epoch, the seq that the stream must have reached, maximum length, then pairs of seq and
+#            message
+#   Returns  the status
 # This is one script so that two observers cannot interleave and leave a gap before a later entry.
 APPEND = """
-if ARGV[2] == '1' then
-    redis.call('DEL', KEYS[1])
-    redis.call('SET', KEYS[2], ARGV[1])
-elseif redis.call('GET', KEYS[2]) ~= ARGV[1] then
-    return {'lost', '0'}
-end
+if redis.call('GET', KEYS[2]) ~= ARGV[1] then return 'lost' end
 local newest = redis.call('XREVRANGE', KEYS[1], '+', '-', 'COUNT', 1)
-local last = newest[1] and string.match(newest[1][1], '^%d+') or '0'
-if not ARGV[4] then return {'ok', last} end
-if ARGV[2] ~= '1' and tonumber(ARGV[4]) > tonumber(last) + 1 then return {'gap', last} end
+local last = tonumber(newest[1] and string.match(newest[1][1], '^%d+') or 0)
+if tonumber(ARGV[2]) > last then return 'gap' end
 for i = 4, #ARGV, 2 do
-    if tonumber(ARGV[i]) > tonumber(last) then
+    if tonumber(ARGV[i]) > last then
         redis.call('XADD', KEYS[1], 'MAXLEN', '~', ARGV[3], ARGV[i] .. '-0', 'm', ARGV[i + 1])
-        last = ARGV[i]
     end
 end
-return {'ok', last}
+return 'ok'
+"""
+RESTART = """
+redis.call('DEL', KEYS[1])
+redis.call('SET', KEYS[2], ARGV[1])
 """
 
 
@@ -107,8 +108,8 @@ def epoch_key(node: str) -> str:
     return f"{stream_key(node)}:epoch"
 
 
-def encode(seq: int, event: StoreEvent, *, epoch: str, row: dict[str, Any] | None) -> FeedEntry:
-    """Build the entry that publishes an event on the dashboard's feed, at position `seq`.
+def encode(event: StoreEvent, *, after: int, epoch: str, row: dict[str, Any] | None) -> FeedEntry:
+    """Build the entry that publishes an event on the dashboard's feed, after position `after`.
 
     `row` is the record of the affected object, such as a lock, after the event. `epoch` is the
     feed's id, which changes when the feed restarts.
@@ -118,19 +119,20 @@ def encode(seq: int, event: StoreEvent, *, epoch: str, row: dict[str, Any] | Non
     if size > DATA_BYTES_MAX:
         data = {"omitted_bytes": size}
     body = {
-        "seq": seq,
+        "seq": event.seq,
+        "after": after,
         "epoch": epoch,
         "kind": event.kind,
         "object": event.object,
         "name": event.name,
         "version": event.version,
-        "at": event.at.isoformat(),
+        "at": us_to_iso(event.at_us),
         "node": event.node,
         "actor": event.actor,
         "data": data,
         "row": row,
     }
-    return FeedEntry(seq=seq, body=json.dumps(body, separators=(",", ":")))
+    return FeedEntry(seq=event.seq, body=json.dumps(body, separators=(",", ":")))
 
 
 class Feed:
@@ -139,29 +141,31 @@ class Feed:
     def __init__(self, store: RedisStore, node: str) -> None:
         self._store = store
         self.stream, self.epoch = stream_key(node), epoch_key(node)
-        self._append = store.script(APPEND)
+        self._append, self._restart = store.script(APPEND), store.script(RESTART)
 
-    def append(
-        self, messages: Sequence[FeedEntry], *, epoch: str, fresh: bool = False
-    ) -> tuple[AppendStatus, int]:
-        """Append consecutive `messages` in order. With no messages, only check the stream.
+    def append(self, messages: Sequence[FeedEntry], *, tail: int, epoch: str) -> AppendStatus:
+        """Append `messages` in order, and skip those that the stream already has.
 
         Args:
             messages: at most APPEND_MESSAGES_MAX.
+            tail: the position that the stream must have reached.
             epoch: the id that the stream must have. The id changes when the stream restarts.
-            fresh: delete the stream first and restart it with the id `epoch`.
 
-        Returns the status and the `seq` of the stream's last entry. Raises FeedUnavailable. The
-        call is idempotent, so it is safe to retry.
+        Raises FeedUnavailable. The call is idempotent, so it is safe to retry.
         """
         pairs = [part for message in messages for part in (message.seq, message.body)]
         with _as_feed_unavailable():
-            status, last = self._append(
+            status = self._append(
                 [self.stream, self.epoch],
-                [epoch, "1" if fresh else "0", ENTRIES_MAX, *pairs],
+                [epoch, tail, ENTRIES_MAX, *pairs],
                 deadline_ms=DEADLINE_MS,
             )
-        return AppendStatus(status.decode()), int(last)
+        return AppendStatus(status.decode())
+
+    def restart(self, epoch: str) -> None:
+        """Empty the stream and give it the id `epoch`. Raises FeedUnavailable."""
+        with _as_feed_unavailable():
+            self._restart([self.stream, self.epoch], [epoch], deadline_ms=DEADLINE_MS)
 
     def read_since(self, seq: int, *, count: int = 500, block_ms: int = 0) -> list[dict[str, Any]]:
         """Return up to `count` decoded feed messages whose sequence number is above `seq`.

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Sequence
+from itertools import groupby
+from operator import attrgetter
 from typing import Any
 
 from coordination.connections.django_db.database import ConnectionLost
@@ -16,22 +18,39 @@ from coordination.observing.feed import (
     APPEND_MESSAGES_MAX,
     AppendStatus,
     Feed,
-    FeedEntry,
     FeedUnavailable,
     encode,
 )
 from coordination.observing.projections import ProjectionDispatcher
+from coordination.observing.storage.reading import BATCHED, read_events
 from coordination.runtime.retry import RetryBackoff
 
 logger = logging.getLogger(__name__)
 
-REPAIR_EVENTS_MAX = 5_000
+REPAIR_EVENTS_MAX = 50_000
 """If the feed is missing more events than this, it is restarted instead of being backfilled."""
+REPAIR_PAGE_EVENTS = 5_000
 TAIL_EVENTS = 1_000
 """The number of past events that are copied into a restarted feed."""
+UNCOALESCED_MAX = 100
+"""The most lock, counter or queue events of one batch that the feed shows one by one."""
 
 FeedChange = tuple[StoreEvent, dict[str, Any] | None]
-"""An event, and its object's record after the event."""
+"""An event, and its object's record after that event or a later one."""
+
+
+def is_crowded(events: Sequence[StoreEvent]) -> bool:
+    """Return whether these events of one object type are too many for one feed entry each."""
+    return len(events) > UNCOALESCED_MAX and events[0].object in BATCHED
+
+
+def coalesce(events: Sequence[StoreEvent]) -> list[StoreEvent]:
+    """Return the last event of each lock, counter or queue, in feed order. All have one type."""
+    if events[0].object == "queue":  # The last word of the name identifies the event.
+        last = {event.name.rpartition(" ")[0]: event for event in events}
+    else:
+        last = {event.name: event for event in events}
+    return sorted(last.values(), key=attrgetter("seq"))
 
 
 class FeedPublisher:
@@ -45,6 +64,8 @@ class FeedPublisher:
         # After a failure, Redis or the database may have lost data, so compare them before
         # appending.
         self._in_sync = False
+        self._trusted_seq = 0
+        """The last position of the stream that this publisher has written or compared."""
         self._backoff = RetryBackoff()
 
     def mark_out_of_sync(self) -> None:
@@ -53,24 +74,17 @@ class FeedPublisher:
         """
         self._in_sync = False
 
-    def publish(self, position: FeedPosition, batch: Sequence[FeedChange]) -> None:
+    def publish(self, changes: Sequence[FeedChange], *, after: int, epoch: str) -> None:
         """Append a batch of events to the Redis feed, after the observer has committed the batch.
 
-        `position` is where the feed ended before the batch. If the Redis stream is out of sync with
+        `after` is where the feed ended before the batch. If the Redis stream is out of sync with
         the database, it is repaired instead. Nothing is sent during the backoff after a Redis
         failure.
         """
         if self._backoff.is_active:
             return
-        if not self._in_sync:
-            self.repair()
-            return
-        messages = [encode(event.seq, event, epoch=position.epoch, row=row) for event, row in batch]
         try:
-            appended = all(
-                self._feed.append(chunk, epoch=position.epoch)[0] is AppendStatus.OK
-                for chunk in _chunks(messages)
-            )
+            appended = self._in_sync and self._append(changes, after, tail=after, epoch=epoch)
         except FeedUnavailable as error:
             self._on_unavailable(error)
         else:
@@ -98,59 +112,68 @@ class FeedPublisher:
     def _repair(self) -> None:
         # Read the feed first. It can then be ahead of the cursor only if the database lost history.
         epoch, newest = self._feed.newest()
-        last = 0 if newest is None else newest["seq"]
         position = self._event_log.position()
-        repairable = 0 <= position.seq - last <= REPAIR_EVENTS_MAX
-        if epoch == position.epoch and repairable and self._matches_event_log(newest):
-            if last < position.seq:
-                logger.info(
-                    "appending %d events that were missing from the feed, up to seq %d",
-                    position.seq - last,
-                    position.seq,
-                )
-            self._fill(position, last)
-            return
-        position = self._event_log.renew_epoch(position.epoch)
-        logger.info(
-            "restarting the feed (the dashboard's Redis stream of events) at seq %d with the new "
-            "epoch %s",
-            position.seq,
-            position.epoch,
+        is_intact = newest is None or (
+            0 <= position.seq - newest["seq"] <= REPAIR_EVENTS_MAX
+            and self._matches_event_log(newest)
         )
-        self._feed.append((), epoch=position.epoch, fresh=True)
-        self._fill(position, max(0, position.seq - TAIL_EVENTS), fresh=True)
+        if epoch != position.epoch or not is_intact:
+            position, newest = self._event_log.renew_epoch(position.epoch), None
+            logger.info(
+                "restarting the feed (the dashboard's Redis stream of events) at seq %d with the "
+                "new epoch %s",
+                position.seq,
+                position.epoch,
+            )
+            self._feed.restart(position.epoch)
+        self._fill(position, 0 if newest is None else newest["seq"])
 
-    def _matches_event_log(self, newest: dict[str, Any] | None) -> bool:
+    def _matches_event_log(self, newest: dict[str, Any]) -> bool:
         """Return whether `newest`, the Redis feed's last entry, matches the database's event.
 
         The two are matched by sequence number. They can differ after the database is restored from
-        a backup, because the numbers are then assigned again to other events.
+        a backup, because the numbers are then assigned again to other events. An event that has
+        been pruned counts as a match.
         """
-        if newest is None:
+        seq = newest["seq"]
+        if self._in_sync and seq == self._trusted_seq:
             return True
-        events = self._event_log.between(newest["seq"] - 1, newest["seq"], limit=1)
-        return [(newest["name"], newest["version"])] == [
-            (item.event.name, item.event.version) for item in events
-        ]
+        self._trusted_seq = seq
+        events = read_events(self._event_log.using, seq - 1, seq)
+        return all((e.name, e.version) == (newest["name"], newest["version"]) for e in events)
 
-    def _fill(self, position: FeedPosition, last: int, *, fresh: bool = False) -> None:
+    def _fill(self, position: FeedPosition, tail: int) -> None:
         """Copy events from the database to the Redis feed, each with its object's current record.
 
-        This covers the feed positions after `last`, up to `position`. With `fresh`, the Redis
-        stream is restarted first.
+        `tail` is the stream's last position, or 0 if the stream is empty.
         """
-        while last < position.seq:
-            events = self._event_log.between(last, position.seq, limit=APPEND_MESSAGES_MAX)
-            records = self._projections.load(self._event_log.using, [item.event for item in events])
-            current = self._projections.batch(records)
-            messages = [
-                encode(item.seq, item.event, epoch=position.epoch, row=current.row(item.event))
-                for item in events
-            ]
-            status, _last = self._feed.append(messages, epoch=position.epoch, fresh=fresh)
-            if status is not AppendStatus.OK:
+        using = self._event_log.using
+        after = tail or max(0, position.seq - TAIL_EVENTS)
+        for start in range(after, position.seq, REPAIR_PAGE_EVENTS):
+            page = read_events(using, start, min(position.seq, start + REPAIR_PAGE_EVENTS))
+            events: list[StoreEvent] = []
+            for _, same_type in groupby(page, key=attrgetter("object")):
+                group = list(same_type)
+                events += coalesce(group) if is_crowded(group) else group
+            if not events:
+                continue
+            batch = self._projections.batch(self._projections.load(using, events))
+            changes = [(event, batch.row(event)) for event in events]
+            if not self._append(changes, after, tail=tail, epoch=position.epoch):
                 return  # Another observer is repairing the feed. The next repair checks again.
-            last, fresh = events[-1].seq, False
+            after = tail = events[-1].seq
+
+    def _append(self, changes: Sequence[FeedChange], after: int, *, tail: int, epoch: str) -> bool:
+        """Append the changes that follow position `after`, if the stream has reached `tail`."""
+        for start in range(0, len(changes), APPEND_MESSAGES_MAX):
+            entries = []
+            for event, row in changes[start : start + APPEND_MESSAGES_MAX]:
+                entries.append(encode(event, after=after, epoch=epoch, row=row))
+                after = event.seq
+            if self._feed.append(entries, tail=tail, epoch=epoch) is not AppendStatus.OK:
+                return False
+            tail = self._trusted_seq = after
+        return True
 
     def _on_unavailable(self, error: FeedUnavailable) -> None:
         self._in_sync = False
@@ -160,8 +183,3 @@ class FeedPublisher:
             "stream; the monitoring tables (read models) are still being updated: %s",
             error,
         )
-
-
-def _chunks(messages: Sequence[FeedEntry]) -> list[Sequence[FeedEntry]]:
-    starts = range(0, len(messages), APPEND_MESSAGES_MAX)
-    return [messages[start : start + APPEND_MESSAGES_MAX] for start in starts]

@@ -22,7 +22,8 @@ ON CONFLICT (event_id) DO NOTHING
 """
 # Keeps the rows whose events were pruned, because a rebuild could not recreate them.
 _CLEAR: Final = """
-DELETE FROM concord_intervention i USING concord_event e WHERE i.object = %s AND e.id = i.event_id
+DELETE FROM concord_intervention i USING concord_event_row e
+WHERE i.object = %s AND e.id = i.event_id
 """
 
 

@@ -16,7 +16,7 @@ EVENTS_PREFIX: Final = "events:"
 # The parameter is a JSON object that maps each name to the amount to add.
 INCREMENT: Final = """
 INSERT INTO concord_total AS t (name, value)
-SELECT key, value::bigint FROM jsonb_each_text(%s::jsonb)
+SELECT key, value::bigint FROM jsonb_each_text(%s::jsonb) ORDER BY key
 ON CONFLICT (name) DO UPDATE SET value = t.value + excluded.value
 """
 READ: Final = "SELECT name, value FROM concord_total"
@@ -31,4 +31,5 @@ def increment(amounts: Mapping[str, int]) -> Statement:
 
 def count_by_kind(events: Iterable[StoreEvent]) -> dict[str, int]:
     """Count the events by kind. Each key is the name of the `Total` row for that kind's metric."""
-    return Counter(EVENTS_PREFIX + event.kind for event in events)
+    counts = Counter([event.kind for event in events])
+    return {EVENTS_PREFIX + kind: count for kind, count in counts.items()}

@@ -1,58 +1,48 @@
-"""The observer: numbers new events, applies them to the read models and publishes them to Redis.
+"""The observer: processes the event rows that transactions and PostgreSQL stores have written.
 
-Any number of observers may run. The first statement of each batch advances a shared cursor row by
-compare-and-set. If another observer has already advanced it, the batch is rolled back.
-
-A batch is sent to the database as one message, so an observer that stalls cannot keep the cursor
-row locked.
+The rows are divided into shards by object. Any number of observers may run, and each reads its
+share of them. The first statement of a batch advances the shards' cursors by compare-and-set, so a
+batch is rolled back if another observer was faster.
 """
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
-from typing import Any
+from operator import attrgetter
+from typing import Any, Final
 
-from coordination import failpoints
 from coordination.audit.importer import import_earlier_actions
-from coordination.connections.django_db.database import ConnectionLost
-from coordination.observing import metric_totals
-from coordination.observing.event_log import BATCH_EVENTS_MAX, EventLog, FeedPosition
-from coordination.observing.event_ordering import PendingEvent, limit_batch, select_events
-from coordination.observing.feed import Feed
-from coordination.observing.feed_publisher import FeedChange, FeedPublisher
-from coordination.observing.projections import ObjectKey, Projection, ProjectionDispatcher
+from coordination.connections.django_db.database import ConnectionLost, Statement
+from coordination.kernel.events import StoreEvent
+from coordination.observing.committer import EventCommitter
+from coordination.observing.dropped_events import era_after
+from coordination.observing.event_log import ROW_SHARDS, PendingPage
+from coordination.observing.event_ordering import PendingEvent, count_within_limit, select_events
+from coordination.observing.projections import ObjectKey, Records
+from coordination.observing.storage.reading import BATCHED
+from coordination.observing.work_share import WorkShare
 from coordination.runtime import clock
 
 AUDIT_IMPORT_EVERY_S = 10.0
 AUDIT_IMPORT_ROWS_MAX = 100
 LIST_ITEMS_MAX = 10_000
-"""Limits a batch of events by the total length of the lists in the events' data.
+"""The most list items, such as message ids, in one batch's events: about a second's work."""
 
-For example, the event of a bulk publish lists all of its messages. The limit keeps a batch to about
-a second's work.
+# Divides by zero if an observer of an earlier release has numbered one of the rows.
+_CONSUME_ROWS: Final = """
+WITH consumed AS (DELETE FROM concord_event_row WHERE id = ANY(%s::bigint[]) RETURNING seq)
+SELECT 1 / (count(seq) = 0)::int FROM consumed
 """
 
 
 class Observer:
-    """Processes one database's events in batches, to keep the dashboard up to date.
+    """Processes one database's event rows in batches, to keep the dashboard up to date."""
 
-    It applies each event to the dashboard's tables (read models), and appends it to the Redis
-    stream of live updates (the feed).
-    """
-
-    def __init__(
-        self, event_log: EventLog, projections: Sequence[Projection], feed: Feed | None
-    ) -> None:
-        """Set up an observer that applies the events in `event_log` to the read models.
-
-        If `feed` is given, the events are also appended to that Redis stream.
-        """
-        self._event_log = event_log
-        self._projections = ProjectionDispatcher(projections)
-        self._publisher = (
-            FeedPublisher(feed, event_log, self._projections) if feed is not None else None
-        )
+    def __init__(self, committer: EventCommitter, share: WorkShare) -> None:
+        self._committer, self._event_log, self._share = committer, committer.event_log, share
         self._after_id = 0
+        self._has_more = False
         self._audit_import_due = clock.monotonic()
 
     def step(self) -> int:
@@ -61,22 +51,22 @@ class Observer:
         Raises CursorMoved if another observer committed first, and the errors of `database.run`.
         """
         try:
-            position, page = self._event_log.pending(after_id=self._after_id)
-            pending = limit_batch(page, most=LIST_ITEMS_MAX)
-            batch = self._sequence(position, pending) if pending else []
+            page = self._event_log.pending(self._share.shards(ROW_SHARDS), after_id=self._after_id)
+            datas = (event.data for event in page.events)
+            events = page.events[: count_within_limit(datas, most=LIST_ITEMS_MAX)]
+            done = self._commit(page, events) if events else 0
         except ConnectionLost:
-            # The batch may be committed but not appended, or the server may have lost history.
-            if self._publisher is not None:
-                self._publisher.mark_out_of_sync()
+            self._committer.distrust_feed()
             raise
-        if batch and self._publisher is not None:
-            failpoints.hit("observe.append.before")
-            self._publisher.publish(position, batch)
+        self._has_more = page.has_more or len(events) < len(page.events)
         # Skip past a full page of events that wait for predecessors, so that later ones are
         # reached.
-        full = len(page) == BATCH_EVENTS_MAX or len(pending) < len(page)
-        self._after_id = pending[-1].id if full and not batch else 0
-        return len(batch)
+        self._after_id = events[-1].id if self._has_more and not done else 0
+        return done
+
+    def is_behind(self) -> bool:
+        """Return whether the last step left events unread."""
+        return self._has_more
 
     def maintain(self) -> None:
         """Record that this observer is alive, and copy any missing events to the Redis feed.
@@ -85,39 +75,46 @@ class Observer:
         processed only after `migrate`. Call this about once a second.
         """
         self._event_log.heartbeat()
-        if self._publisher is not None:
-            self._publisher.repair()
+        self._committer.repair_feed()
         if clock.monotonic() >= self._audit_import_due:
             import_earlier_actions(self._event_log.using, limit=AUDIT_IMPORT_ROWS_MAX)
             self._audit_import_due = clock.monotonic() + AUDIT_IMPORT_EVERY_S
 
-    def _sequence(
-        self, position: FeedPosition, pending: Sequence[PendingEvent]
-    ) -> list[FeedChange]:
-        events = [item.event for item in pending]
-        records = self._projections.load(self._event_log.using, events)
-        versions = self._projections.versions(events, records)
-        selection = select_events(pending, versions=versions, now=position.now)
-        if not selection.ready:
-            return []
+    def _commit(self, page: PendingPage, events: Sequence[StoreEvent]) -> int:
+        records = self._committer.projections.load(self._event_log.using, events)
+        # A store writes these while it holds the object's row lock, so ids are in version order,
+        # and a missing predecessor will never arrive.
+        batched = [event for event in events if event.object in BATCHED]
+        ready = self._select([e for e in events if e.object not in BATCHED], records, page)
+        claims = [page.claim()]
+        if batched:
+            ids = json.dumps([event.id for event in batched])[1:-1]
+            claims.append(Statement(_CONSUME_ROWS, (f"{{{ids}}}",)))
+        if page.dropped:
+            for event in batched:
+                if era := era_after(page.dropped.get(event.object, 0)):
+                    event.data = {**event.data, "era": era}
+        if selected := sorted([*ready, *batched], key=attrgetter("object")):
+            self._committer.commit(selected, records, page.position, *claims)
+        return len(selected)
+
+    def _select(
+        self, events: Sequence[StoreEvent], records: Records, page: PendingPage
+    ) -> list[StoreEvent]:
+        """Return the events that need not wait for a predecessor, in the order to apply them."""
+        selection = select_events(
+            [PendingEvent(id=event.id, event=event) for event in events],
+            versions=self._committer.projections.versions(events, records),
+            now=page.position.now,
+        )
         for key in selection.late:
             records.setdefault(key[0], {}).update(self._rebuild_record(key, selection.ready))
-        batch, changes = self._projections.batch(records), []
-        for seq, item in enumerate(selection.ready, position.seq + 1):
-            item.event.id, item.event.seq = item.id, seq
-            batch.apply([item.event])
-            changes.append((item.event, batch.row(item.event) if self._publisher else None))
-        failpoints.hit("observe.commit.before")
-        ids = [item.id for item in selection.ready]
-        update_totals = metric_totals.increment(
-            metric_totals.count_by_kind(item.event for item in selection.ready)
-        )
-        self._event_log.commit(position, ids, *batch.statements(), update_totals)
-        return changes
+        return [item.event for item in selection.ready]
 
     def _rebuild_record(self, key: ObjectKey, ready: Sequence[PendingEvent]) -> dict[str, Any]:
         """Recompute an object's read model row from all its events, after one arrived late."""
         ids = [item.id for item in ready if item.key == key]
         records: dict[str, Any] = {}
-        self._projections.batch({key[0]: records}).apply(self._event_log.history(*key, ids))
+        batch = self._committer.projections.batch({key[0]: records})
+        batch.apply(self._event_log.history(*key, ids))
         return records

@@ -7,11 +7,14 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 
+from coordination import conf
+from coordination.observing.committer import EventCommitter
 from coordination.observing.polling_loop import PollIntervals, run_loop
 from coordination.observing.projections import Projection
+from coordination.observing.work_share import WorkShare
 
 
 class LoopRole(Enum):
@@ -21,27 +24,30 @@ class LoopRole(Enum):
     """
 
     IMPORTER = auto()
-    """Copies events from the stores' own streams into the event log."""
+    """Commits the events of the stores' own streams to the event log, the records and the feed."""
     OBSERVER = auto()
-    """Applies logged events to the monitoring tables, and to the dashboard's feed of changes."""
+    """Does the same for the event rows that were written directly to the database."""
     SAMPLER = auto()
     """Polls the stores for their current state."""
     AUDITOR = auto()
     """Checks that a guarantee, such as mutual exclusion, was kept, and saves the result."""
     PRUNER = auto()
-    """Deletes history that is past its retention."""
+    """Packs history, and deletes what is past its retention."""
     TRACKER = auto()
     """Records when each health problem starts and ends, as an `Incident` row."""
 
 
 INTERVALS = {
-    LoopRole.IMPORTER: PollIntervals(busy_s=0.01, idle_s=0.15),
-    LoopRole.OBSERVER: PollIntervals(busy_s=0.04, idle_s=0.15),
+    LoopRole.IMPORTER: PollIntervals(busy_s=0.1, idle_s=0.4),
+    LoopRole.OBSERVER: PollIntervals(busy_s=0.08, idle_s=0.25),
     LoopRole.SAMPLER: PollIntervals(busy_s=0.5, idle_s=0.5),
-    LoopRole.AUDITOR: PollIntervals(busy_s=0.05, idle_s=1.0),
-    LoopRole.PRUNER: PollIntervals(busy_s=0.2, idle_s=300.0),
+    # The step of an auditor or a pruner returns 0 as soon as it has caught up.
+    LoopRole.AUDITOR: PollIntervals(busy_s=0.0, idle_s=1.0),
+    LoopRole.PRUNER: PollIntervals(busy_s=0.0, idle_s=300.0),
     LoopRole.TRACKER: PollIntervals(busy_s=2.0, idle_s=2.0),
 }
+PRUNINGS_PER_HISTORY = 4
+"""How often the pruners run at least within the retention period, COORDINATION["HISTORY"]."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,26 +55,39 @@ class ObserverLoop:
     """A background loop of `concord observe`, which runs in its own thread.
 
     `step` does one batch of work and returns how many items it processed. `periodic`, if set, is
-    called at regular intervals, whether or not there is work.
+    called about once a second. The loop does not pause while `is_behind` returns true.
     """
 
     name: str
     role: LoopRole
     step: Callable[[], int]
     periodic: Callable[[], object] | None = None
-    periodic_every_s: float = 1.0
+    is_behind: Callable[[], bool] | None = None
+
+    def within(self, share: WorkShare) -> ObserverLoop:
+        """Return a copy that does nothing while another observer has this job."""
+        step, is_behind = self.step, self.is_behind
+        return replace(
+            self,
+            step=lambda: step() if share.has_job(self.name) else 0,
+            is_behind=lambda: is_behind is not None and share.has_job(self.name) and is_behind(),
+        )
 
     def make_thread(self, stop: threading.Event) -> threading.Thread:
         """Return an unstarted thread that runs this loop until `stop` is set."""
+        intervals = INTERVALS[self.role]
+        if self.role is LoopRole.PRUNER:
+            pause_s = conf.current().history_days * 86_400 / PRUNINGS_PER_HISTORY
+            intervals = replace(intervals, idle_s=min(intervals.idle_s, max(1.0, pause_s)))
 
         def run() -> None:
             run_loop(
                 self.name,
                 self.step,
-                intervals=INTERVALS[self.role],
+                intervals=intervals,
                 stop=stop,
                 periodic=self.periodic,
-                periodic_every_s=self.periodic_every_s,
+                is_behind=self.is_behind,
             )
 
         return threading.Thread(target=run, name=self.name)
@@ -83,7 +102,9 @@ class ObserverPipeline:
 
     make_projection: Callable[[], Projection]
     make_loops: Callable[[str], Sequence[ObserverLoop]]
-    """A function that returns the background loops for one feature, such as locks. It does no I/O.
+    """A function that returns the loops that only one observer needs to run. It does no I/O.
 
     Its argument is the alias of the database that holds the event log.
     """
+    make_import_loop: Callable[[EventCommitter, WorkShare], ObserverLoop] | None = None
+    """A function that returns the loop that imports one observer's share of the stores' streams."""

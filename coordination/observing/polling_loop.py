@@ -25,6 +25,7 @@ LOST_RACE_PAUSE_S = 0.5
 
 The loop learns of that from `CursorMoved`.
 """
+IDLE_FACTOR = 1.3
 BACKOFF_BASE_MS, BACKOFF_CAP_MS = 100, 3_000
 OUTAGE_ERRORS = (CoordinationError, StatementError, django.db.Error)
 """The errors that an outage causes. Any other error is a bug and is logged with its traceback."""
@@ -32,10 +33,14 @@ OUTAGE_ERRORS = (CoordinationError, StatementError, django.db.Error)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PollIntervals:
-    """Seconds to wait between steps: `busy_s` for a second after work was found, else `idle_s`."""
+    """Seconds to wait between steps: `busy_s` after work was found, rising to `idle_s` without."""
 
     busy_s: float
     idle_s: float
+
+    def after_idle_step(self, last_pause_s: float) -> float:
+        """Return the pause after a step that found no work. A `busy_s` of 0 goes to `idle_s`."""
+        return min(self.idle_s, max(self.busy_s, last_pause_s) * IDLE_FACTOR or self.idle_s)
 
 
 def run_loop(
@@ -46,23 +51,27 @@ def run_loop(
     stop: Flag,
     periodic: Callable[[], object] | None = None,
     periodic_every_s: float = 1.0,
+    is_behind: Callable[[], bool] | None = None,
 ) -> None:
     """Call `step` repeatedly until `stop` is set. Log errors and retry with exponential backoff.
 
     Args:
         step: does one batch of work and returns how many items it processed.
         periodic: called about every `periodic_every_s` seconds, whether or not there is work.
+        is_behind: returns whether the last step left work undone. The loop then does not pause.
     """
-    failures, periodic_due_at, busy_until = 0, 0.0, 0.0
+    failures, periodic_due_at, pause_s = 0, 0.0, 0.0
     while not stop.is_set():
         try:
-            if step() > 0:
-                busy_until = clock.monotonic() + 1
+            done = step()
             if periodic is not None and clock.monotonic() >= periodic_due_at:
                 periodic()
                 periodic_due_at = clock.monotonic() + periodic_every_s
             failures = 0
-            pause_s = intervals.busy_s if clock.monotonic() < busy_until else intervals.idle_s
+            if is_behind is not None and is_behind():
+                pause_s = 0.0
+            else:
+                pause_s = intervals.busy_s if done else intervals.after_idle_step(pause_s)
         except CursorMoved:
             pause_s = LOST_RACE_PAUSE_S
         except Exception as error:
@@ -78,6 +87,22 @@ def run_loop(
         return_pooled_connections()
         stop.wait(pause_s)
     connections.close_all()
+
+
+class JobSequence:
+    """Runs several jobs in one loop, each until its step returns 0."""
+
+    def __init__(self, *jobs: Callable[[], int]) -> None:
+        self._jobs, self._current = jobs, 0
+
+    def step(self) -> int:
+        """Run one step of the current job. Return 0 when the last job is done, and start over."""
+        while self._current < len(self._jobs):
+            if done := self._jobs[self._current]():
+                return done
+            self._current += 1
+        self._current = 0
+        return 0
 
 
 def drain(step: Callable[[], int]) -> int:

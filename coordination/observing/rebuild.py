@@ -5,40 +5,47 @@ Running observer processes are paused until the rebuild ends.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any
+from collections.abc import Iterator, Sequence
 
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.connections.django_db.orm_isolation import read_committed
-from coordination.observing.event_log import FEED_CURSOR, EventLog
+from coordination.kernel.events import StoreEvent
+from coordination.observing.cursors import FEED_CURSOR
+from coordination.observing.event_log import EventLog
 from coordination.observing.projections import Projection
+from coordination.observing.storage.reading import BATCHED, history_pages
 
 PAGE_EVENTS = 2_000
 
-# Every observer's batch starts by updating this row, so locking it pauses them all.
-LOCK_CURSOR = "SELECT seq FROM concord_cursor WHERE name = %s FOR UPDATE"
+# Every batch starts by updating its shards' cursors, and ends with the feed's. Locking them in that
+# order pauses all observers, auditors and pruners.
+LOCK_CURSORS = "SELECT FROM concord_cursor ORDER BY name = %s, name FOR UPDATE"
 
 
 def rebuild(event_log: EventLog, projections: Sequence[Projection]) -> int:
     """Rebuild all read models in one transaction. Return how many events were applied."""
-    applied = 0
-    with read_committed(event_log.using):
-        database.run(event_log.using, Statement(LOCK_CURSOR, (FEED_CURSOR,)))
+    using, applied = event_log.using, 0
+    with read_committed(using):
+        database.run(using, Statement(LOCK_CURSORS, (FEED_CURSOR,)))
         for projection in projections:
-            database.run(event_log.using, *projection.clear())
-            applied += _rebuild_object_type(event_log, projection)
+            database.run(using, *projection.clear())
+            for events in _pages(event_log, projection.object):
+                records = projection.load(using, list({event.name for event in events}))
+                batch = projection.batch(dict(records))
+                batch.apply(events)
+                database.run(using, *batch.statements())
+                applied += len(events)
     return applied
 
 
-def _rebuild_object_type(event_log: EventLog, projection: Projection) -> int:
-    applied, after = 0, ("", 0)
-    records: dict[str, Any] = {}
-    while page := event_log.sequenced(projection.object, after, limit=PAGE_EVENTS):
-        batch = projection.batch(records)
-        batch.apply([item.event for item in page])
-        database.run(event_log.using, *batch.statements())
-        applied, after = applied + len(page), (page[-1].event.name, page[-1].event.version)
-        # Only the last object can have more events.
-        records = {name: record for name, record in records.items() if name == after[0]}
-    return applied
+def _pages(event_log: EventLog, object_type: str) -> Iterator[list[StoreEvent]]:
+    """Yield the observed events of one type, with each object's events in version order."""
+    if object_type in BATCHED:
+        yield from history_pages(event_log.using, object_type)
+        return
+    # An event that arrived late has a higher feed position than its successors.
+    after = ("", 0)
+    while page := event_log.sequenced(object_type, after, limit=PAGE_EVENTS):
+        yield page
+        after = page[-1].name, page[-1].version

@@ -51,11 +51,9 @@ from .rows import (
 _COLUMNS: Final = columns(CounterRecord)
 _CHANGES: Final = """
 SELECT e.seq, e.kind, e.version, e.at, e.node, e.actor, e.data::text
-FROM concord_counter_record r CROSS JOIN LATERAL (
-    SELECT * FROM concord_event WHERE object = 'counter' AND name = r.key
-    ORDER BY version DESC LIMIT %s
-) e
-WHERE r.counter = %s ORDER BY e.at DESC, e.version DESC LIMIT %s
+FROM concord_recent_counter_events(
+    ARRAY(SELECT key FROM concord_counter_record WHERE counter = %s), %s) e
+ORDER BY e.at DESC, e.version DESC LIMIT %s
 """
 _CHANGE_COLUMNS: Final = ("seq", "kind", "version", "at", "node", "actor", "data")
 
@@ -96,7 +94,7 @@ def history(key: str) -> CounterHistory:
 def recent_changes(key: str) -> tuple[CounterChangeRow, ...]:
     """Return a counter's recent changes, newest first."""
     with connections[records_alias()].cursor() as cursor:
-        cursor.execute(_CHANGES, (CHANGE_ROWS, key, CHANGE_ROWS))
+        cursor.execute(_CHANGES, (key, CHANGE_ROWS, CHANGE_ROWS))
         rows = [dict(zip(_CHANGE_COLUMNS, row, strict=True)) for row in cursor.fetchall()]
     parsed = (CounterChangeRow.from_record(row | {"data": json.loads(row["data"])}) for row in rows)
     return tuple(change for change in parsed if change is not None)

@@ -7,19 +7,34 @@ updates continue.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
-from django.db.models import QuerySet
+from django.db import connections
 
-from coordination.models import Cursor, Event
-from coordination.observing.event_log import FEED_CURSOR
+from coordination.kernel.events import StoreEvent
+from coordination.models import Cursor
+from coordination.observing.cursors import FEED_CURSOR
+from coordination.observing.storage.reading import (
+    EVENTS_BETWEEN,
+    NEWEST_SEQ,
+    ROW_JSON,
+    parse_events,
+    parse_rows,
+)
 
 from ..database import records_alias
 from ..format.timestamps import epoch_ms
 from ..limits import TRANSACTION_EVENTS
 from .rows import EventRow
 
-_COLUMNS: Final = ("seq", "kind", "object", "name", "version", "at", "node", "actor", "data")
+_TRANSACTION_EVENTS: Final = f"""
+WITH events AS NOT MATERIALIZED (
+    SELECT * FROM concord_event_row WHERE object = 'transaction' AND name = %s AND seq IS NOT NULL
+)
+SELECT json_agg({ROW_JSON} ORDER BY version)::text FROM (
+    (SELECT * FROM events ORDER BY version LIMIT %s)
+    UNION (SELECT * FROM events ORDER BY version DESC LIMIT %s)) AS ends
+"""  # noqa: S608
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,40 +73,36 @@ def transaction_events(gid: str) -> tuple[EventRow, ...]:
 
     If there are more, the earliest and the latest are returned and those in the middle are omitted.
     """
-    queryset = _events().filter(object="transaction", name=gid, seq__isnull=False)
     half = TRANSACTION_EVENTS // 2
-    last = [_row(row) for row in queryset.order_by("-version").values(*_COLUMNS)[:half]][::-1]
-    if len(last) < half:
-        return tuple(last)
-    first = queryset.filter(version__lt=last[0].version).order_by("version")
-    return (*(_row(row) for row in first.values(*_COLUMNS)[:half]), *last)
+    with connections[records_alias()].cursor() as cursor:
+        cursor.execute(_TRANSACTION_EVENTS, (gid, half, half))
+        return tuple(map(_from_event, parse_rows(cursor.fetchone()[0])))
 
 
 def events_after(seq: int, *, limit: int) -> list[EventRow]:
-    """Return the events after feed position `seq`, oldest first."""
-    queryset = _events().filter(seq__gt=seq).order_by("seq").values(*_COLUMNS)[:limit]
-    return [_row(row) for row in queryset]
+    """Return the events of the `limit` feed positions after `seq`, oldest first."""
+    with connections[records_alias()].cursor() as cursor:
+        cursor.execute(EVENTS_BETWEEN, (seq, seq + limit, None))
+        return list(map(_from_event, parse_events(cursor.fetchone(), seq, seq + limit)))
 
 
 def latest_events(limit: int) -> tuple[EventRow, ...]:
-    """Return the most recent events of all objects, oldest first."""
-    queryset = _events().filter(seq__isnull=False).order_by("-seq").values(*_COLUMNS)[:limit]
-    return tuple(_row(row) for row in queryset)[::-1]
+    """Return the events of the last `limit` feed positions, oldest first."""
+    with connections[records_alias()].cursor() as cursor:
+        cursor.execute(NEWEST_SEQ)
+        (newest,) = cursor.fetchone()
+    return tuple(events_after(newest - limit, limit=limit))
 
 
-def _events() -> QuerySet[Event]:
-    return Event.objects.using(records_alias())
-
-
-def _row(row: dict[str, Any]) -> EventRow:
+def _from_event(event: StoreEvent) -> EventRow:
     return EventRow(
-        seq=row["seq"] or 0,
-        kind=row["kind"],
-        object=row["object"],
-        name=row["name"],
-        version=row["version"],
-        at_ms=epoch_ms(row["at"]) or 0,
-        node=row["node"],
-        actor=row["actor"],
-        data=row["data"],
+        seq=event.seq,
+        kind=event.kind,
+        object=event.object,
+        name=event.name,
+        version=event.version,
+        at_ms=epoch_ms(event.at) or 0,
+        node=event.node,
+        actor=event.actor,
+        data=event.data,
     )

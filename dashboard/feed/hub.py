@@ -166,7 +166,7 @@ class FeedHub:
         if any(item.epoch != self.epoch for item in new_items):
             await self._resync("epoch")
             return
-        if new_items and new_items[0].event.seq > self.seq + 1:
+        if new_items and new_items[0].event.seq - new_items[0].skipped > self.seq + 1:
             await self._catch_up()
             new_items = [item for item in new_items if item.event.seq > self.seq]
         self._apply(new_items)

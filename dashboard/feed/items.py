@@ -30,6 +30,8 @@ class FeedItem:
     epoch: str
     event: EventRow
     row: ObjectRow | None
+    skipped: int = 0
+    """How many events just before this one have no message, because later messages cover them."""
 
     @classmethod
     def from_message(cls, message: Mapping[str, Any]) -> FeedItem:
@@ -50,6 +52,7 @@ class FeedItem:
                 data=message.get("data") or {},
             ),
             row=_parse_row(row_class, row) if row and row_class else None,
+            skipped=message["seq"] - 1 - message.get("after", message["seq"] - 1),
         )
 
 

@@ -7,7 +7,8 @@ from datetime import timedelta
 from django.db.models.functions import Now
 
 from coordination.health.api import reset_health
-from coordination.observing.event_log import FEED_CURSOR, EventLog
+from coordination.observing.cursors import FEED_CURSOR
+from coordination.observing.event_log import EventLog
 from coordination.observing.tables import Cursor
 from coordination.workers.types import ProcessKind
 from tests.support.dashboard.workers import forget_workers, tell

@@ -40,8 +40,7 @@ from coordination.observing.audit.queries import (
     is_within,
 )
 from coordination.observing.audit.violations import ORDINAL_MAX, ViolationRow, save_violations
-from coordination.observing.cursors import move_cursor, run_if_cursor_unchanged
-from coordination.observing.event_log import FEED_CURSOR
+from coordination.observing.cursors import FEED_CURSOR, move_cursor, run_if_cursor_unchanged
 from coordination.observing.verdict_state import VerdictState
 
 logger = logging.getLogger(__name__)

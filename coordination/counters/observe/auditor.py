@@ -7,21 +7,27 @@ Each event is checked only once. The audit's result (its verdict) is saved under
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import asdict, replace
+from dataclasses import asdict
 
 from coordination import conf
-from coordination.connections.django_db import database
-from coordination.connections.django_db.database import Statement
 from coordination.counters.core.events import counter_key, parse_counter_key
 from coordination.counters.observe.audit_state import AUDIT_STATES
 from coordination.counters.observe.checker import CounterAuditCounts, CounterAuditState, check_event
 from coordination.counters.observe.projection import OBJECT
+from coordination.counters.observe.recent_op_ids import RecentOpIds
 from coordination.counters.observe.store_comparison import StoreComparer, StoreComparisonResult
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.violations import Finding
-from coordination.observing.audit.auditor import AuditPass, AuditSpec, HistoryAuditor, PassResult
+from coordination.observing.audit.auditor import (
+    PASS_EVENTS_MAX,
+    AuditPass,
+    AuditSpec,
+    HistoryAuditor,
+    PassResult,
+)
 from coordination.observing.audit.violations import ORDINAL_MAX, ViolationRow
-from coordination.observing.event_log import EVENT_COLUMNS, event_from_row, object_type_condition
+from coordination.observing.dropped_events import era_after
+from coordination.observing.storage.reading import read_events
 
 VERDICT = "counter_history"
 AUDIT = "counter-audit"
@@ -31,19 +37,8 @@ ORDINALS_PER_SHARD = 500
 The violations of all shards are saved under one counter and told apart by `ordinal`, so the shards'
 ranges must not overlap.
 """
-_DUPLICATE_OF = "duplicate_of"
-
-# Selects each event with the version that first counted its op id, within the op id's TTL and the
-# same stream generation (`era`): a store may count again what it has lost. `version + 0` matches no
-# index, so that PostgreSQL looks up the op id instead of scanning the counter's events in order.
-EVENTS = f"""
-SELECT (SELECT min(f.version + 0) FROM concord_event f
-        WHERE f.object = 'counter' AND f.name = e.name AND f.data->>'id' = e.data->>'id'
-            AND f.version + 0 < e.version AND f.at > e.at - %s * interval '1 ms'
-            AND coalesce(f.data->>'era', '0') = coalesce(e.data->>'era', '0')) AS duplicate_of,
-    {EVENT_COLUMNS}
-FROM concord_event e WHERE seq > %s AND seq <= %s AND {object_type_condition(OBJECT)} ORDER BY seq
-"""  # noqa: S608
+OP_IDS_REMEMBERED = 200_000
+"""The auditor finds an op id that was counted twice within this many events."""
 
 
 class CounterAuditor(HistoryAuditor[CounterAuditState]):
@@ -76,21 +71,8 @@ class CounterAuditor(HistoryAuditor[CounterAuditState]):
         """
         super().__init__(using, stores=stores)
         self._comparer, self._unmonitored = comparer, unmonitored
-
-    def read_events(self, audit_pass: AuditPass) -> list[StoreEvent]:
-        """Return the counter events that this run of the audit must check.
-
-        If an earlier event has the same op id (idempotency key), the later event's `data` is marked
-        as a duplicate.
-        """
-        params = (conf.current().op_id_ttl_ms, audit_pass.after, audit_pass.until)
-        events = []
-        for row in database.run(self.using, Statement(EVENTS, params))[0].rows:
-            event = event_from_row(row)
-            if row[0] is not None:
-                event = replace(event, data={**event.data, _DUPLICATE_OF: row[0]})
-            events.append(event)
-        return events
+        self._op_ids = RecentOpIds(ttl_ms=conf.current().op_id_ttl_ms, capacity=OP_IDS_REMEMBERED)
+        self._remembered_until = 0
 
     def check(
         self,
@@ -104,13 +86,16 @@ class CounterAuditor(HistoryAuditor[CounterAuditState]):
         in the stores.
         """
         counts, findings = CounterAuditCounts(), list[Finding]()
+        self._remember_op_ids(audit_pass.after)
         for event in events:
-            first = event.data.get(_DUPLICATE_OF)
-            duplicate = "" if first is None else f"recorded as event {first} before"
+            duplicate = self._op_ids.check(event)
             findings += check_event(states[event.name], event, counts, duplicate=duplicate)
+        self._remembered_until = audit_pass.until
         comparison = StoreComparisonResult()
         if self._comparer is not None and audit_pass.is_caught_up:
-            comparison = self._comparer.step(just_changed=states)
+            comparison = self._comparer.step(
+                just_changed=states, eras=self._eras(audit_pass, self._comparer)
+            )
         previous, new = audit_pass.evidence, comparison.evidence
         compared = previous.get("compared_with_stores", 0) + new.get("compared", 0)
         evidence = {
@@ -125,6 +110,20 @@ class CounterAuditor(HistoryAuditor[CounterAuditState]):
             findings=[*findings, *comparison.findings],
             evidence=evidence,
         )
+
+    def _remember_op_ids(self, until: int) -> None:
+        """Read the op ids of the latest events that another auditor or process has checked."""
+        start = max(self._remembered_until, until - OP_IDS_REMEMBERED)
+        for after in range(start, until, PASS_EVENTS_MAX):
+            for event in read_events(
+                self.using, after, min(until, after + PASS_EVENTS_MAX), OBJECT
+            ):
+                self._op_ids.check(event)
+
+    def _eras(self, audit_pass: AuditPass, comparer: StoreComparer) -> dict[str, int]:
+        """Return the current stream generation of each store that writes its events as rows."""
+        direct = set(comparer.aliases).difference(self._stores)
+        return dict.fromkeys(direct, era_after(audit_pass.dropped))
 
     def violation_row(self, finding: Finding) -> ViolationRow:
         """Convert a violation found in one shard of a counter into the row to store.

@@ -1,4 +1,4 @@
-"""Imports counter events from Redis, SQLite and ZooKeeper into `concord_event`.
+"""Imports counter events from Redis, SQLite and ZooKeeper into the event log.
 
 If a store loses events before they are imported, the importer reads the counters' current values
 and imports each as a `counter.resynced` event. A counter that has a newer event needs no such
@@ -23,11 +23,12 @@ from coordination.counters.stores.event_source import (
     CounterEventSource,
     CounterShardKey,
 )
-from coordination.kernel.timestamps import from_us
+from coordination.kernel.events import StoreEvent
+from coordination.observing.committer import EventCommitter
 from coordination.observing.event_import.importer import EventImporter
-from coordination.observing.event_import.repository import ImportRow, versioned_insert_sql
 from coordination.observing.event_import.resync import SnapshotResync
 from coordination.observing.event_import.streams import ShardBatch
+from coordination.observing.work_share import WorkShare
 from coordination.runtime import clock
 
 REMEMBERED_MAX = 200_000
@@ -45,14 +46,17 @@ class CounterImporter(EventImporter[CounterChangeEvent]):
     """Imports counter events, compacting consecutive changes of a counter into one event."""
 
     object_type = OBJECT
-    insert_sql = versioned_insert_sql(OBJECT, "concord_counter_record")
+    checker_table = "concord_counter_watch"
     before_commit_failpoint = "counter-import.commit.before"
     after_commit_failpoint = "counter-import.commit.after"
     batch_size = 2_000
 
-    def __init__(self, using: str, sources: Sequence[CounterEventSource]) -> None:
+    def __init__(
+        self, committer: EventCommitter, share: WorkShare, sources: Sequence[CounterEventSource]
+    ) -> None:
+        using = committer.event_log.using
         resyncs = {source.alias: CounterResync(using, source) for source in sources}
-        super().__init__(using, sources, resyncs)
+        super().__init__(committer, share, sources, resyncs)
         self._op_ids: dict[str, dict[tuple[str, str], int]] = {alias: {} for alias in resyncs}
         """The op ids (idempotency keys) of counter changes that were merged into one event.
 
@@ -62,23 +66,23 @@ class CounterImporter(EventImporter[CounterChangeEvent]):
         op id.
         """
 
-    def event_rows(self, batch: ShardBatch[CounterChangeEvent]) -> list[ImportRow]:
-        """Return the rows to insert, with consecutive changes of a counter merged into one."""
+    def convert(self, batch: ShardBatch[CounterChangeEvent]) -> list[StoreEvent]:
+        """Return the events to store, with consecutive changes of a counter merged into one."""
         op_ids = self._op_ids[batch.alias]
         if batch.lost_events:
             # The store may have lost op ids with the events, and may rightly count them again.
             op_ids.clear()
-        return [_event_row(batch.alias, run) for run in compact(batch.events, known=op_ids)]
+        return [_convert(batch.alias, run) for run in compact(batch.events, known=op_ids)]
 
     def after_commit(
-        self, batch: ShardBatch[CounterChangeEvent], rows: Sequence[ImportRow]
+        self, batch: ShardBatch[CounterChangeEvent], events: Sequence[StoreEvent]
     ) -> None:
         """Remember the op ids (idempotency keys) of a committed batch in which changes were merged.
 
         A merged event does not list every op id, so the importer itself must detect a later change
         that repeats one.
         """
-        if len(rows) == len(batch.events):
+        if len(events) == len(batch.events):
             return
         op_ids, ttl_us = self._op_ids[batch.alias], conf.current().op_id_ttl_ms * 1_000
         for imported in batch.events:
@@ -117,9 +121,9 @@ class CounterResync(SnapshotResync[str, CounterReading]):
         stored = self._source.states(keys)
         return {key.name: stored.get(key, CounterReading(0, 0)) for key in keys}
 
-    def snapshot_rows(
+    def snapshot_events(
         self, batch: ShardBatch[Any], snapshots: Mapping[str, CounterReading]
-    ) -> tuple[Sequence[ImportRow], Collection[str]]:
+    ) -> tuple[Sequence[StoreEvent], Collection[str]]:
         """Return the events that restore the counters' recorded values after events were lost.
 
         The result is (snapshot events to import, names of the counters that are then up to date). A
@@ -130,54 +134,51 @@ class CounterResync(SnapshotResync[str, CounterReading]):
         if batch.has_more:
             return (), ()
         changed = {imported.event.name for imported in batch.events}
-        rows = [
-            _snapshot_row(batch, name, reading)
+        events = [
+            _resynced(batch, name, reading)
             for name, reading in snapshots.items()
             if name not in changed
         ]
-        return rows, changed | snapshots.keys()
+        return events, changed | snapshots.keys()
 
 
-def _event_row(alias: str, run: ChangeRun) -> ImportRow:
+def _convert(alias: str, run: ChangeRun) -> StoreEvent:
     event = run.last
-    return ImportRow(
-        kind=event.kind,
-        name=counter_key(alias, event.name),
-        at=from_us(event.at_us),
-        node=event.node,
-        actor=str(event.note.get("actor", "")),
-        position=run.position,
-        data={
-            **event.note,
-            "id": event.id,
-            "before": run.before,
-            "after": event.after,
-            "v": event.version,
-            **({"first": run.first, "count": run.count} if run.count > 1 else {}),
-            # The stored key "doubled" marks a duplicate op id, and "era" is the stream generation.
-            **({"doubled": True} if run.duplicate else {}),
-            "position": run.position,
-            **({"era": run.generation} if run.generation else {}),
-        },
-    )
+    data = {
+        **event.note,
+        "id": event.id,
+        "before": run.before,
+        "after": event.after,
+        "v": event.version,
+        "position": run.position,
+    }
+    if run.count > 1:
+        data |= {"first": run.first, "count": run.count}
+    if run.duplicate:
+        data["doubled"] = True
+    if run.generation:
+        data["era"] = run.generation
+    name, actor = counter_key(alias, event.name), str(event.note.get("actor", ""))
+    return StoreEvent(event.kind, OBJECT, name, 0, event.at_us, event.node, actor, data)
 
 
-def _snapshot_row(batch: ShardBatch[Any], name: str, reading: CounterReading) -> ImportRow:
+def _resynced(batch: ShardBatch[Any], name: str, reading: CounterReading) -> StoreEvent:
     """Return a `counter.resynced` event with the counter's current value.
 
     The value is None for a counter that was never written, because only callers know its initial
     value.
     """
-    return ImportRow(
+    return StoreEvent(
         kind=RESYNCED,
+        object=OBJECT,
         name=counter_key(batch.alias, name),
-        at=from_us(clock.time_ns() // 1_000),
+        version=0,
+        at_us=clock.time_ns() // 1_000,
         node="",
-        actor="",
-        position=batch.end.position,
         data={
             "after": reading.value if reading.version else None,
             "v": reading.version,
+            "position": batch.end.position,
             **({"era": batch.end.generation} if batch.end.generation else {}),
         },
     )

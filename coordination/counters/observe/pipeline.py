@@ -11,7 +11,16 @@ from coordination.counters.observe.pruner import CounterPruner
 from coordination.counters.observe.store_comparison import StoreComparer
 from coordination.counters.observe.writer import CounterProjection
 from coordination.counters.stores.backends import event_sources, state_readers, unmonitored_stores
+from coordination.observing.committer import EventCommitter
 from coordination.observing.pipeline import LoopRole, ObserverLoop, ObserverPipeline
+from coordination.observing.work_share import WorkShare
+
+
+def _make_import_loop(committer: EventCommitter, share: WorkShare) -> ObserverLoop:
+    importer = CounterImporter(committer, share, event_sources())
+    return ObserverLoop(
+        "counter importer", LoopRole.IMPORTER, importer.step, is_behind=importer.is_behind
+    )
 
 
 def _make_loops(using: str) -> list[ObserverLoop]:
@@ -23,10 +32,11 @@ def _make_loops(using: str) -> list[ObserverLoop]:
         unmonitored=unmonitored_stores(),
     )
     return [
-        ObserverLoop("counter importer", LoopRole.IMPORTER, CounterImporter(using, sources).step),
         ObserverLoop("counter auditor", LoopRole.AUDITOR, auditor.step),
         ObserverLoop("counter pruner", LoopRole.PRUNER, CounterPruner(using, sources).step),
     ]
 
 
-PIPELINE = ObserverPipeline(make_projection=CounterProjection, make_loops=_make_loops)
+PIPELINE = ObserverPipeline(
+    make_projection=CounterProjection, make_loops=_make_loops, make_import_loop=_make_import_loop
+)

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from dataclasses import asdict
-from itertools import groupby
 
+from coordination import conf
 from coordination.counters.observe.checker import CounterAuditCounts, CounterAuditState, check_event
 from coordination.counters.observe.projection import OBJECT
-from coordination.kernel.events import StoreEvent
+from coordination.counters.observe.recent_op_ids import RecentOpIds
 from coordination.kernel.violations import Finding
 from coordination.observing.audit.replay import ReplayResult, replay_result, retained_events
+
+OP_IDS_REMEMBERED = 2_000_000
 
 
 def replay(using: str) -> ReplayResult:
@@ -18,20 +20,10 @@ def replay(using: str) -> ReplayResult:
     Events that the observer process has not yet numbered for the dashboard's feed are skipped.
     """
     counts, findings = CounterAuditCounts(), list[Finding]()
-    for key, events in groupby(retained_events(using, OBJECT), key=lambda event: event.name):
-        state = CounterAuditState(key)
-        for _, generation in groupby(events, key=lambda event: event.era):
-            first_versions: dict[str, int] = {}
-            for event in generation:
-                duplicate = _duplicate(event, first_versions)
-                findings += check_event(state, event, counts, duplicate=duplicate)
+    states: dict[str, CounterAuditState] = {}
+    op_ids = RecentOpIds(ttl_ms=conf.current().op_id_ttl_ms, capacity=OP_IDS_REMEMBERED)
+    for event in retained_events(using, OBJECT):
+        if event.name not in states:
+            states[event.name] = CounterAuditState(event.name)
+        findings += check_event(states[event.name], event, counts, duplicate=op_ids.check(event))
     return replay_result(asdict(counts), findings, last="last_change_us")
-
-
-def _duplicate(event: StoreEvent, first_versions: dict[str, int]) -> str:
-    """Return a text that names the earlier event with the same op id, or "" if there is none."""
-    op_id = event.data.get("id")
-    if not isinstance(op_id, str):
-        return ""
-    first = first_versions.setdefault(op_id, event.version)
-    return "" if first == event.version else f"recorded as event {first} before"

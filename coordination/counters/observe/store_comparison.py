@@ -81,12 +81,21 @@ class StoreComparer:
         self._not_before: dict[str, float] = {}
         self._mismatches: dict[str, _PendingMismatch] = {}
 
-    def step(self, *, just_changed: Container[str]) -> StoreComparisonResult:
+    @property
+    def aliases(self) -> list[str]:
+        """The aliases of the stores that are compared."""
+        return list(self._stores)
+
+    def step(
+        self, *, just_changed: Container[str], eras: Mapping[str, int]
+    ) -> StoreComparisonResult:
         """Compare the stored values of the next batch of counters with what their events add up to.
 
         Return an empty result if the last comparison was less than `every_s` seconds ago.
         `just_changed` holds the keys of counters with new events, for which no mismatch is
-        reported. Raises the errors of `database.run`.
+        reported. A counter of a store in `eras` is skipped until it has an event of that stream
+        generation, because its last events may have been dropped. Raises the errors of
+        `database.run`.
         """
         now = clock.monotonic()
         if now < self._due_at:
@@ -97,7 +106,11 @@ class StoreComparer:
         states = {each.key: each for each in page} | AUDIT_STATES.load(
             self._using, self._mismatches
         )
-        states = {key: each for key, each in states.items() if each.known}
+        states = {
+            key: each
+            for key, each in states.items()
+            if each.known and eras.get(parse_counter_key(key)[0], each.era) == each.era
+        }
         stored, unreachable = self._read_stores(states, now)
         findings: list[Finding] = []
         changed: dict[str, CounterAuditState] = {}

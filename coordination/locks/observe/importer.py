@@ -1,4 +1,4 @@
-"""Copies lock events from the stores' own event streams into the `concord_event` table.
+"""Copies lock events from the stores' own event streams into the event log.
 
 A store's stream may be split into shards. If a shard has lost events, the importer reads the
 current holders and waiters of each lock in that shard and saves them as a `lock.resynced` event.
@@ -12,16 +12,18 @@ from typing import Any
 
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
-from coordination.kernel.timestamps import from_us, to_us
+from coordination.kernel.events import StoreEvent
+from coordination.kernel.timestamps import to_us
 from coordination.locks.core.events import LockEvent
 from coordination.locks.core.types import Claimant, Resource, ResourceKind
 from coordination.locks.observe.projection import OBJECT, RESYNCED, key_of
 from coordination.locks.observe.record_state import RecordedHolder, RecordedWaiter
 from coordination.locks.stores.event_source import LockEventSource, LockSnapshot
+from coordination.observing.committer import EventCommitter
 from coordination.observing.event_import.importer import EventImporter
-from coordination.observing.event_import.repository import ImportRow, versioned_insert_sql
 from coordination.observing.event_import.resync import SnapshotResync
 from coordination.observing.event_import.streams import ImportedEvent, ShardBatch
+from coordination.observing.work_share import WorkShare
 
 RECORDS_IN_USE = """
 SELECT kind, name FROM concord_lock_record
@@ -56,42 +58,41 @@ class LockResync(SnapshotResync[Resource, LockSnapshot]):
         """Read the current state of the resources, omitting those that cannot be read."""
         return {each.info.resource: each for each in self._source.snapshots(names)}
 
-    def snapshot_rows(
+    def snapshot_events(
         self, batch: ShardBatch[Any], snapshots: Mapping[Resource, LockSnapshot]
-    ) -> tuple[Sequence[ImportRow], Collection[Resource]]:
+    ) -> tuple[Sequence[StoreEvent], Collection[Resource]]:
         """Convert snapshots of locks to `lock.resynced` events, which replace lost events.
 
-        Only the snapshots whose stream position lies within `batch` are converted. Return the event
-        rows and the resources that they cover.
+        Only the snapshots whose stream position lies within `batch` are converted. Return the
+        events and the resources that they cover.
         """
         in_batch = {
             resource: snapshot
             for resource, snapshot in snapshots.items()
             if batch.start.position <= snapshot.position <= batch.end.position
         }
-        rows = [_snapshot_row(self.alias, each, batch.end.generation) for each in in_batch.values()]
-        return rows, in_batch.keys()
+        events = [_resynced(self.alias, each, batch.end.generation) for each in in_batch.values()]
+        return events, in_batch.keys()
 
 
 class LockImporter(EventImporter[LockEvent]):
-    """Copies lock events from the stores' own streams (`sources`) into the event table of the
-    database `using`.
-    """
+    """Imports lock events from the stores' own streams (`sources`)."""
 
     object_type = OBJECT
-    insert_sql = versioned_insert_sql(OBJECT, "concord_lock_record")
+    checker_table = "concord_lock_watch"
     before_commit_failpoint = "import.commit.before"
     after_commit_failpoint = "import.commit.after"
 
-    def __init__(self, using: str, sources: Sequence[LockEventSource]) -> None:
+    def __init__(
+        self, committer: EventCommitter, share: WorkShare, sources: Sequence[LockEventSource]
+    ) -> None:
+        using = committer.event_log.using
         self._resyncs = {source.alias: LockResync(using, source) for source in sources}
-        super().__init__(using, sources, self._resyncs)
+        super().__init__(committer, share, sources, self._resyncs)
 
-    def event_rows(self, batch: ShardBatch[LockEvent]) -> list[ImportRow]:
-        """Convert a batch of lock events from one stream shard to rows for the `concord_event`
-        table.
-        """
-        return [_event_row(batch.alias, each) for each in batch.events]
+    def convert(self, batch: ShardBatch[LockEvent]) -> list[StoreEvent]:
+        """Convert the new lock events of one stream shard."""
+        return [_convert(batch.alias, each) for each in batch.events]
 
     def resync(self, alias: str, resources: Iterable[Resource]) -> None:
         """Schedule a fresh read of these locks from the store `alias`, to repair their `LockRecord`
@@ -103,36 +104,27 @@ class LockImporter(EventImporter[LockEvent]):
             self._resyncs[alias].request(resources)
 
 
-def _event_row(alias: str, imported: ImportedEvent[LockEvent]) -> ImportRow:
+def _convert(alias: str, imported: ImportedEvent[LockEvent]) -> StoreEvent:
     event = imported.event
-    details = event.data.get("said", event.data)
+    data = {**event.data, "id": event.id, "token": event.token, "position": imported.position}
+    if imported.generation:
+        data["era"] = imported.generation
+    details = data.get("said", data)
     actor = details.get("actor") if isinstance(details, dict) else None
-    return ImportRow(
-        kind=event.what,
-        name=key_of(alias, event.resource.kind, event.resource.name),
-        at=from_us(event.at_us),
-        node=event.node,
-        actor=actor if isinstance(actor, str) else "",
-        position=imported.position,
-        data={
-            **event.data,
-            "id": event.id,
-            "token": event.token,
-            "position": imported.position,
-            **({"era": imported.generation} if imported.generation else {}),
-        },
-    )
+    name = key_of(alias, event.resource.kind, event.resource.name)
+    actor = actor if isinstance(actor, str) else ""
+    return StoreEvent(event.what, OBJECT, name, 0, event.at_us, event.node, actor, data)
 
 
-def _snapshot_row(alias: str, snapshot: LockSnapshot, generation: int) -> ImportRow:
+def _resynced(alias: str, snapshot: LockSnapshot, generation: int) -> StoreEvent:
     info = snapshot.info
-    return ImportRow(
+    return StoreEvent(
         kind=RESYNCED,
+        object=OBJECT,
         name=key_of(alias, info.resource.kind, info.resource.name),
-        at=info.at,
+        version=0,
+        at_us=to_us(info.at),
         node="",
-        actor="",
-        position=snapshot.position,
         data={
             "holders": [_holder(each).as_json() for each in info.holders],
             "waiters": [_waiter(each).as_json() for each in info.waiters],

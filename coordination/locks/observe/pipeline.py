@@ -12,19 +12,27 @@ from coordination.locks.observe.pruner import LockPruner
 from coordination.locks.observe.reconciler import LockReconciler
 from coordination.locks.observe.writer import LockProjection
 from coordination.locks.stores.backends import event_sources
+from coordination.observing.committer import EventCommitter
 from coordination.observing.pipeline import LoopRole, ObserverLoop, ObserverPipeline
+from coordination.observing.work_share import WorkShare
+
+
+def _make_import_loop(committer: EventCommitter, share: WorkShare) -> ObserverLoop:
+    importer = LockImporter(committer, share, event_sources())
+    reconcile = LockReconciler(committer.event_log.using, importer).reconcile
+    return ObserverLoop(
+        "lock importer", LoopRole.IMPORTER, importer.step, reconcile, importer.is_behind
+    )
 
 
 def _make_loops(using: str) -> list[ObserverLoop]:
-    sources = event_sources()
-    importer = LockImporter(using, sources)
-    auditor = LockAuditor(using, stores=[source.alias for source in sources])
-    reconciler = LockReconciler(using, importer)
+    auditor = LockAuditor(using, stores=[source.alias for source in event_sources()])
     return [
-        ObserverLoop("lock importer", LoopRole.IMPORTER, importer.step, reconciler.reconcile),
         ObserverLoop("lock auditor", LoopRole.AUDITOR, auditor.step),
         ObserverLoop("lock pruner", LoopRole.PRUNER, LockPruner(using).step),
     ]
 
 
-PIPELINE = ObserverPipeline(make_projection=LockProjection, make_loops=_make_loops)
+PIPELINE = ObserverPipeline(
+    make_projection=LockProjection, make_loops=_make_loops, make_import_loop=_make_import_loop
+)

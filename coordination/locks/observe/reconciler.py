@@ -47,7 +47,7 @@ UNION ALL
 # Skip records with unprocessed events, because those events may close the gap.
 GAPS = """
 SELECT store, kind, name FROM concord_lock_record r WHERE gap AND NOT EXISTS (
-    SELECT FROM concord_event e
+    SELECT FROM concord_event_row e
     WHERE e.object = 'lock' AND e.name = r.key AND e.version > r.version)
 LIMIT %s
 """

@@ -16,9 +16,9 @@ def replay_lock_history(using: str) -> ReplayResult:
     This covers every lock event that the observer has processed and that has not been pruned.
     """
     counts, findings = LockAuditCounts(), list[Finding]()
-    state = LockAuditState("")
+    states: dict[str, LockAuditState] = {}
     for event in retained_events(using, OBJECT):
-        if event.name != state.key:
-            state = LockAuditState(event.name)
-        findings += check_event(state, event, counts)
+        if event.name not in states:
+            states[event.name] = LockAuditState(event.name)
+        findings += check_event(states[event.name], event, counts)
     return replay_result(asdict(counts), findings, last="last_grant_us")

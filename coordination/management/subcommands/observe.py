@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import argparse
+import gc
 import logging
 import sys
 from collections.abc import Mapping
-from dataclasses import replace
+from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from coordination import conf, registry
@@ -16,13 +18,17 @@ from coordination.counters.observe import pipeline as counters
 from coordination.history import sampler as history
 from coordination.locks.observe import pipeline as locks
 from coordination.management.incident_threads import make_incident_threads
+from coordination.observing.committer import EventCommitter
+from coordination.observing.cursors import FEED_CURSOR
 from coordination.observing.event_log import EventLog
 from coordination.observing.feed import Feed
 from coordination.observing.observer import Observer
 from coordination.observing.pipeline import LoopRole, ObserverLoop
-from coordination.observing.polling_loop import drain
+from coordination.observing.polling_loop import OUTAGE_ERRORS, JobSequence, drain
 from coordination.observing.projections import Projection
 from coordination.observing.rebuild import rebuild
+from coordination.observing.storage.compaction import HistoryCompactor
+from coordination.observing.work_share import WorkShare
 from coordination.queues.observe import pipeline as queues
 from coordination.runtime.shutdown import stop_on_signal
 from coordination.transactions.observe import pipeline as transactions
@@ -38,7 +44,9 @@ PIPELINES = (
     queues.PIPELINE,
     caches.PIPELINE,
 )
-PRUNE_EVERY_S = 600.0
+PRUNE_AGAIN_ROWS = 1_000
+GC_ALLOCATIONS = 100_000
+"""The allocations between garbage collections. A batch makes many objects, but no cycles."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -63,33 +71,48 @@ def handle(options: Mapping[str, Any]) -> None:
         _run_until_stopped()
 
 
-def make_observer() -> Observer:
-    """Build the `Observer` that updates the dashboard's tables from this project's events.
+def make_committer() -> EventCommitter:
+    """Build the `EventCommitter` that updates the dashboard's tables from this project's events.
 
-    The observer also publishes a live event feed through the Redis store that the transaction
-    setting MAILBOX names or defaults to. Without such a store, there is no live feed.
+    It also publishes a live event feed through the Redis store that the transaction setting MAILBOX
+    names or defaults to. Without such a store, there is no live feed.
     """
     settings = conf.current()
     mailbox = settings.transactions.mailbox
     feed = None if mailbox is None else Feed(registry.redis_store(mailbox), settings.node)
-    return Observer(EventLog(_using()), _projections(), feed)
+    return EventCommitter(EventLog(_using()), _projections(), feed)
 
 
-def _make_loops() -> list[ObserverLoop]:
-    loops = [loop for pipeline in PIPELINES for loop in pipeline.make_loops(_using())]
-    # The first loop, the transaction auditor, also prunes the read models of every primitive. That
-    # saves a thread and a database connection.
-    loops[0] = replace(loops[0], periodic=_prune_projections, periodic_every_s=PRUNE_EVERY_S)
-    loops += history.make_loops(_using())
-    observer = make_observer()
-    return [*loops, ObserverLoop("observer", LoopRole.OBSERVER, observer.step, observer.maintain)]
+def _make_loops(share: WorkShare) -> list[ObserverLoop]:
+    using, committer = _using(), make_committer()
+    observer = Observer(committer, share)
+
+    def maintain() -> None:
+        share.refresh()
+        observer.maintain()
+
+    jobs = [loop for pipeline in PIPELINES for loop in pipeline.make_loops(using)]
+    # The pruners run rarely, so they share a thread and a database connection.
+    optimistic = HistoryCompactor(using, "optimistic", audit_cursor=FEED_CURSOR)
+    pruner = JobSequence(
+        *(loop.step for loop in jobs if loop.role is LoopRole.PRUNER),
+        *(optimistic.prune, optimistic.pack),
+        *(partial(_prune_projection, projection) for projection in _projections()),
+    )
+    jobs = [loop for loop in jobs if loop.role is not LoopRole.PRUNER]
+    jobs += [*history.make_loops(using), ObserverLoop("pruner", LoopRole.PRUNER, pruner.step)]
+    return [
+        *(each.make_import_loop(committer, share) for each in PIPELINES if each.make_import_loop),
+        *(loop.within(share) for loop in jobs),
+        ObserverLoop("observer", LoopRole.OBSERVER, observer.step, maintain, observer.is_behind),
+    ]
 
 
 def _run_once() -> None:
     """Implement `--once`: import and apply all pending events, poll the stores, then run the
     audits.
     """
-    loops = _make_loops()
+    loops = _make_loops(WorkShare(_using()))
     steps = {role: [loop.step for loop in loops if loop.role is role] for role in LoopRole}
     while sum(map(drain, steps[LoopRole.IMPORTER] + steps[LoopRole.OBSERVER])):
         pass
@@ -100,8 +123,10 @@ def _run_once() -> None:
 
 
 def _run_until_stopped() -> None:
+    gc.set_threshold(GC_ALLOCATIONS)
+    share = WorkShare(_using())
     with stop_on_signal() as stop:
-        threads = [loop.make_thread(stop) for loop in _make_loops()]
+        threads = [loop.make_thread(stop) for loop in _make_loops(share)]
         threads += make_incident_threads(_using(), stop)
         for thread in threads:
             thread.start()
@@ -109,11 +134,15 @@ def _run_until_stopped() -> None:
         send_heartbeats_until(stop, ProcessKind.OBSERVE)
         for thread in threads:
             thread.join()
+        with suppress(*OUTAGE_ERRORS):  # The other observers then take over a little later.
+            share.leave()
 
 
-def _prune_projections() -> None:
-    for projection in _projections():
-        database.run(_using(), *projection.prune())
+def _prune_projection(projection: Projection) -> int:
+    """Delete a batch of old read model rows. Return their number, or 0 if there were only a few."""
+    results = database.run(_using(), *projection.prune())
+    deleted = sum(int(each.status.split()[1]) for each in results if "DELETE" in each.status)
+    return deleted if deleted >= PRUNE_AGAIN_ROWS else 0
 
 
 def _projections() -> list[Projection]:

@@ -3,6 +3,7 @@
 -- These two exist only if Django created the tables from the models, without migrations.
 DROP TABLE IF EXISTS concord_event_row, concord_event_batch;
 ALTER TABLE concord_event RENAME TO concord_event_row;
+DROP INDEX IF EXISTS concord_event_counter_op;
 
 -- Consecutive events of one object type. observing/storage/batch_format.py describes the columns.
 -- The ranges of feed positions of one type's batches never overlap.

@@ -43,31 +43,19 @@ from coordination.observing.audit.violations import (
     save_violations,
     violation_from_finding,
 )
-from coordination.observing.cursors import move_cursor, run_if_cursor_unchanged
-from coordination.observing.event_log import (
-    EVENT_COLUMNS,
-    FEED_CURSOR,
-    event_from_row,
-    object_type_condition,
-)
+from coordination.observing.cursors import FEED_CURSOR, move_cursor, run_if_cursor_unchanged
+from coordination.observing.dropped_events import count_dropped
+from coordination.observing.event_import.repository import UNIMPORTED_MAX
+from coordination.observing.storage.reading import read_events
 from coordination.observing.verdict_state import VerdictState
 
-PASS_EVENTS_MAX = 2_000
+PASS_EVENTS_MAX = 20_000
 """The most events of the feed, of any object type, that one audit pass covers."""
 FINDINGS_MAX = 50
 """The most violations that one audit pass saves. A corrupt store can produce far more."""
 LAG_MAX = timedelta(seconds=2 * PERIOD_S)
-UNIMPORTED_MAX = 2_000
-"""If more events than this still have to be imported from the stores, the audit is lagging.
-
-The verdict is then CHECKING.
-"""
 GAP_REPORTED_FOR = timedelta(seconds=60)
 EVIDENCE_AGE_MAX = timedelta(hours=1)
-
-_READ_EVENTS = """
-SELECT {columns} FROM concord_event WHERE seq > %s AND seq <= %s AND {condition} ORDER BY seq
-"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -117,6 +105,8 @@ class AuditPass:
     """The running totals and status details that were saved with the previous verdict."""
     imports: ImportStatus
     oldest_unsequenced_at: datetime | None
+    dropped: int
+    """How many events PostgreSQL has ever deleted before an observer had read them."""
     extra_results: Sequence[StatementResult]
     """The results of the subclass's additional SQL queries, `HistoryAuditor.extra_statements`."""
 
@@ -176,14 +166,6 @@ class HistoryAuditor(ABC, Generic[StateT]):
         `states` has the checker's state for each object (such as a lock) that the events concern.
         """
 
-    def read_events(self, audit_pass: AuditPass) -> list[StoreEvent]:
-        """Return the audited object type's events in the range of `audit_pass`, by sequence
-        number.
-        """
-        sql = events_query(self.spec.object_type)
-        result = database.run(self.using, Statement(sql, (audit_pass.after, audit_pass.until)))[0]
-        return [event_from_row(row) for row in result.rows]
-
     def violation_row(self, finding: Finding) -> ViolationRow:
         """Convert a violation that the checker found to a row for the `concord_violation` table."""
         return violation_from_finding(finding)
@@ -195,7 +177,7 @@ class HistoryAuditor(ABC, Generic[StateT]):
         Raises CursorMoved if another auditor committed first, and the errors of `database.run`.
         """
         audit_pass = self._begin_pass()
-        events = self.read_events(audit_pass)
+        events = read_events(self.using, audit_pass.after, audit_pass.until, self.spec.object_type)
         states = self.state_table.load(self.using, {event.name for event in events})
         result = self.check(audit_pass, events, states)
         failpoints.hit(self.spec.failpoint)
@@ -205,12 +187,13 @@ class HistoryAuditor(ABC, Generic[StateT]):
 
     def _begin_pass(self) -> AuditPass:
         spec = self.spec
-        cursor, verdict, imports, unsequenced, *extra_results = database.run(
+        cursor, verdict, imports, unsequenced, dropped, *extra_results = database.run(
             self.using,
             Statement(READ_POSITIONS, (FEED_CURSOR, spec.cursor)),
             Statement(READ_EVIDENCE, (spec.verdict,)),
             import_status_query(spec.object_type),
             oldest_unsequenced_query(spec.object_type),
+            count_dropped(spec.object_type),
             *self.extra_statements,
         )
         if not cursor.rows:
@@ -227,6 +210,7 @@ class HistoryAuditor(ABC, Generic[StateT]):
             evidence=database.load_json(evidence),
             imports=parse_import_status(imports, spec.object_type, self._stores),
             oldest_unsequenced_at=unsequenced.rows[0][0] if unsequenced.rows else None,
+            dropped=dropped.rows[0][0],
             extra_results=extra_results,
         )
 
@@ -251,11 +235,6 @@ class HistoryAuditor(ABC, Generic[StateT]):
         )
 
 
-def events_query(object_type: str) -> str:
-    """Return the SQL that selects one object type's events between two feed positions."""
-    return _READ_EVENTS.format(columns=EVENT_COLUMNS, condition=object_type_condition(object_type))
-
-
 def _evidence(
     spec: AuditSpec,
     audit_pass: AuditPass,
@@ -269,12 +248,14 @@ def _evidence(
     lost events were last detected.
     """
     previous, last_activity = audit_pass.evidence, f"last_{spec.activity}_at"
-    has_gap = counts["gaps"] or audit_pass.imports.lost
+    has_dropped = audit_pass.dropped != previous.get("dropped", 0)
+    has_gap = counts["gaps"] or audit_pass.imports.lost or has_dropped
     return {
         **{name: previous.get(name, 0) + count for name, count in counts.items()},
         "findings_left_out": previous.get("findings_left_out", 0) + max(0, findings - FINDINGS_MAX),
         last_activity: previous.get(last_activity) if active_at is None else active_at.isoformat(),
         "last_gap_at": audit_pass.now.isoformat() if has_gap else previous.get("last_gap_at"),
+        "dropped": audit_pass.dropped,
         "behind": audit_pass.feed_seq - audit_pass.until,
         "unimported": audit_pass.imports.remaining,
         "stores": dict(audit_pass.imports.problems),

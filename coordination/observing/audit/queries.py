@@ -34,7 +34,7 @@ SELECT name, seq, epoch, extract(epoch FROM clock_timestamp() - updated_at)::flo
 FROM concord_cursor WHERE name LIKE %s
 """
 READ_OLDEST_UNSEQUENCED = """
-SELECT at FROM concord_event WHERE seq IS NULL AND object = %s ORDER BY id LIMIT 1
+SELECT at FROM concord_event_row WHERE seq IS NULL AND object || '' = %s ORDER BY id LIMIT 1
 """
 # An unacknowledged violation makes the verdict VIOLATED, whatever state the auditor passes in.
 SAVE_VERDICT = """

@@ -11,9 +11,7 @@ from typing import Any
 
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.violations import Finding
-from coordination.observing.event_log import EventLog
-
-PAGE_SIZE = 2_000
+from coordination.observing.storage.reading import history_pages
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,15 +39,12 @@ class ReplayResult:
 
 
 def retained_events(using: str, object_type: str) -> Iterator[StoreEvent]:
-    """Yield the stored events of one object type, ordered by object name and then version.
+    """Yield the stored events of one object type, in feed order.
 
     Events that the observer has not processed yet are left out.
     """
-    event_log, after = EventLog(using), ("", 0)
-    while page := event_log.sequenced(object_type, after, limit=PAGE_SIZE):
-        for item in page:
-            yield item.event
-        after = page[-1].event.name, page[-1].event.version
+    for page in history_pages(using, object_type):
+        yield from page
 
 
 def replay_result(

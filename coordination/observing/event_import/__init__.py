@@ -1,1 +1,1 @@
-"""Copying events from the stores' own streams into the `concord_event` table."""
+"""Copying events from the stores' own streams into the event log."""

@@ -1,8 +1,9 @@
-"""The importer: copies events from the stores' own streams into `concord_event`.
+"""The importer: reads events from the stores' own streams, and commits them to the event log.
 
-PostgreSQL stores write to that table directly. The other stores record events themselves, in one
-stream per shard. Any number of importers may run. Each batch is one transaction that first moves
-the shards' cursors from where this importer read them, so every event is copied exactly once.
+PostgreSQL stores write event rows directly. The other stores record events themselves, in one
+stream per shard. Any number of importers may run, and each reads its share of the shards. A batch
+is one transaction that first moves the shards' cursors from where this importer read them, so every
+event is stored and applied exactly once.
 """
 
 from __future__ import annotations
@@ -12,12 +13,17 @@ import logging
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import ClassVar, Generic
+from operator import attrgetter
+from typing import Any, ClassVar, Generic
 
 from coordination import failpoints
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
 from coordination.exceptions import CoordinationError
-from coordination.observing.cursors import CursorMoved
-from coordination.observing.event_import.repository import ImportRepository, ImportRow
+from coordination.kernel.events import StoreEvent
+from coordination.observing.committer import EventCommitter
+from coordination.observing.cursors import CursorMoved, run_if_cursor_unchanged
+from coordination.observing.event_import.repository import UNIMPORTED_MAX, ImportRepository
 from coordination.observing.event_import.resync import GapHandler
 from coordination.observing.event_import.streams import (
     EventSource,
@@ -27,87 +33,103 @@ from coordination.observing.event_import.streams import (
     StreamPage,
     advance_cursor,
 )
+from coordination.observing.storage.writing import make_storable
+from coordination.observing.work_share import WorkShare
+from coordination.runtime import clock
 from coordination.runtime.retry import RetryBackoff
 
 logger = logging.getLogger(__name__)
 
+LAG_MAX_US = 10_000_000
+"""A shard with unread events is lagging if its last imported event is older than this."""
+
+_CHECKED_VERSIONS = "SELECT key, version FROM {table} WHERE key = ANY(%s::text[])"
+
 
 @dataclass(slots=True)
 class _ImportedStore(Generic[EventT]):
-    """The importer's state for one store: its event source, retry backoff and backlog."""
+    """The importer's state for one store: its event source, cursors, retry backoff and backlog."""
 
     source: EventSource[EventT]
+    repository: ImportRepository
     gaps: GapHandler
     backoff: RetryBackoff = field(default_factory=RetryBackoff)
-    remaining: int = 0
-    """A lower bound on the number of events in the store that are still to be imported."""
+    is_behind: bool = False
 
 
 class EventImporter(ABC, Generic[EventT]):
-    """Copies the events of one object type, such as locks, from the stores into `concord_event`.
+    """Imports the events of one object type, such as locks, from the stores.
 
-    A subclass converts the events to rows of that table.
+    A subclass converts the stores' events to `StoreEvent`s.
     """
 
     object_type: ClassVar[str]
     """The type of object whose events are imported, such as "lock". It is stored in the events'
     `object` column, and prefixes the names of the import cursors.
     """
-    insert_sql: ClassVar[str]
-    """The SQL that inserts imported events into `concord_event`.
-
-    `versioned_insert_sql` can build it.
-    """
+    checker_table: ClassVar[str | None] = None
+    """The table of the auditor's state per object, if the importer numbers each object's events."""
     before_commit_failpoint: ClassVar[str]
     after_commit_failpoint: ClassVar[str]
-    batch_size: ClassVar[int] = 500
+    batch_size: ClassVar[int] = 1_000
     """The maximum number of events to import from one event stream (shard) in one batch."""
 
     def __init__(
         self,
-        using: str,
+        committer: EventCommitter,
+        share: WorkShare,
         sources: Sequence[EventSource[EventT]],
         gap_handlers: Mapping[str, GapHandler] | None = None,
     ) -> None:
-        """Set up an importer that copies events from `sources` into the database `using`.
+        """Set up an importer for this observer's `share` of the streams of `sources`.
 
         `gap_handlers` maps a store alias to the handler that repairs the read models after that
         store has lost events. For a store without a handler, the loss is only recorded.
         """
-        self._repository = ImportRepository(using, kind=self.object_type, copy=self.insert_sql)
-        handlers = gap_handlers or {}
+        self._committer, self._share, self._using = committer, share, committer.event_log.using
         self._stores = [
-            _ImportedStore(source, handlers.get(source.alias) or GapHandler()) for source in sources
+            _ImportedStore(
+                source,
+                ImportRepository(self._using, self.object_type, source.alias, shards=source.shards),
+                (gap_handlers or {}).get(source.alias) or GapHandler(),
+            )
+            for source in sources
         ]
 
     @abstractmethod
-    def event_rows(self, batch: ShardBatch[EventT]) -> list[ImportRow]:
-        """Convert the new events of one stream shard to `concord_event` rows, in stream order."""
+    def convert(self, batch: ShardBatch[EventT]) -> list[StoreEvent]:
+        """Convert the new events of one stream shard, in stream order.
 
-    def after_commit(self, batch: ShardBatch[EventT], rows: Sequence[ImportRow]) -> None:
-        """A hook for subclasses, called after a batch of imported events has been committed.
-
-        `rows` are the `concord_event` rows that `event_rows` built for the batch.
+        Each event's data must have its stream position under the key "position".
         """
+
+    def limit_page(self, page: StreamPage[EventT]) -> StreamPage[EventT]:
+        """Let a subclass shorten a page that would take too long to process."""
+        return page
+
+    def after_commit(self, batch: ShardBatch[EventT], events: Sequence[StoreEvent]) -> None:
+        """Let a subclass react once the `events` that it converted from `batch` are committed."""
 
     def step(self) -> int:
-        """Import one batch from each reachable store. Return how many events were copied.
+        """Import and apply one batch from each reachable store. Return the number of events.
 
-        Returns 0 while too many imported events are waiting for the observer. Raises CursorMoved if
-        another importer committed first, and the errors of `database.run`.
+        Raises CursorMoved if another importer committed first, and the errors of `database.run`.
         """
-        if self._repository.is_backlogged():
-            return 0
         return sum(self._import_store(store) for store in self._stores)
 
+    def is_behind(self) -> bool:
+        """Return whether the last step left events unread."""
+        return any(store.is_behind for store in self._stores)
+
     def _import_store(self, store: _ImportedStore[EventT]) -> int:
-        if store.backoff.is_active:
+        alias, shards = store.source.alias, self._share.shards(store.source.shards)
+        was_behind, store.is_behind = store.is_behind, False
+        if store.backoff.is_active or not shards:
             return 0
-        alias = store.source.alias
-        cursors = self._repository.cursors(alias, store.source.shards)
+        cursors = store.repository.cursors(shards)
         store.gaps.read_records(cursors)
         try:
-            store.gaps.read_store(is_behind=store.remaining > 0)
+            store.gaps.read_store(is_behind=was_behind)
             positions = {shard: cursor.position for shard, cursor in cursors.items()}
             pages = store.source.read(positions, limit=self.batch_size)
         except CoordinationError as error:
@@ -118,14 +140,21 @@ class EventImporter(ABC, Generic[EventT]):
             return 0
         store.backoff.reset()
         batches = [self._batch(alias, shard, cursors[shard], page) for shard, page in pages.items()]
-        copied = self._commit(store, batches)
-        store.remaining = sum(self.batch_size for batch in batches if batch.has_more)
-        self._repository.record_progress(alias, left=store.remaining)
-        return copied
+        try:
+            imported = self._import_batches(store, batches)
+        except CursorMoved:
+            store.gaps.reset()
+            raise
+        if imported is None:
+            return 0
+        store.is_behind = any(batch.has_more for batch in batches)
+        store.repository.record_progress({each.shard: _remaining(each) for each in batches})
+        return imported
 
     def _batch(
         self, alias: str, shard: int, start: StreamCursor, page: StreamPage[EventT]
     ) -> ShardBatch[EventT]:
+        page = self.limit_page(page)
         end, events = advance_cursor(start, page)
         batch = ShardBatch(alias, shard, start, end, events, page.has_more)
         if batch.lost_events:
@@ -137,29 +166,74 @@ class EventImporter(ABC, Generic[EventT]):
             )
         return batch
 
-    def _commit(self, store: _ImportedStore[EventT], batches: Sequence[ShardBatch[EventT]]) -> int:
-        event_rows = [self.event_rows(batch) for batch in batches]
+    def _import_batches(
+        self, store: _ImportedStore[EventT], batches: Sequence[ShardBatch[EventT]]
+    ) -> int | None:
+        """Commit the batches. Return how much was done, or None if the import has to wait."""
+        converted = [self.convert(batch) for batch in batches]
         moves: dict[int, tuple[StreamCursor, StreamCursor]] = {}
-        shards: list[list[ImportRow]] = []
-        for batch, rows in zip(batches, event_rows, strict=True):
+        shards: list[list[StoreEvent]] = []
+        for batch, events in zip(batches, converted, strict=True):
             end, snapshots = store.gaps.handle(batch)
             # A snapshot is valid at its stream position only if no other importer has moved the
             # cursor. So check the cursor even if this batch does not advance it.
             if snapshots or end != batch.start:
                 moves[batch.shard] = batch.start, end
             # The sort is stable, so a snapshot follows the event at the same position.
-            shards.append(sorted([*rows, *snapshots], key=lambda row: row.position))
+            shards.append(sorted([*events, *snapshots], key=_position) if snapshots else events)
         # Keep the order within each shard, and interleave the shards by time as far as that allows.
-        merged = list(heapq.merge(*shards, key=lambda row: row.at))
+        merged = list(heapq.merge(*shards, key=attrgetter("at_us")))
         if moves:
+            ids = store.repository.reserve_ids(len(merged)) if merged else []
+            if len(ids) < len(merged):
+                return None
+            for event, id_ in zip(merged, ids, strict=True):
+                event.id = id_
             failpoints.hit(self.before_commit_failpoint)
-            try:
-                self._repository.commit(store.source.alias, moves, merged)
-            except CursorMoved:
-                store.gaps.reset()
-                raise
+            self._commit(merged, store.repository.claim(moves))
             failpoints.hit(self.after_commit_failpoint)
         store.gaps.after_commit()
-        for batch, rows in zip(batches, event_rows, strict=True):
-            self.after_commit(batch, rows)
+        for batch, events in zip(batches, converted, strict=True):
+            self.after_commit(batch, events)
         return len(merged) or len(moves)
+
+    def _commit(self, events: Sequence[StoreEvent], claim: Statement) -> None:
+        if not events:
+            run_if_cursor_unchanged(self._using, claim)
+            return
+        if not "".join({event.name for event in events}).isprintable():
+            make_storable(events)  # The names are about to be used in a query.
+        position = self._committer.event_log.position()
+        records = self._committer.projections.load(self._using, events)
+        if self.checker_table is not None:
+            self._assign_versions(events, records[self.object_type], self.checker_table)
+        self._committer.commit(events, records, position, claim)
+
+    def _assign_versions(
+        self, events: Sequence[StoreEvent], records: Mapping[str, Any], checker_table: str
+    ) -> None:
+        """Number each object's events consecutively, after the version of its record.
+
+        Two importers cannot assign the same number: all events of an object come from one shard.
+        """
+        projection = self._committer.projections.projections[self.object_type]
+        versions = {name: projection.version(record) for name, record in records.items()}
+        # The auditor skips versions that it has seen, even if the record was deleted since.
+        if new := {event.name for event in events} - versions.keys():
+            statement = Statement(_CHECKED_VERSIONS.format(table=checker_table), (list(new),))
+            versions |= dict.fromkeys(new, 0) | dict(database.run(self._using, statement)[0].rows)
+        for event in events:
+            event.version = versions[event.name] = versions[event.name] + 1
+
+
+def _position(event: StoreEvent) -> int:
+    position: int = event.data["position"]
+    return position
+
+
+def _remaining(batch: ShardBatch[Any]) -> int:
+    """Estimate how many events a shard has left. A stream does not say that."""
+    if not batch.has_more:
+        return 0
+    is_lagging = clock.time_ns() // 1_000 - batch.end.newest_us > LAG_MAX_US
+    return UNIMPORTED_MAX + 1 if is_lagging else max(1, len(batch.events))

@@ -12,7 +12,7 @@ from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Generic, TypeVar
 
-from coordination.observing.event_import.repository import ImportRow
+from coordination.kernel.events import StoreEvent
 from coordination.observing.event_import.streams import ShardBatch, StreamCursor
 
 logger = logging.getLogger(__name__)
@@ -49,7 +49,7 @@ class GapHandler:
         OutcomeUnknown.
         """
 
-    def handle(self, batch: ShardBatch[Any]) -> tuple[StreamCursor, Sequence[ImportRow]]:
+    def handle(self, batch: ShardBatch[Any]) -> tuple[StreamCursor, Sequence[StoreEvent]]:
         """Return `(cursor, rows)` for a batch of events from one shard of the store's event stream.
 
         `cursor` is the import position to save. `rows` are extra events that make up for lost ones;
@@ -106,13 +106,13 @@ class SnapshotResync(GapHandler, ABC, Generic[NameT, SnapshotT]):
         """Read the objects' current state from the store. Leave out those that are unreadable."""
 
     @abstractmethod
-    def snapshot_rows(
+    def snapshot_events(
         self, batch: ShardBatch[Any], snapshots: Mapping[NameT, SnapshotT]
-    ) -> tuple[Sequence[ImportRow], Collection[NameT]]:
-        """Convert snapshots of objects' current state to event rows to import with one shard's
+    ) -> tuple[Sequence[StoreEvent], Collection[NameT]]:
+        """Convert snapshots of objects' current state to events to import with one shard's
         batch.
 
-        Return the rows, and the names of the objects that need no further snapshot.
+        Return the events, and the names of the objects that need no further snapshot.
         """
 
     def request(self, names: Iterable[NameT]) -> None:
@@ -128,6 +128,9 @@ class SnapshotResync(GapHandler, ABC, Generic[NameT, SnapshotT]):
         the names of this store's objects from the dashboard's tables. `read_store` then queues
         those objects to have their current state read from the store.
         """
+        # The other shards belong to other observers, which repair them.
+        self._pending = {name: None for name in self._pending if self.shard_of(name) in cursors}
+        self._listed = {shard: era for shard, era in self._listed.items() if shard in cursors}
         self._unlisted = {
             shard: cursor.generation
             for shard, cursor in cursors.items()
@@ -159,7 +162,7 @@ class SnapshotResync(GapHandler, ABC, Generic[NameT, SnapshotT]):
                 )
                 del self._pending[name]
 
-    def handle(self, batch: ShardBatch[Any]) -> tuple[StreamCursor, Sequence[ImportRow]]:
+    def handle(self, batch: ShardBatch[Any]) -> tuple[StreamCursor, Sequence[StoreEvent]]:
         """Return the import cursor to save for the batch's shard, and the snapshot rows to insert.
 
         The snapshots repair the read models after lost events. The cursor's `missing` flag is
@@ -174,7 +177,7 @@ class SnapshotResync(GapHandler, ABC, Generic[NameT, SnapshotT]):
             for name, snapshot in self._snapshots.items()
             if self.shard_of(name) == batch.shard
         }
-        rows, resynced = self.snapshot_rows(batch, snapshots)
+        rows, resynced = self.snapshot_events(batch, snapshots)
         self._resynced.update(resynced)
         if batch.end.missing and self._is_complete(batch):
             return replace(batch.end, missing=False), rows

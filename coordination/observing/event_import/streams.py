@@ -25,9 +25,10 @@ class TimestampedEvent(Protocol):
 EventT = TypeVar("EventT", bound=TimestampedEvent)
 
 # No slots: Python 3.11 cannot instantiate a frozen generic dataclass with slots through an alias.
+# The classes with one instance per event are not frozen, because that is slower to build.
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass
 class StreamEntry(Generic[EventT]):
     """One event as read from a store's event stream, with its position in that stream."""
 
@@ -106,7 +107,7 @@ class StreamCursor:
         )
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass
 class ImportedEvent(Generic[EventT]):
     """An event to import, with its position in the store's stream and the stream's generation.
 
@@ -195,17 +196,24 @@ def advance_cursor(
     elif entries and (cursor.position or not page.untrimmed):
         cursor = _mark_gap(cursor)
     imported: list[ImportedEvent[EventT]] = []
+    newest_us, floor_us = cursor.newest_us, cursor.floor_us
     for entry in entries:
-        if entry.event is None:
+        event = entry.event
+        if event is None:
             cursor = _mark_gap(cursor)
-        cursor = replace(cursor, position=entry.position, checksum=entry.checksum)
-        if entry.event is None or entry.ignored or entry.event.at_us <= cursor.floor_us:
-            continue
-        cursor = replace(cursor, newest_us=max(cursor.newest_us, entry.event.at_us), floor_us=0)
-        imported.append(
-            ImportedEvent(position=entry.position, generation=cursor.generation, event=entry.event)
-        )
-    return cursor, imported
+        elif not entry.ignored and event.at_us > floor_us:
+            newest_us, floor_us = max(newest_us, event.at_us), 0
+            imported.append(ImportedEvent(entry.position, cursor.generation, event))
+    if not entries:
+        return cursor, imported
+    last = entries[-1]
+    return replace(
+        cursor,
+        position=last.position,
+        checksum=last.checksum,
+        newest_us=newest_us,
+        floor_us=floor_us,
+    ), imported
 
 
 def _rewind(cursor: StreamCursor) -> StreamCursor:

@@ -23,13 +23,9 @@ from coordination.observing.audit.queries import (
     oldest_unsequenced_query,
 )
 from coordination.observing.audit.violations import ViolationRow, save_violations
-from coordination.observing.cursors import move_cursor, run_if_cursor_unchanged
-from coordination.observing.event_log import (
-    EVENT_COLUMNS,
-    FEED_CURSOR,
-    event_from_row,
-    object_type_condition,
-)
+from coordination.observing.cursors import FEED_CURSOR, move_cursor, run_if_cursor_unchanged
+from coordination.observing.dropped_events import count_dropped
+from coordination.observing.storage.reading import read_events
 from coordination.observing.verdict_state import VerdictState
 from coordination.queues.core.events import OBJECT
 from coordination.queues.observe.checker import MessageAuditState, QueueAuditState
@@ -37,7 +33,7 @@ from coordination.queues.observe.projection import message_ids_of
 
 VERDICT: Final = "queue_balance"
 AUDIT_CURSOR: Final = "queue-audit"
-FEED_POSITIONS_MAX: Final = 2_000
+FEED_POSITIONS_MAX: Final = 5_000
 """The maximum number of entries of the event feed, of any event type, that one audit pass
 covers.
 """
@@ -53,10 +49,6 @@ FROM concord_cursor WHERE name LIKE 'queue:%'
 READ_PUBLISHED_TOTAL: Final = """
 SELECT coalesce(sum((state->>'published')::bigint), 0)::bigint FROM concord_queue_watch
 """
-READ_EVENTS: Final = f"""
-SELECT seq, {EVENT_COLUMNS} FROM concord_event
-WHERE seq > %s AND seq <= %s AND {object_type_condition(OBJECT)} ORDER BY seq
-"""  # noqa: S608
 READ_QUEUE_STATES: Final = "SELECT key, state FROM concord_queue_watch WHERE key = ANY(%s::text[])"
 READ_MESSAGE_STATES: Final = """
 SELECT m.key, m.message, m.generation, m.acked, m.attempt, m.taker, m.until_us, m.at_us
@@ -113,6 +105,8 @@ class QueueAuditPosition:
     """
     oldest_unsequenced: datetime | None
     """The time of the oldest event that the observer has not yet numbered and added to the feed."""
+    dropped: int
+    """How many events PostgreSQL has ever deleted before an observer had read them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -142,13 +136,14 @@ class QueueAuditRepository:
         """Return how far the auditor has read the event feed. Create its cursor row on the first
         run.
         """
-        cursor, verdict, stores, unsequenced, published = database.run(
+        cursor, verdict, stores, unsequenced, published, dropped = database.run(
             self._using,
             Statement(READ_POSITIONS, (FEED_CURSOR, AUDIT_CURSOR)),
             Statement(READ_EVIDENCE, (VERDICT,)),
             Statement(READ_IMPORT_PROGRESS),
             oldest_unsequenced_query(OBJECT),
             Statement(READ_PUBLISHED_TOTAL),
+            count_dropped(OBJECT),
         )
         if not cursor.rows:
             database.run(self._using, Statement(CREATE_CURSOR, (AUDIT_CURSOR,)))
@@ -163,6 +158,7 @@ class QueueAuditRepository:
             published=published.rows[0][0],
             stores=_import_progress(stores),
             oldest_unsequenced=unsequenced.rows[0][0] if unsequenced.rows else None,
+            dropped=dropped.rows[0][0],
         )
 
     def events(self, position: QueueAuditPosition) -> tuple[int, list[StoreEvent]]:
@@ -170,14 +166,11 @@ class QueueAuditRepository:
         which the batch ends, and the events.
         """
         until = max(position.after, min(position.after + FEED_POSITIONS_MAX, position.feed))
-        rows = database.run(self._using, Statement(READ_EVENTS, (position.after, until)))[0].rows
-        events: list[StoreEvent] = []
-        messages = 0
-        for row in rows:
+        events, messages = read_events(self._using, position.after, until, OBJECT), 0
+        for index, event in enumerate(events):
             if messages > MESSAGES_MAX:
-                return int(row[0]) - 1, events
-            events.append(event_from_row(row))
-            messages += len(message_ids_of(events[-1]))
+                return event.seq - 1, events[:index]
+            messages += len(message_ids_of(event))
         return until, events
 
     def load_states(self, keys: Iterable[str]) -> dict[str, QueueAuditState]:

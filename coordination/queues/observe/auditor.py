@@ -302,7 +302,7 @@ class QueueAuditor:
         coverage: QueueAuditCoverage,
         audit: _QueueAuditPass,
     ) -> QueueAuditResult:
-        evidence = self._evidence(position.evidence, coverage, audit)
+        evidence = self._evidence(position, coverage, audit)
         state, reason = verdict.state_of(coverage, evidence)
         return QueueAuditResult(
             until=until,
@@ -316,19 +316,22 @@ class QueueAuditor:
         )
 
     def _evidence(
-        self, known: Mapping[str, Any], coverage: QueueAuditCoverage, audit: _QueueAuditPass
+        self, position: QueueAuditPosition, coverage: QueueAuditCoverage, audit: _QueueAuditPass
     ) -> dict[str, Any]:
         """Return the statistics to save as the verdict's evidence, updated with this audit pass.
 
-        `known` is the evidence saved so far, to which the pass's counts are added. The keys are
-        stored in the database, so do not rename them.
+        The pass's counts are added to the evidence saved so far. The keys are stored in the
+        database, so do not rename them.
         """
+        known = position.evidence
+        has_gap = audit.gaps or position.dropped != known.get("dropped", 0)
         left_out = max(0, len(audit.findings) - FINDINGS_MAX)
         counts = asdict(audit.counts) | {"gaps": len(audit.gaps)}
         return {
             **{name: known.get(name, 0) + number for name, number in counts.items()},
             "findings_left_out": known.get("findings_left_out", 0) + left_out,
-            "last_gap_at": coverage.now.isoformat() if audit.gaps else known.get("last_gap_at"),
+            "last_gap_at": coverage.now.isoformat() if has_gap else known.get("last_gap_at"),
+            "dropped": position.dropped,
             "queues": sum(len(store.counted) for store in self._stores),
             "behind": coverage.lag,
             "unimported": coverage.unimported,

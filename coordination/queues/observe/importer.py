@@ -1,4 +1,4 @@
-"""Copies queue events from Redis and SQLite stores into the database's event table.
+"""Copies queue events from Redis and SQLite stores into the event log.
 
 Under heavy load a store may delete old events before the importer has read them. Every imported
 event carries a number, `era`, which the importer increments after such a loss. A change in `era`
@@ -7,55 +7,55 @@ tells the auditor that events are missing.
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Final
 
-from coordination.kernel.timestamps import from_us
+from coordination.kernel.events import StoreEvent
 from coordination.observing.event_import.importer import EventImporter
-from coordination.observing.event_import.repository import ImportRow
-from coordination.observing.event_import.streams import ImportedEvent, ShardBatch
+from coordination.observing.event_import.streams import ImportedEvent, ShardBatch, StreamPage
+from coordination.observing.event_ordering import count_within_limit
 from coordination.queues.core.events import OBJECT, QueueChange, event_name
 
-# Each event is a separate object, so its version is always 1. The cursor prevents duplicates.
-INSERT_EVENTS: Final = """
-INSERT INTO concord_event_row (kind, object, name, version, at, node, actor, data)
-SELECT kind, 'queue', name, 1, at, node, actor, data FROM jsonb_to_recordset(%s::jsonb)
-    AS x(place int, kind text, name text, at timestamptz, node text, actor text, data jsonb)
-ORDER BY place ON CONFLICT (object, name, version) DO NOTHING
-"""
+PAGE_MESSAGES_MAX: Final = 2_000
+"""The most messages that the events of one stream shard cover in one batch."""
 
 
 class QueueImporter(EventImporter[QueueChange]):
-    """Copies queue events from the stores to the event table.
+    """Imports queue events from the stores.
 
-    If a store deleted events before they were copied, the importer only records that events are
+    If a store deleted events before they were imported, the importer only records that events are
     missing. It does not reload the queues' state from the store.
     """
 
     object_type = OBJECT
-    insert_sql = INSERT_EVENTS
     before_commit_failpoint = "queue-import.commit.before"
     after_commit_failpoint = "queue-import.commit.after"
+    batch_size = 500
 
-    def event_rows(self, batch: ShardBatch[QueueChange]) -> list[ImportRow]:
-        """Convert the new events of one of a store's event streams to rows for the event table."""
-        return [_row(batch.alias, each) for each in batch.events]
+    def convert(self, batch: ShardBatch[QueueChange]) -> list[StoreEvent]:
+        """Convert the new events of one of a store's event streams."""
+        return [_convert(batch.alias, each) for each in batch.events]
+
+    def limit_page(self, page: StreamPage[QueueChange]) -> StreamPage[QueueChange]:
+        """Shorten a page whose events cover too many messages."""
+        # The first entry is usually the last one of the previous page.
+        datas = (entry.event.data if entry.event else {} for entry in page.entries[1:])
+        count = 1 + count_within_limit(datas, most=PAGE_MESSAGES_MAX)
+        if count >= len(page.entries):
+            return page
+        return replace(page, entries=page.entries[:count], has_more=True)
 
 
-def _row(alias: str, imported: ImportedEvent[QueueChange]) -> ImportRow:
+def _convert(alias: str, imported: ImportedEvent[QueueChange]) -> StoreEvent:
     event = imported.event
-    metadata = event.data.get("said")
+    data = {**event.data, "op": event.op, "position": imported.position}
+    if event.version:
+        data["version"] = event.version
+    if imported.generation:
+        data["era"] = imported.generation
+    metadata = data.get("said")
     actor = metadata.get("actor") if isinstance(metadata, dict) else None
-    return ImportRow(
-        kind=event.kind,
-        name=event_name(alias, event, position=imported.position, generation=imported.generation),
-        at=from_us(event.at_us),
-        node=event.node,
-        actor=actor if isinstance(actor, str) else "",
-        data={
-            **event.data,
-            "op": event.op,
-            "position": imported.position,
-            **({"version": event.version} if event.version else {}),
-            **({"era": imported.generation} if imported.generation else {}),
-        },
-    )
+    actor = actor if isinstance(actor, str) else ""
+    name = event_name(alias, event, position=imported.position, generation=imported.generation)
+    # Each event is a separate object, so its version is always 1.
+    return StoreEvent(event.kind, OBJECT, name, 1, event.at_us, event.node, actor, data)

@@ -7,7 +7,9 @@ and delete old events.
 from __future__ import annotations
 
 from coordination import conf
+from coordination.observing.committer import EventCommitter
 from coordination.observing.pipeline import LoopRole, ObserverLoop, ObserverPipeline
+from coordination.observing.work_share import WorkShare
 from coordination.queues.observe.auditor import QueueAuditor
 from coordination.queues.observe.importer import QueueImporter
 from coordination.queues.observe.pruner import QueuePruner
@@ -16,11 +18,11 @@ from coordination.queues.observe.writer import QueueProjection
 from coordination.queues.stores.backends import counters, event_sources, uncounted, unmonitored
 
 
-def make_importer() -> QueueImporter:
-    """Return an importer that copies queue events from Redis and SQLite stores to the event
-    table.
-    """
-    return QueueImporter(_using(), event_sources())
+def _make_import_loop(committer: EventCommitter, share: WorkShare) -> ObserverLoop:
+    importer = QueueImporter(committer, share, event_sources())
+    return ObserverLoop(
+        "queue importer", LoopRole.IMPORTER, importer.step, is_behind=importer.is_behind
+    )
 
 
 def make_sampler() -> QueueSampler:
@@ -50,11 +52,12 @@ def _using() -> str:
 
 def _make_loops(using: str) -> list[ObserverLoop]:
     return [
-        ObserverLoop("queue importer", LoopRole.IMPORTER, make_importer().step),
         ObserverLoop("queue sampler", LoopRole.SAMPLER, make_sampler().step),
         ObserverLoop("queue auditor", LoopRole.AUDITOR, make_auditor().step),
         ObserverLoop("queue pruner", LoopRole.PRUNER, make_pruner().step),
     ]
 
 
-PIPELINE = ObserverPipeline(make_projection=QueueProjection, make_loops=_make_loops)
+PIPELINE = ObserverPipeline(
+    make_projection=QueueProjection, make_loops=_make_loops, make_import_loop=_make_import_loop
+)

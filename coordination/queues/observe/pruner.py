@@ -11,70 +11,54 @@ from typing import Final
 from coordination import conf
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
+from coordination.observing.polling_loop import JobSequence
+from coordination.observing.storage.compaction import HistoryCompactor
+from coordination.queues.core.events import OBJECT
 from coordination.queues.observe.audit_repository import AUDIT_CURSOR
 
-EVENTS_MAX: Final = 5_000
+ROWS_MAX: Final = 5_000
 MESSAGE_STATES_MAX: Final = 1_000_000
-MESSAGE_STATE_RETENTION_HOURS: Final = 24
-PRUNE_CURSOR: Final = "queue-prune"
-"""The name under which the pruner saves its progress: the id of the last event that it examined."""
+MESSAGE_STATE_RETENTION_DAYS: Final = 1.0
 
-CREATE_CURSOR: Final = """
-INSERT INTO concord_cursor (name, seq, epoch) VALUES (%s, 0, '') ON CONFLICT (name) DO NOTHING
-"""
-# Examine each event once, in id order, when it is old enough. This avoids rescanning the non-queue
-# events that are kept forever. Events that were not audited yet are never deleted.
-PRUNE: Final = """
-WITH at AS MATERIALIZED (
-    SELECT seq FROM concord_cursor WHERE name = %s FOR UPDATE
-), looked AS MATERIALIZED (
-    SELECT e.id, e.object, e.at < now() - %s * interval '1 day'
-        AND (e.object <> 'queue' OR coalesce(
-            e.seq <= (SELECT seq FROM concord_cursor WHERE name = %s), false)) AS old
-    FROM concord_event e WHERE e.id > (SELECT seq FROM at) ORDER BY e.id LIMIT %s
-), passed AS MATERIALIZED (
-    SELECT id, object FROM looked
-    WHERE id < coalesce((SELECT min(id) FROM looked WHERE NOT old), 9223372036854775807)
-), gone AS (
-    DELETE FROM concord_event e USING passed p WHERE e.id = p.id AND p.object = 'queue'
-), moved AS (
-    UPDATE concord_cursor SET seq = (SELECT max(id) FROM passed), updated_at = clock_timestamp()
-    WHERE name = %s AND EXISTS (SELECT FROM passed)
-)
-SELECT count(*) FROM passed
-"""
 # Use ARRAY(), because PostgreSQL may rerun an IN subquery per row and lock different rows.
-DELETE_OLD_MESSAGE_STATES: Final = """
-DELETE FROM concord_queue_watched WHERE id = ANY(ARRAY(
+DELETE_MESSAGE_STATES: Final = """
+WITH gone AS (DELETE FROM concord_queue_watched WHERE id = ANY(ARRAY(
     SELECT id FROM (SELECT id, at_us FROM concord_queue_watched ORDER BY id LIMIT %s
         FOR UPDATE SKIP LOCKED) x
-    WHERE at_us < extract(epoch FROM now() - %s * interval '1 hour') * 1000000))
+    WHERE at_us < extract(epoch FROM now() - %s * interval '1 day') * 1000000 OR id <= %s))
+    RETURNING 1
+) SELECT count(*) FROM gone
 """
-DELETE_EXCESS_MESSAGE_STATES: Final = """
-DELETE FROM concord_queue_watched WHERE id = ANY(ARRAY(
-    SELECT id FROM concord_queue_watched ORDER BY id
-    LIMIT least(%s, greatest(0, (SELECT count(*) FROM concord_queue_watched) - %s))
-    FOR UPDATE SKIP LOCKED))
-"""
+NEWEST_EXCESS_STATE: Final = (
+    "SELECT id FROM concord_queue_watched ORDER BY id DESC OFFSET %s LIMIT 1"
+)
 
 
 class QueuePruner:
-    """Deletes old queue events and the queue auditor's old state from the database `using`."""
+    """Packs and prunes the queue events, and the queue auditor's state, in the database `using`."""
 
     def __init__(self, using: str) -> None:
         """Create a pruner for the database `using`, with COORDINATION["HISTORY"] as retention."""
-        self._using, self._days = using, conf.current().history_days
+        self._using = using
+        self._state_days = min(conf.current().history_days, MESSAGE_STATE_RETENTION_DAYS)
+        self._excess_id = 0
+        history = HistoryCompactor(using, OBJECT, audit_cursor=AUDIT_CURSOR)
+        self._jobs = JobSequence(
+            history.prune, history.pack, self._find_excess, self._delete_states
+        )
 
     def step(self) -> int:
-        """Delete one batch of old queue events and audit state. Return the number of events
-        examined, which is 0 if the remaining events are too recent to delete.
-        """
-        database.run(self._using, Statement(CREATE_CURSOR, (PRUNE_CURSOR,)))
-        reply, *_ = database.run(
-            self._using,
-            Statement(PRUNE, (PRUNE_CURSOR, self._days, AUDIT_CURSOR, EVENTS_MAX, PRUNE_CURSOR)),
-            Statement(DELETE_OLD_MESSAGE_STATES, (EVENTS_MAX, MESSAGE_STATE_RETENTION_HOURS)),
-            Statement(DELETE_EXCESS_MESSAGE_STATES, (EVENTS_MAX, MESSAGE_STATES_MAX)),
-        )
-        examined: int = reply.rows[0][0]
-        return examined
+        """Do one batch of work. Return 0 when a pass over the whole history is complete."""
+        return self._jobs.step()
+
+    def _find_excess(self) -> int:
+        statement = Statement(NEWEST_EXCESS_STATE, (MESSAGE_STATES_MAX,))
+        rows = database.run(self._using, statement)[0].rows
+        self._excess_id = rows[0][0] if rows else 0
+        return 0
+
+    def _delete_states(self) -> int:
+        statement = Statement(DELETE_MESSAGE_STATES, (ROWS_MAX, self._state_days, self._excess_id))
+        deleted: int = database.run(self._using, statement)[0].rows[0][0]
+        # Stop once most of the oldest rows are still needed, instead of chasing each new one.
+        return deleted if deleted > ROWS_MAX // 2 else 0

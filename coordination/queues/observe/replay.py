@@ -4,14 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import asdict
-from typing import Final
 
-from coordination.connections.django_db import database
-from coordination.connections.django_db.database import Statement
 from coordination.exceptions import CoordinationError
 from coordination.kernel.violations import Finding
-from coordination.observing.audit.replay import ReplayResult
-from coordination.observing.event_log import EVENT_COLUMNS, event_from_row, object_type_condition
+from coordination.observing.audit.replay import ReplayResult, retained_events
 from coordination.queues.core.events import OBJECT, queue_key, queue_key_of_event
 from coordination.queues.observe.checker import (
     QueueAuditState,
@@ -21,26 +17,15 @@ from coordination.queues.observe.checker import (
 )
 from coordination.queues.stores.protocol import MessageCounter
 
-PAGE_SIZE: Final = 2_000
-# Read in feed order, which is causal order. Event names do not give that order.
-EVENTS: Final = f"""
-SELECT seq, {EVENT_COLUMNS} FROM concord_event
-WHERE {object_type_condition(OBJECT)} AND seq > %s ORDER BY seq LIMIT %s
-"""  # noqa: S608
-
 
 def replay(using: str, counters: Sequence[MessageCounter]) -> ReplayResult:
     """Check all recorded queue events for invariant violations, and check the message counts of the
     stores in `counters`.
     """
     counts, findings, states = QueueCheckCounts(), list[Finding](), dict[str, QueueAuditState]()
-    after = 0
-    while rows := database.run(using, Statement(EVENTS, (after, PAGE_SIZE)))[0].rows:
-        for row in rows:
-            event = event_from_row(row)
-            key = queue_key_of_event(event.name)
-            findings += check_event(states.setdefault(key, QueueAuditState(key)), event, counts)
-        after = rows[-1][0]
+    for event in retained_events(using, OBJECT):
+        key = queue_key_of_event(event.name)
+        findings += check_event(states.setdefault(key, QueueAuditState(key)), event, counts)
     queues, messages, uncounted = 0, 0, list[str]()
     for counter in counters:
         try:

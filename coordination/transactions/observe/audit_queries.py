@@ -45,7 +45,7 @@ HISTORIES = """
 SELECT name, count(*), min(version), max(version),
     coalesce(array_agg(data->>'outcome' ORDER BY version)
         FILTER (WHERE kind IN ('transaction.decided', 'transaction.ended')), '{}')
-FROM concord_event WHERE object = 'transaction' AND name = ANY(%s::text[]) GROUP BY name
+FROM concord_event_row WHERE object = 'transaction' AND name = ANY(%s::text[]) GROUP BY name
 """
 NO_HISTORY = EventSummary(events=0, first=0, last=0, outcomes=())
 

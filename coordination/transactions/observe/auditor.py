@@ -18,8 +18,10 @@ from django.db import connections
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.kernel.transaction_ids import parse_branch_gid
-from coordination.observing.audit.queries import PERIOD_S
+from coordination.observing.audit.auditor import GAP_REPORTED_FOR
+from coordination.observing.audit.queries import PERIOD_S, READ_EVIDENCE
 from coordination.observing.audit.violations import ViolationRow, save_violations
+from coordination.observing.dropped_events import count_dropped
 from coordination.observing.verdict_state import VerdictState
 from coordination.runtime import clock
 from coordination.transactions.observe import audit_queries
@@ -225,7 +227,8 @@ class AtomicityAuditor:
             *map(_as_violation, verification.findings),
             *map(_left_prepared_violation, filter(_outlived_transaction, in_doubt_branches)),
         ]
-        state, reason = self._state(lagging=lagging)
+        losses = self._losses()
+        state, reason = self._state(losses, lagging=lagging)
         values = (
             [transaction.gid for transaction in verification.checked],
             VERDICT,
@@ -233,7 +236,7 @@ class AtomicityAuditor:
             reason,
             PERIOD_S,
             verification.unverifiable_branches,
-            json.dumps(self._evidence(verification, in_doubt_branches)),
+            json.dumps(self._evidence(verification, in_doubt_branches) | losses),
         )
         database.run(
             self._using,
@@ -242,10 +245,26 @@ class AtomicityAuditor:
             Statement(CORRECT_VERDICT_STATE, (VERDICT,)),
         )
 
-    def _state(self, *, lagging: bool) -> tuple[VerdictState, str]:
+    def _losses(self) -> dict[str, Any]:
+        """Return the evidence of transactions that the sweeper pruned before they were audited.
+
+        That is their number, and `dropped_at_s` (epoch seconds) for a while after it has risen.
+        """
+        saved, count = database.run(
+            self._using, Statement(READ_EVIDENCE, (VERDICT,)), count_dropped("transaction")
+        )
+        previous = database.load_json(saved.rows[0][1]) if saved.rows else {}
+        dropped, now_s = count.rows[0][0], clock.time_ns() // 10**9
+        at_s = now_s if dropped > previous.get("dropped", 0) else previous.get("dropped_at_s", 0)
+        is_recent = now_s - at_s <= GAP_REPORTED_FOR.total_seconds()
+        return {"dropped": dropped} | ({"dropped_at_s": at_s} if is_recent else {})
+
+    def _state(self, losses: dict[str, Any], *, lagging: bool) -> tuple[VerdictState, str]:
         if self._unreachable:
             reasons = [error for error, _retry_at in self._unreachable.values()]
             return VerdictState.UNPROVEN, "cannot see " + "; ".join(sorted(reasons))
+        if "dropped_at_s" in losses:
+            return VerdictState.UNPROVEN, "transactions were pruned before they were audited"
         if lagging:
             return VerdictState.CHECKING, (
                 f"transactions that ended more than {LAG_MAX_S} s ago are not audited yet"

@@ -7,9 +7,8 @@ from django.utils import timezone
 
 from coordination.audit.verification import verify
 from coordination.models import Intervention
-from coordination.observing.event_log import EventLog
-from coordination.observing.observer import Observer
 from tests.support.audit_log import WHO, outcomes, pausing
+from tests.support.observing.observer_steps import observer_of
 from tests.support.setups.fixtures import project
 
 __all__ = ["project"]
@@ -123,7 +122,7 @@ def test_observer_imports_only_actions_from_before_the_log(transactional_db):
     Intervention.objects.create(event_id=3, at=timezone.now() + timedelta(1), **row)
 
     for _ in range(2):
-        Observer(EventLog("default"), [], None).maintain()
+        observer_of().maintain()
 
     assert [(each.status, each.actor) for each in outcomes()] == [
         ("done", "alice"),

@@ -35,7 +35,7 @@ from tests.support.counters.counter_observing import (
     own,
     record,
 )
-from tests.support.observing.observer_steps import run_sql
+from tests.support.observing.observer_steps import add_overdue_row, run_sql
 from tests.support.threads import at_once
 
 __all__ = ["own", "own_redis"]
@@ -119,9 +119,7 @@ def test_verdict_is_unproven_if_a_store_is_not_imported(own: OwnRedis) -> None:
 def test_verdict_is_checking_while_events_are_pending(own: OwnRedis) -> None:
     count("a", 1)
     judged()
-    count("a", 1)
-    drain(an_importer().step)
-    run_sql("UPDATE concord_event SET at = at - interval '16 s' WHERE seq IS NULL")
+    add_overdue_row("counter.changed", "counter", "database b", id="x", before=0, after=1)
 
     assert audit().state == "CHECKING"
     assert judged().state == "HOLDS"

@@ -8,6 +8,7 @@ from coordination import counter
 from coordination.counters.observe.importer import CounterImporter
 from coordination.counters.observe.records import CounterRecord
 from coordination.counters.stores.backends import event_sources
+from coordination.management.subcommands.observe import make_committer
 from coordination.observing.polling_loop import drain
 from dashboard.limits import PAGE_ROWS
 from dashboard.tags.counting import signed
@@ -21,6 +22,7 @@ from tests.support.dashboard.counters import (
 )
 from tests.support.dashboard.queues import ago
 from tests.support.dashboard.users import Web
+from tests.support.observing.observer_steps import whole_share
 
 pytestmark = MARKS
 
@@ -37,9 +39,8 @@ def in_redis(value: int, **options: int) -> str:
 def observe_redis() -> None:
     """Import and project the events of all Redis counters."""
     sources = [source for source in event_sources() if source.alias == "redis"]
-    importer = CounterImporter("default", sources)
-    while drain(importer.step):
-        observe()
+    importer = CounterImporter(make_committer(), whole_share(), sources)
+    drain(importer.step)
     observe()
 
 

@@ -11,13 +11,15 @@ from pytest_django import Settings
 from coordination.caches import operations
 from coordination.caches.backends.coherent import CoherentCache
 from coordination.exceptions import InvalidArgument
-from coordination.management.subcommands.observe import make_observer
+from coordination.management.subcommands.observe import make_committer
+from coordination.observing.observer import Observer
 from coordination.observing.records import Intervention
 from coordination.observing.tables import Event
 from tests.support.caches import audit
 from tests.support.caches.audit import entry, read_copies
 from tests.support.dashboard.caches import cache_operator, record
 from tests.support.dashboard.users import make_user, signed_in
+from tests.support.observing.observer_steps import whole_share
 
 rates = audit.rates
 
@@ -58,7 +60,7 @@ def test_invalidating_clears_every_tier_and_is_recorded(rates: CoherentCache) ->
     assert "Redis had no such value." in said(client)
     assert "2 values removed" in said(client, key="e", all_below="1")
     assert rates.get_many(["eur:old", "gbp", "e*"]) == {"gbp": 0.79}
-    while make_observer().step():
+    while Observer(make_committer(), whole_share()).step():
         pass
     done = Intervention.objects.order_by("event_id").values_list(
         "actor", "action", "name", "reason"

@@ -15,10 +15,9 @@ from coordination.caches.observe.records import CacheRecord
 from coordination.exceptions import StoreUnavailable
 from coordination.health import server_checks
 from coordination.health.api import read_health, read_observer_progress, reset_health
-from coordination.health.queries import ROWS_MAX
+from coordination.health.queries import PENDING_EVENTS_MAX, ROWS_MAX
 from coordination.health.records import Incident
 from coordination.health.types import AffectedObject, Cause, HealthStatus
-from coordination.observing.event_log import BATCH_EVENTS_MAX
 from coordination.observing.records import Violation
 from coordination.observing.tables import Event
 from coordination.queues.observe.records import QueueBucket
@@ -191,9 +190,9 @@ def test_the_observer_lags_only_with_more_than_one_batch_of_old_events():
             Event(kind="k", object="lock", name="n", version=each, at=ago(100)) for each in versions
         )
 
-    add_events(range(BATCH_EVENTS_MAX))
+    add_events(range(PENDING_EVENTS_MAX))
     before = read_observer_progress()
-    add_events([BATCH_EVENTS_MAX])
+    add_events([PENDING_EVENTS_MAX])
     progress = read_observer_progress()
 
     assert not before.is_stale

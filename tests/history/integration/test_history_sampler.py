@@ -28,7 +28,6 @@ from coordination.locks.api import lock
 from coordination.locks.observe.records import LockRefusal
 from coordination.observing.cursors import CursorMoved
 from coordination.observing.event_log import EventLog
-from coordination.observing.observer import Observer
 from coordination.observing.polling_loop import drain
 from coordination.observing.rebuild import rebuild
 from coordination.observing.tables import Event
@@ -36,6 +35,7 @@ from coordination.queues.observe.records import QueueBucket, QueueRecord
 from coordination.transactions.observe.writer import TransactionProjection
 from tests.support.dashboard import counters, freshness, queues
 from tests.support.dashboard.transactions import Story, in_doubt, many
+from tests.support.observing.observer_steps import observer_of
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"])
 current_observer = freshness.current_observer
@@ -44,7 +44,7 @@ current_observer = freshness.current_observer
 def observe(*stories):
     for story in stories:
         story.write()
-    drain(Observer(EventLog("default"), [TransactionProjection()], None).step)
+    drain(observer_of(TransactionProjection()).step)
 
 
 def catch_up(*, now_s=None):

@@ -12,7 +12,7 @@ from django.db.models import Max
 from coordination import conf, registry
 from coordination.connections.redis.store import RedisStore
 from coordination.observing.cursors import CursorMoved
-from coordination.observing.event_log import EventLog
+from coordination.observing.event_log import ROW_SHARDS, EventLog
 from coordination.observing.feed import Feed
 from coordination.observing.polling_loop import PollIntervals, drain, run_loop
 from coordination.observing.rebuild import rebuild
@@ -23,7 +23,7 @@ from coordination.transactions.observe.records import RollUp, TransactionRecord
 from coordination.transactions.observe.writer import TransactionProjection
 from tests.support.connections.own_redis import OwnRedis, own_redis  # noqa: F401 - a fixture
 from tests.support.databases import WITH_LEDGERS
-from tests.support.observing.observer_steps import observe_once
+from tests.support.observing.observer_steps import committer_of, observe_once
 from tests.support.observing.observing import a_feed, an_observer, move, seqs
 from tests.support.transactions import ledger
 from tests.support.transactions.crashes.outages import DieAt, die_at
@@ -65,7 +65,7 @@ def test_transaction_produces_a_record_and_ordered_feed_entries() -> None:
     assert last["kind"] == "transaction.ended"
     assert last["row"]["version"] == last["version"] == record.version
     assert last["row"]["feed_seq"] == last["seq"] == record.feed_seq
-    assert {message["epoch"] for message in messages} == {Cursor.objects.get().epoch}
+    assert {message["epoch"] for message in messages} == {Cursor.objects.get(name="feed").epoch}
 
 
 def test_roll_ups_count_observed_transactions() -> None:
@@ -128,17 +128,16 @@ def test_concurrent_observers_never_assign_a_position_twice() -> None:
 
 def test_batch_is_rolled_back_if_the_cursor_moved() -> None:
     move()
-    journal = EventLog("default")
-    place, pending = journal.pending()
+    page = EventLog("default").pending(range(ROW_SHARDS))
     drain(an_observer(None).step)
-    before = (Cursor.objects.values().get(), sequence())
+    before = (Cursor.objects.values().get(name="feed"), sequence())
     move()
-    fresh = list(Event.objects.filter(seq=None).values_list("id", flat=True))
+    fresh = EventLog("default").pending(range(ROW_SHARDS)).events
 
     with pytest.raises(CursorMoved):
-        journal.commit(place, fresh)
-    assert len(pending) == before[0]["seq"]
-    assert before[0] == Cursor.objects.values().get()
+        committer_of().commit(fresh, {}, page.position, page.claim())
+    assert len(page.events) == before[0]["seq"]
+    assert before[0] == Cursor.objects.values().get(name="feed")
     assert Event.objects.filter(seq=None).count() == len(fresh)
 
 
@@ -198,14 +197,14 @@ def test_a_database_behind_its_feed_begins_a_new_epoch() -> None:
     drain(an_observer(feed).step)
     old_epoch, _ = feed.newest()
     TransactionRecord.objects.all().delete()
-    Cursor.objects.update(seq=0)
+    Cursor.objects.filter(name="feed").update(seq=0)
     Event.objects.all().delete()
     move()
     drain(an_observer(feed).step)
     epoch, _ = feed.newest()
 
     assert epoch != old_epoch
-    assert last_seq(feed) == Cursor.objects.get().seq
+    assert last_seq(feed) == Cursor.objects.get(name="feed").seq
 
 
 def test_records_update_during_a_redis_outage_and_the_feed_is_repaired(

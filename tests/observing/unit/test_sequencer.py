@@ -10,7 +10,7 @@ from coordination.kernel.timestamps import to_us
 from coordination.observing.event_ordering import (
     GAP_TIMEOUT,
     PendingEvent,
-    limit_batch,
+    count_within_limit,
     select_events,
 )
 from tests.support.transactions.transaction_histories import START
@@ -83,8 +83,9 @@ def test_skipped_event_that_arrives_is_late():
 
 def test_batch_is_limited_by_its_list_items():
     events = [pending(number, "a", number, listed=1_000) for number in range(1, 6)]
+    datas = [item.event.data for item in events]
 
-    assert limit_batch(events, most=3_000) == events[:3]
-    assert limit_batch(events, most=10) == events[:1]
-    assert limit_batch(events, most=5_000) == events
-    assert limit_batch([], most=1) == []
+    assert count_within_limit(datas, most=3_000) == 3
+    assert count_within_limit(datas, most=10) == 1
+    assert count_within_limit(datas, most=5_000) == len(datas)
+    assert count_within_limit([], most=1) == 0

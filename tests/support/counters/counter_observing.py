@@ -15,13 +15,12 @@ from coordination.counters.observe.records import CounterRecord
 from coordination.counters.observe.store_comparison import StoreComparer
 from coordination.counters.observe.writer import CounterProjection
 from coordination.counters.stores.backends import event_sources, state_readers
-from coordination.observing.event_log import EventLog
 from coordination.observing.observer import Observer
 from coordination.observing.polling_loop import drain
 from coordination.observing.records import Verdict
 from coordination.observing.tables import Event
 from tests.support.connections.own_redis import OwnRedis
-from tests.support.observing.observer_steps import fold
+from tests.support.observing.observer_steps import committer_of, fold, observer_of, whole_share
 
 
 @pytest.fixture
@@ -51,11 +50,11 @@ def only(alias: str, settings: Settings) -> None:
 
 
 def an_importer() -> CounterImporter:
-    return CounterImporter("default", event_sources())
+    return CounterImporter(committer_of(CounterProjection()), whole_share(), event_sources())
 
 
 def an_observer() -> Observer:
-    return Observer(EventLog("default"), [CounterProjection()], None)
+    return observer_of(CounterProjection())
 
 
 def comparing() -> StoreComparer:

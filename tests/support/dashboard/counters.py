@@ -13,12 +13,11 @@ from coordination.counters.observe.auditor import VERDICT
 from coordination.counters.observe.records import CounterRecord
 from coordination.counters.observe.writer import CounterProjection
 from coordination.observing.cursors import CursorMoved
-from coordination.observing.event_log import EventLog
 from coordination.observing.feed import Feed
-from coordination.observing.observer import Observer
 from coordination.observing.records import Verdict, Violation
 from coordination.transactions.observe.writer import TransactionProjection
 from tests.support.dashboard.users import make_user
+from tests.support.observing.observer_steps import observer_of
 
 STORE = "database"
 OPERATOR = ("resolve_transaction", "change_counterrecord", "delete_counterrecord")
@@ -34,7 +33,7 @@ def observe() -> None:
     mailbox = conf.current().transactions.mailbox
     assert mailbox is not None
     feed = Feed(registry.redis_store(mailbox), conf.current().node)
-    observer = Observer(EventLog("default"), [TransactionProjection(), CounterProjection()], feed)
+    observer = observer_of(TransactionProjection(), CounterProjection(), feed=feed)
     while True:
         with suppress(CursorMoved):
             if observer.step() == 0:

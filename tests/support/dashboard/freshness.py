@@ -7,7 +7,8 @@ from django.db import connection
 from django.utils import timezone
 
 from coordination.models import Cursor
-from coordination.observing.event_log import FEED_CURSOR, new_epoch
+from coordination.observing.cursors import FEED_CURSOR
+from coordination.observing.event_log import new_epoch
 from dashboard.history.charts import CHARTS
 
 # An observer that a test runs for a few steps would otherwise look stopped some seconds later.

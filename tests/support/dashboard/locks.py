@@ -9,6 +9,7 @@ from typing import Any
 
 from coordination import conf, registry
 from coordination.kernel.events import StoreEvent as Fact
+from coordination.kernel.timestamps import to_us
 from coordination.locks.observe.records import LockGrant, LockRecord
 from coordination.observing.feed import Feed, encode
 from coordination.observing.tables import Cursor, Event
@@ -134,7 +135,7 @@ class Teller:
         mailbox = conf.current().transactions.mailbox
         assert mailbox is not None
         self._feed = Feed(registry.redis_store(mailbox), conf.current().node)
-        self._cursor = Cursor.objects.get()
+        self._cursor = Cursor.objects.get(name="feed")
         self._turn = threading.Lock()
 
     def tell(self, *records: LockRecord, kind: str = "lock.granted") -> None:
@@ -154,26 +155,25 @@ class Teller:
                     object="lock",
                     name=each.key,
                     version=each.version,
-                    at=now(),
+                    at_us=to_us(now()),
                     node="web",
                     data={"who": {"owner": each.owner}},
+                    seq=seq,
                 )
             )
         save(*records)
+        columns = ("seq", "kind", "object", "name", "version", "at", "node", "data")
         Event.objects.bulk_create(
-            [
-                Event(seq=seq, **{word: getattr(fact, word) for word in fact.__slots__})
-                for seq, fact in enumerate(facts, first)
-            ]
+            [Event(**{column: getattr(fact, column) for column in columns}) for fact in facts]
         )
         cursor.seq += len(records)
         cursor.save(update_fields=["seq"])
         messages = [
-            encode(seq, fact, epoch=cursor.epoch, row=wire(each))
-            for seq, fact, each in zip(range(first, cursor.seq + 1), facts, records, strict=True)
+            encode(fact, after=fact.seq - 1, epoch=cursor.epoch, row=wire(each))
+            for fact, each in zip(facts, records, strict=True)
         ]
         for at in range(0, len(messages), 200):
-            self._feed.append(messages[at : at + 200], epoch=cursor.epoch)
+            self._feed.append(messages[at : at + 200], tail=first - 1, epoch=cursor.epoch)
 
 
 def wire(lock: LockRecord) -> dict[str, Any]:

@@ -8,11 +8,10 @@ from typing import Any, Self
 
 from coordination import conf, registry
 from coordination.observing.cursors import CursorMoved
-from coordination.observing.event_log import EventLog
 from coordination.observing.feed import Feed
-from coordination.observing.observer import Observer
 from coordination.observing.tables import Event
 from coordination.transactions.observe.writer import TransactionProjection
+from tests.support.observing.observer_steps import observer_of
 
 BRANCHES = (("bank.a.withdraw", "bank_a"), ("bank.b.deposit", "bank_b"))
 
@@ -139,7 +138,7 @@ def observe(*stories: Story) -> None:
     mailbox = conf.current().transactions.mailbox
     assert mailbox is not None
     feed = Feed(registry.redis_store(mailbox), conf.current().node)
-    observer = Observer(EventLog("default"), [TransactionProjection()], feed)
+    observer = observer_of(TransactionProjection(), feed=feed)
     while True:
         with suppress(CursorMoved):
             if observer.step() == 0:

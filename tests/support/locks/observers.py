@@ -13,13 +13,12 @@ from coordination.locks.observe.importer import LockImporter
 from coordination.locks.observe.records import LockGrant, LockRecord
 from coordination.locks.observe.writer import LockProjection
 from coordination.locks.stores.backends import event_sources
-from coordination.observing.event_log import EventLog
 from coordination.observing.observer import Observer
 from coordination.observing.polling_loop import drain
 from coordination.observing.records import Verdict
 from coordination.observing.tables import Event
 from tests.support.connections.own_redis import OwnRedis, as_only_store
-from tests.support.observing.observer_steps import fold
+from tests.support.observing.observer_steps import committer_of, fold, observer_of, whole_share
 
 
 @pytest.fixture
@@ -30,11 +29,11 @@ def own(own_redis: OwnRedis, settings: Settings) -> OwnRedis:
 
 
 def an_importer() -> LockImporter:
-    return LockImporter("default", event_sources())
+    return LockImporter(committer_of(LockProjection()), whole_share(), event_sources())
 
 
 def an_observer() -> Observer:
-    return Observer(EventLog("default"), [LockProjection()], None)
+    return observer_of(LockProjection())
 
 
 def an_auditor() -> LockAuditor:

@@ -4,15 +4,24 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from datetime import timedelta
 from typing import Any, Protocol
 
 from django.core.management import call_command
 from django.db import connections
+from django.utils import timezone
 
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
+from coordination.observing.committer import EventCommitter
 from coordination.observing.cursors import CursorMoved
+from coordination.observing.event_log import EventLog
+from coordination.observing.feed import Feed
+from coordination.observing.observer import Observer
 from coordination.observing.polling_loop import drain
+from coordination.observing.projections import Projection
+from coordination.observing.tables import Event
+from coordination.observing.work_share import WorkShare
 
 
 class Steps(Protocol):
@@ -22,10 +31,29 @@ class Steps(Protocol):
         """Process one batch and return its size."""
 
 
+def committer_of(*projections: Projection, feed: Feed | None = None) -> EventCommitter:
+    return EventCommitter(EventLog("default"), projections, feed)
+
+
+def whole_share() -> WorkShare:
+    """Return the share of an observer that runs alone."""
+    return WorkShare("default")
+
+
+def observer_of(*projections: Projection, feed: Feed | None = None) -> Observer:
+    return Observer(committer_of(*projections, feed=feed), whole_share())
+
+
+def add_overdue_row(kind: str, object_type: str, name: str, **data: Any) -> None:
+    """Add an event row that has waited too long for the observer."""
+    at = timezone.now() - timedelta(seconds=16)
+    Event.objects.create(kind=kind, object=object_type, name=name, version=1, at=at, data=data)
+
+
 def fold(importer: Steps, observer: Steps) -> int:
     """Import and apply all pending events. Return how many were applied."""
     total = 0
-    while drain(importer.step) + (folded := drain(observer.step)):
+    while folded := drain(observer.step) + drain(importer.step):
         total += folded
     return total
 

@@ -6,10 +6,10 @@ from contextlib import suppress
 
 from coordination import conf, distributed_transaction, registry
 from coordination.exceptions import TransactionAborted
-from coordination.observing.event_log import EventLog
 from coordination.observing.feed import Feed
 from coordination.observing.observer import Observer
 from coordination.transactions.observe.writer import TransactionProjection
+from tests.support.observing.observer_steps import observer_of
 from tests.support.transactions import ledger  # noqa: F401 - its participants
 
 
@@ -51,7 +51,7 @@ def a_feed() -> Feed:
 
 def an_observer(feed: Feed | None) -> Observer:
     """Return an observer that projects only transactions."""
-    return Observer(EventLog("default"), [TransactionProjection()], feed)
+    return observer_of(TransactionProjection(), feed=feed)
 
 
 def seqs(messages: Sequence[dict[str, object]]) -> list[object]:

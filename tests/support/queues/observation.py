@@ -10,7 +10,6 @@ from django.db import connections
 from pytest_django import DjangoDbBlocker, Settings
 
 from coordination import Message, queue
-from coordination.observing.event_log import EventLog
 from coordination.observing.observer import Observer
 from coordination.observing.polling_loop import drain
 from coordination.observing.records import Verdict
@@ -21,9 +20,10 @@ from coordination.queues.observe.importer import QueueImporter
 from coordination.queues.observe.records import MessageRecord, QueueRecord
 from coordination.queues.observe.sampler import QueueSampler
 from coordination.queues.observe.writer import QueueProjection
+from coordination.queues.stores.backends import event_sources
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.databases import ALIASES, empty
-from tests.support.observing.observer_steps import fold
+from tests.support.observing.observer_steps import committer_of, fold, observer_of, whole_share
 from tests.support.queues.consumption import one
 from tests.support.queues.stores import SQLITE
 
@@ -93,11 +93,11 @@ def any_store(request: pytest.FixtureRequest) -> str:
 
 
 def an_importer() -> QueueImporter:
-    return pipeline.make_importer()
+    return QueueImporter(committer_of(QueueProjection()), whole_share(), event_sources())
 
 
 def an_observer() -> Observer:
-    return Observer(EventLog("default"), [QueueProjection()], None)
+    return observer_of(QueueProjection())
 
 
 def a_sampler() -> QueueSampler:

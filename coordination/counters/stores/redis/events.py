@@ -21,7 +21,7 @@ from coordination.kernel.events import parse_event_data
 from coordination.kernel.json_values import INTEGER_MAX
 from coordination.kernel.timestamps import checked_us
 from coordination.observing.event_import.redis_streams import read_streams
-from coordination.observing.event_import.streams import entry_checksum
+from coordination.observing.event_import.streams import StreamEntry, entry_checksum
 
 
 class RedisCounterEvents:
@@ -78,11 +78,7 @@ def _reading(stored: bytes) -> CounterReading:
 
 
 def _parse_entry(id_: bytes, packed: bytes) -> CounterStreamEntry:
-    return CounterStreamEntry(
-        position=int(id_.partition(b"-")[0]),
-        checksum=entry_checksum(packed),
-        event=_event(packed),
-    )
+    return StreamEntry(int(id_.partition(b"-")[0]), entry_checksum(packed), _event(packed))
 
 
 def _event(packed: bytes) -> CounterChangeEvent | None:

@@ -23,7 +23,7 @@ from coordination.locks.stores.redis.store import (
     shard_prefix,
 )
 from coordination.observing.event_import.redis_streams import read_streams
-from coordination.observing.event_import.streams import entry_checksum
+from coordination.observing.event_import.streams import StreamEntry, entry_checksum
 
 TOKEN_MAX = 2**63 - 1
 STORE_WIDE_NAME = "*"
@@ -81,12 +81,8 @@ def _position(id_: bytes) -> int:
 def _stream_entry(id_: bytes, packed: bytes) -> LockStreamEntry:
     position = _position(id_)
     event = _event(packed, position)
-    return LockStreamEntry(
-        position=position,
-        checksum=entry_checksum(packed),
-        event=event,
-        ignored=event is not None and event.resource.name == STORE_WIDE_NAME,
-    )
+    ignored = event is not None and event.resource.name == STORE_WIDE_NAME
+    return StreamEntry(position, entry_checksum(packed), event, ignored)
 
 
 def _event(packed: bytes, position: int) -> LockEvent | None:

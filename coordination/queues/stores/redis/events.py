@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 from coordination.connections.redis.store import RedisStore
 from coordination.observing.event_import.redis_streams import read_streams
-from coordination.observing.event_import.streams import entry_checksum
+from coordination.observing.event_import.streams import StreamEntry, entry_checksum
 from coordination.queues.core.events import QueueChange, parse_event
 from coordination.queues.stores.event_source import QueueEventEntry, QueueEventPage
 from coordination.queues.stores.redis.keys import SHARDS, events_key
@@ -50,11 +50,8 @@ def _id_of(position: int) -> str:
 
 def _stream_entry(id_: bytes, packed: bytes) -> QueueEventEntry:
     stamp, _, number = id_.partition(b"-")
-    return QueueEventEntry(
-        position=int(stamp) << NUMBER_BITS | int(number),
-        checksum=entry_checksum(packed),
-        event=_event(packed),
-    )
+    position = int(stamp) << NUMBER_BITS | int(number)
+    return StreamEntry(position, entry_checksum(packed), _event(packed))
 
 
 def _event(packed: bytes) -> QueueChange | None:

@@ -33,7 +33,7 @@ from tests.support.locks.observers import (
     use,
 )
 from tests.support.locks.store_requests import held
-from tests.support.observing.observer_steps import observe_once, run_sql, stepping
+from tests.support.observing.observer_steps import add_overdue_row, observe_once, run_sql, stepping
 from tests.support.transactions.crashes.outages import DieAt, die_at
 
 __all__ = ["die_at", "own", "own_redis"]
@@ -111,9 +111,7 @@ def test_verdict_outlasts_a_delay_of_a_few_seconds(own: OwnRedis) -> None:
 def test_verdict_is_checking_while_events_are_pending(own: OwnRedis) -> None:
     use("a")
     judged()
-    use("a")
-    drain(an_importer().step)
-    run_sql("UPDATE concord_event SET at = at - interval '16 s' WHERE seq IS NULL")
+    add_overdue_row("lock.release_refused", "lock", "database lock b", id="x")
 
     assert audit().state == "CHECKING"
     assert judged().state == "HOLDS"
@@ -171,12 +169,11 @@ def _token_falls(_own: OwnRedis) -> None:
 def _renewed_after_loss(_own: OwnRedis) -> None:
     held(lock("a", renew=False).acquire()).renew()
     drain(an_importer().step)
-    first, second = Event.objects.filter(name="redis lock a").order_by("version")
-    Event.objects.filter(id=second.id).update(version=3)
-    said = {"id": first.data["id"], "token": first.data["token"]}
-    Event.objects.create(
-        kind="lock.forced", object="lock", name=first.name, version=2, at=first.at, data=said
-    )
+    renewed = Event.objects.get(name="redis lock a", version=2)
+    said = {"id": renewed.data["id"], "token": renewed.data["token"]}
+    Event.objects.filter(id=renewed.id).update(kind="lock.forced", data=said)
+    renewed.id, renewed.seq, renewed.version = None, None, 3
+    renewed.save()
 
 
 PLANTED: dict[LockViolationKind, Callable[[OwnRedis], None]] = {

@@ -10,6 +10,7 @@ import pytest
 
 from coordination import lock
 from coordination.locks.core.types import Resource, ResourceKind
+from coordination.locks.observe.importer import LockImporter
 from coordination.locks.observe.records import LockGrant, LockRecord
 from coordination.locks.stores.backends import event_sources
 from coordination.observing.polling_loop import PollIntervals, drain, run_loop
@@ -74,20 +75,16 @@ def test_two_thousand_events_are_imported_and_applied_once(own: OwnRedis) -> Non
     assert not LockRecord.objects.filter(gap=True).exists()
 
 
-def test_long_history_does_not_starve_other_events(
+def test_long_history_is_imported_in_bounded_steps(
     own: OwnRedis, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("coordination.observing.event_import.repository.WAITING_MAX", 10)
+    monkeypatch.setattr(LockImporter, "batch_size", 10)
     use("a", 10)
     importer = an_importer()
-    drain(importer.step)
-    copied = Event.objects.count()
-    use("a", 10)
 
-    assert (importer.step(), Event.objects.count()) == (0, copied)
-    drain(an_observer().step)
-    drain(importer.step)
-    assert Event.objects.count() == 40
+    assert (importer.step(), importer.is_behind()) == (11, True)
+    assert (importer.step(), importer.is_behind()) == (9, False)
+    assert Event.objects.count() == 20
 
 
 def records_ends() -> list[str]:

@@ -21,11 +21,7 @@ __all__ = ["own", "own_redis"]
 pytestmark = pytest.mark.django_db(transaction=True)
 
 
-@pytest.mark.parametrize("at_once", [200, 2])
-def test_old_history_is_replaced_by_a_snapshot(
-    own: OwnRedis, monkeypatch: pytest.MonkeyPatch, at_once: int
-) -> None:
-    monkeypatch.setattr("coordination.locks.observe.pruner.EVENTS_MAX", at_once)
+def test_old_history_is_replaced_by_a_snapshot(own: OwnRedis) -> None:
     use("free", 3)
     keeper = held(lock("kept", owner="keeper", renew=False).acquire())
     for _ in range(5):

@@ -193,6 +193,7 @@ def test_record_with_a_gap_is_resynced(own: OwnRedis) -> None:
     keeper = held(lock("a", owner="keeper", renew=False).acquire())
     drain(an_importer().step)
     Event.objects.all().delete()
+    LockRecord.objects.all().delete()
     keeper.renew()
     observe()
     assert (record("a").gap, record("a").holding) == (True, 0)

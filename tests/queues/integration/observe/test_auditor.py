@@ -16,19 +16,17 @@ from pytest_django import Settings
 
 from coordination import queue
 from coordination.exceptions import StaleReceipt
-from coordination.observing.polling_loop import drain
 from coordination.observing.records import Verdict, Violation
 from coordination.queues.observe.records import MessageRecord, QueueRecord, WatchedMessage
 from coordination.queues.stores.redis.keys import events_key, shard_of
 from tests.support.connections.own_redis import OwnRedis, own_redis
 from tests.support.databases import ALIASES
 from tests.support.locks.store_requests import until
-from tests.support.observing.observer_steps import observe_once, run_sql, stepping
+from tests.support.observing.observer_steps import add_overdue_row, observe_once, run_sql, stepping
 from tests.support.queues.consumption import drained, one
 from tests.support.queues.observation import (
     _django_db_helper,
     an_auditor,
-    an_importer,
     any_store,
     audit,
     database_only,
@@ -128,9 +126,7 @@ def test_verdict_is_unproven_if_store_cannot_be_counted(own: OwnRedis) -> None:
 def test_verdict_is_checking_while_events_are_pending(own: OwnRedis) -> None:
     work()
     observe_and_audit()
-    work("b")
-    drain(an_importer().step)
-    run_sql("UPDATE concord_event SET at = at - interval '16 s' WHERE seq IS NULL")
+    add_overdue_row("queue.paused", "queue", "database b 1.1", paused=True)
 
     assert audit().state == "CHECKING"
     assert observe_and_audit().state == "HOLDS"

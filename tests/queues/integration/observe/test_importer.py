@@ -91,18 +91,16 @@ def test_sqlite_events_are_imported_once(sqlite_only: str) -> None:
     assert record("a").events == len(kinds("a")) == 28
 
 
-def test_importer_pauses_while_observer_is_backlogged(
+def test_large_publications_are_imported_in_steps(
     own: OwnRedis, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("coordination.observing.event_import.repository.WAITING_MAX", 10)
-    use("a", 10)
+    monkeypatch.setattr("coordination.queues.observe.importer.PAGE_MESSAGES_MAX", 5)
+    for _ in range(4):
+        queue("a").publish_many(range(4))
     importer = an_importer()
-    drain(importer.step)
-    before = Event.objects.count()
-    use("a", 10)
 
-    assert (importer.step(), Event.objects.count()) == (0, before)
-    drain(an_observer().step)
+    assert 0 < importer.step() < len(recorded())
+    assert importer.is_behind()
     drain(importer.step)
     assert copied() == recorded()
 

@@ -91,7 +91,7 @@ def test_unaudited_events_are_not_pruned(any_store: str) -> None:
     assert events() == 0
 
 
-def test_events_of_other_primitives_are_kept_and_examined_once(database_only: str) -> None:
+def test_events_of_other_primitives_are_kept(database_only: str) -> None:
     run_sql(
         "INSERT INTO concord_event (kind, object, name, version, at, node, actor, data)"
         " VALUES ('transaction.begun', 'transaction', 'g', 1, now(), '', '', '{}')"
@@ -102,9 +102,7 @@ def test_events_of_other_primitives_are_kept_and_examined_once(database_only: st
     queue("b").publish("x")
     observe_and_audit()
 
-    pruner = QueuePruner("default")
-    assert pruner.step() == 4
-    assert pruner.step() == 0
+    prune()
     assert Event.objects.filter(object="transaction").count() == 1
     assert events() == 3
 

@@ -6,13 +6,11 @@ from typing import Any
 import pytest
 from django.db import connection, transaction
 
-from coordination.counters.observe import auditor as counters
 from coordination.doctor import transactions as probe
 from coordination.metrics import queries
-from coordination.observing.audit.auditor import events_query
 from coordination.observing.audit.queries import flag_violated_records
+from coordination.observing.storage.reading import EVENTS_BETWEEN
 from coordination.queues.core.types import MessageState
-from coordination.queues.observe import audit_repository
 from coordination.queues.stores.postgresql.store import PEEK
 from coordination.queues.stores.sql_codec import STATE_CONDITIONS
 from coordination.transactions.recovery import pruner
@@ -21,10 +19,6 @@ from coordination.transactions.stores.postgresql import store as coordinator
 pytestmark = pytest.mark.django_db
 
 WEEK_MS = 7 * 86_400_000
-CHANGES = """
-INSERT INTO concord_event (kind, object, name, version, data)
-SELECT 'counter.changed', 'counter', 'redis stock', n, jsonb_build_object('id', n::text)
-FROM generate_series(1, 3000) n"""
 
 
 @pytest.mark.parametrize(
@@ -39,24 +33,14 @@ FROM generate_series(1, 3000) n"""
         pytest.param(probe.LATE, (15,), "created_at", id="deadline aborts"),
         pytest.param(coordinator.LEASE_DUE, (50, 1_000, 1_000), "next_at", id="due transactions"),
         pytest.param(queries.LOCKS, (), "until", id="held locks"),
-        pytest.param(events_query("lock"), (1, 2), "seq", id="lock events"),
-        pytest.param(counters.EVENTS, (1, 1, 2), "seq", id="counter events"),
-        pytest.param(audit_repository.READ_EVENTS, (1, 2), "seq", id="queue events"),
+        pytest.param(EVENTS_BETWEEN, (1, 2, ["lock"]), "seq", id="event rows"),
+        pytest.param(EVENTS_BETWEEN, (1, 2, ["lock"]), "last_seq", id="event batches"),
     ],
 )
 def test_frequent_query_uses_its_index(statement: str, values: Sequence[Any], column: str) -> None:
     plan = _plan(statement, values)
     searched = [line for line in plan if "Index Cond" in line]
     assert any(f"({column} " in line for line in searched), "\n".join(plan)
-
-
-def test_duplicate_check_reads_only_its_own_op_id() -> None:
-    with connection.cursor() as cursor:
-        # Two indexes apply; which one is cheaper depends on the table's size.
-        cursor.execute(CHANGES)
-        cursor.execute("ANALYZE concord_event_row")
-    plan = _plan(counters.EVENTS, (1, 1, 2))
-    assert any("concord_event_counter_op" in line for line in plan), "\n".join(plan)
 
 
 @pytest.mark.parametrize(

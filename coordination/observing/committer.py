@@ -1,0 +1,159 @@
+"""Commits a batch of new events: stores them, updates their records, and publishes them.
+
+Observers fold their batches in parallel, with guessed feed positions. The real positions are
+reserved near the end of the transaction, by incrementing the feed's cursor. The cursor then stays
+locked until the commit, so batches become visible in feed order and without gaps. If the guess was
+wrong, the same transaction adds the difference to everything that it has written.
+
+A batch is sent to the database as one message, so an observer that stalls cannot keep a row locked.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Sequence
+from itertools import groupby
+from operator import attrgetter
+from typing import Final
+
+from coordination import failpoints
+from coordination.connections.django_db.database import ConnectionLost, Statement
+from coordination.kernel.events import StoreEvent
+from coordination.observing import metric_totals
+from coordination.observing.cursors import FEED_CURSOR, FEED_SHIFT, run_if_cursor_unchanged
+from coordination.observing.event_log import EventLog, FeedPosition
+from coordination.observing.feed import Feed
+from coordination.observing.feed_publisher import FeedChange, FeedPublisher, coalesce, is_crowded
+from coordination.observing.projections import (
+    Projection,
+    ProjectionBatch,
+    ProjectionDispatcher,
+    RecordKeys,
+    Records,
+)
+from coordination.observing.storage.reading import BATCHED
+from coordination.observing.storage.writing import insert_events
+
+_RESERVE: Final = f"""
+UPDATE concord_cursor SET seq = seq + %s, updated_at = clock_timestamp()
+WHERE name = '{FEED_CURSOR}' RETURNING seq, epoch
+"""  # noqa: S608
+# Divides by zero if a row is gone, or if an observer of an earlier release has numbered it.
+_NUMBER_ROWS: Final = f"""
+WITH given AS (SELECT * FROM unnest(%s::bigint[], %s::bigint[]) AS x(id, seq)), numbered AS (
+    UPDATE concord_event_row e SET seq = given.seq + shift FROM given, {FEED_SHIFT}
+    WHERE e.id = given.id AND e.seq IS NULL RETURNING 1
+) SELECT 1 / (count(*) = (SELECT count(*) FROM given))::int FROM numbered
+"""  # noqa: S608
+_SHIFT_RECORDS: Final = """
+UPDATE {table} SET feed_seq = feed_seq + shift FROM {feed_shift}
+WHERE shift <> 0 AND {column} = ANY(%s::text[]) AND feed_seq > %s
+"""
+
+
+class EventCommitter:
+    """Commits the batches of all loops of one observer process."""
+
+    def __init__(
+        self, event_log: EventLog, projections: Sequence[Projection], feed: Feed | None
+    ) -> None:
+        """If `feed` is given, committed events are also appended to that Redis stream."""
+        self.event_log, self.projections = event_log, ProjectionDispatcher(projections)
+        self._publisher = None if feed is None else FeedPublisher(feed, event_log, self.projections)
+        # Makes this process append to the feed in the order of its commits.
+        self._lock = threading.Lock()
+
+    def commit(
+        self,
+        events: Sequence[StoreEvent],
+        records: Records,
+        position: FeedPosition,
+        *claims: Statement,
+    ) -> None:
+        """Give the events the next feed positions and apply them, in one transaction.
+
+        Raises CursorMoved if a claim fails, and the errors of `database.run`.
+
+        Args:
+            events: grouped by object type, with each object's events in version order. Those of a
+                type that is not stored in batches must already be rows.
+            records: the objects' records, loaded after `position` was read.
+            position: the feed's position, read after the cursors that `claims` compare.
+            claims: compare-and-set statements, which ensure that only one observer commits.
+        """
+        for seq, event in enumerate(events, position.seq + 1):
+            event.seq = seq
+        guessed_end, batch = position.seq + len(events), self.projections.batch(records)
+        stores, changes = list[Statement](), list[FeedChange]()
+        for _, same_type in groupby(events, key=attrgetter("object")):
+            group = list(same_type)
+            stores += _store(group, guessed_end)
+            changes += self._apply(batch, group)
+        before = [*claims, *batch.statements()]
+        after = [
+            *(_shift_records(each, position.seq, guessed_end) for each in batch.written()),
+            *stores,
+            metric_totals.increment(metric_totals.count_by_kind(events)),
+        ]
+        failpoints.hit("observe.commit.before")
+        with self._lock:
+            end, epoch = self._run(before, len(events), after)
+            if self._publisher is not None:
+                failpoints.hit("observe.append.before")
+                _shift_changes(changes, position.seq, end - guessed_end)
+                self._publisher.publish(changes, after=end - len(events), epoch=epoch)
+
+    def repair_feed(self) -> None:
+        """Append the events that the Redis feed lacks. Raises the errors of `database.run`."""
+        if self._publisher is not None:
+            with self._lock:
+                self._publisher.repair()
+
+    def distrust_feed(self) -> None:
+        """Compare the Redis feed with the database before the next append.
+
+        Call this after a lost connection, because the server may have lost committed events.
+        """
+        if self._publisher is not None:
+            self._publisher.mark_out_of_sync()
+
+    def _apply(self, batch: ProjectionBatch, events: Sequence[StoreEvent]) -> list[FeedChange]:
+        """Apply events of one type to their records, and return the entries for the feed."""
+        if self._publisher is None or is_crowded(events):
+            batch.apply(events)
+            return [(e, batch.row(e)) for e in coalesce(events)] if self._publisher else []
+        changes = []
+        for event in events:
+            batch.apply([event])
+            changes.append((event, batch.row(event)))
+        return changes
+
+    def _run(self, before: list[Statement], count: int, after: list[Statement]) -> tuple[int, str]:
+        """Reserve `count` positions between the statements. Return the last one and the epoch."""
+        reserve = Statement(_RESERVE, (count,))
+        try:
+            results = run_if_cursor_unchanged(self.event_log.using, *before, reserve, *after)
+        except ConnectionLost:
+            self.distrust_feed()  # The batch may be committed but not appended.
+            raise
+        end, epoch = results[len(before)].rows[0]
+        return end, epoch
+
+
+def _store(events: Sequence[StoreEvent], guessed_end: int) -> list[Statement]:
+    if events[0].object in BATCHED:
+        return insert_events(events, guessed_end)
+    ids, seqs = [event.id for event in events], [event.seq for event in events]
+    return [Statement(_NUMBER_ROWS, (ids, seqs, guessed_end))]
+
+
+def _shift_records(written: RecordKeys, guessed_after: int, guessed_end: int) -> Statement:
+    sql = _SHIFT_RECORDS.format(table=written.table, column=written.column, feed_shift=FEED_SHIFT)
+    return Statement(sql, (guessed_end, list(written.keys), guessed_after))
+
+
+def _shift_changes(changes: Sequence[FeedChange], guessed_after: int, shift: int) -> None:
+    for event, row in changes:
+        event.seq += shift
+        if row is not None and row.get("feed_seq", 0) > guessed_after:
+            row["feed_seq"] += shift

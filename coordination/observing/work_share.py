@@ -1,0 +1,75 @@
+"""Divides the work among the running observers of one node.
+
+Each observer renews a `Cursor` row every second, and takes its share from its rank among the live
+rows. This only avoids duplicate work: if two observers disagree, the compare-and-set on a shard's
+cursor still lets only one of them commit.
+"""
+
+from __future__ import annotations
+
+import logging
+import secrets
+from typing import Final
+from zlib import crc32
+
+from coordination import conf
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
+
+logger = logging.getLogger(__name__)
+
+TAKEOVER_S: Final = 5
+"""The seconds after which the others take over the share of an observer that has stopped."""
+
+_RENEW: Final = """
+INSERT INTO concord_cursor (name, seq, epoch) VALUES (%s, 0, %s)
+ON CONFLICT (name) DO UPDATE SET updated_at = clock_timestamp()
+"""
+_DELETE_EXPIRED: Final = f"""
+DELETE FROM concord_cursor WHERE name = ANY(ARRAY(
+    SELECT name FROM concord_cursor
+    WHERE starts_with(name, 'observer:')
+        AND updated_at < clock_timestamp() - interval '{TAKEOVER_S} s'
+    FOR UPDATE SKIP LOCKED))
+"""  # noqa: S608
+_MEMBERS: Final = """
+SELECT name FROM concord_cursor WHERE starts_with(name, 'observer:') AND epoch = %s ORDER BY name
+"""
+_LEAVE: Final = "DELETE FROM concord_cursor WHERE name = %s"
+
+
+class WorkShare:
+    """One observer's share of the shards and jobs. Before the first `refresh`, it has them all."""
+
+    def __init__(self, using: str) -> None:
+        self._using, self._name = using, f"observer:{secrets.token_hex(6)}"
+        # One attribute, because other threads read it.
+        self._rank_and_count = (0, 1)
+
+    def shards(self, total: int) -> list[int]:
+        """Return this observer's shards, out of those from 0 to `total` - 1."""
+        rank, count = self._rank_and_count
+        return list(range(rank, total, count))
+
+    def has_job(self, name: str) -> bool:
+        """Return whether this observer runs the job `name`, which is not divided into shards."""
+        rank, count = self._rank_and_count
+        return crc32(name.encode()) % count == rank
+
+    def refresh(self) -> None:
+        """Announce this observer, and update its share. Raises the errors of `database.run`."""
+        node = conf.current().node
+        *_, members = database.run(
+            self._using,
+            Statement(_RENEW, (self._name, node)),
+            Statement(_DELETE_EXPIRED),
+            Statement(_MEMBERS, (node,)),
+        )
+        rank, count = members.rows.index((self._name,)), len(members.rows)
+        if (rank, count) != self._rank_and_count:
+            logger.info("sharing the work as observer %d of %d", rank + 1, count)
+        self._rank_and_count = rank, count
+
+    def leave(self) -> None:
+        """Hand this observer's share to the others at once. Raises the errors of `database.run`."""
+        database.run(self._using, Statement(_LEAVE, (self._name,)))

@@ -46,10 +46,11 @@ def check_result(saved: str, digest: str, *, queue: str, store: str) -> str:
 
     Raises InvalidArgument if the saved digest differs from `digest`, which means that the op id was
     reused for different messages. The check is skipped if either digest is empty. A store may omit
-    the digest from its reply to the first call, for example.
+    the digest from its reply to the first call, for example. To save memory, it may also keep only
+    the start of the digest.
     """
     result, _, saved_digest = saved.partition("\n")
-    if saved_digest and digest and saved_digest != digest:
+    if digest and not digest.startswith(saved_digest):
         raise op_id_reused(queue=queue, store=store)
     return result
 

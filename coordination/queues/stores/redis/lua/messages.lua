@@ -127,38 +127,38 @@ local function transfer(from, to, id, m)
     return freed
 end
 
+-- Delete messages that are not in flight, with a fixed number of commands unless they have groups.
 local function delete_expired(q, ids)
-    local all = redis.call('HMGET', q.messages, unpack(ids))
-    for index, id in ipairs(ids) do drop(q, id, decode_message(all[index])) end
+    if #ids == 0 then return end
+    local waiting, unblocked = {}, {}
+    if redis.call('EXISTS', q.busy) == 1 then
+        for index, record in ipairs(redis.call('HMGET', q.messages, unpack(ids))) do
+            local m = decode_message(record)
+            if m.group ~= '' then
+                if redis.call('HGET', q.busy, m.group) == ids[index] then
+                    table.insert(unblocked, m.group)
+                else
+                    table.insert(waiting, group_member(m, ids[index]))
+                end
+            end
+        end
+    end
+    for _, key in ipairs({q.messages, q.taken}) do redis.call('HDEL', key, unpack(ids)) end
+    for _, key in ipairs({q.ready, q.delayed, q.expiring}) do redis.call('ZREM', key, unpack(ids)) end
+    if #waiting > 0 then redis.call('ZREM', q.grouped, unpack(waiting)) end
+    for _, group in ipairs(unblocked) do next_of_group(q, group) end
     count(q, 'expired', #ids)
     emit(q.config, q.events, 'message.expired', q.name, '{"ids":' .. json_ids(ids) .. '}')
 end
 
--- Delete expired messages and return their number.
-local function expire(q)
-    local ids = redis.call('ZRANGEBYSCORE', q.expiring, '-inf', NOW, 'LIMIT', 0, CLEANUP_MAX)
-    if #ids > 0 then delete_expired(q, ids) end
-    return #ids
+-- Delete up to `limit` expired messages.
+local function expire(q, limit)
+    delete_expired(q, redis.call('ZRANGEBYSCORE', q.expiring, '-inf', NOW, 'LIMIT', 0, limit))
 end
 
--- Delete the expired messages among the first `wanted` ready ones, which `expire` may have left
--- behind. Return false if the cleanup limit was reached first.
-local function expire_front(q, wanted)
-    local deleted = 0
-    while redis.call('ZCOUNT', q.expiring, '-inf', NOW) > 0 do
-        local ids, expired = redis.call('ZRANGE', q.ready, 0, wanted - 1), {}
-        if #ids == 0 then return true end
-        for index, ends in ipairs(redis.call('ZMSCORE', q.expiring, unpack(ids))) do
-            if ends and tonumber(ends) <= now and #expired < CLEANUP_MAX then
-                table.insert(expired, ids[index])
-            end
-        end
-        if #expired == 0 then return true end
-        if deleted >= BATCH_MAX then return false end
-        delete_expired(q, expired)
-        deleted = deleted + #expired
-    end
-    return true
+-- Delete expired messages so that they do not count towards max_length.
+local function make_room(q)
+    expire(q, 2 * BATCH_MAX)
 end
 
 local function promote_due(q)

@@ -16,11 +16,8 @@ end
 redis.call('ZREM', KEYS[10], '')   -- allows writes at maxmemory: see prelude.lua
 --#include messages.lua
 
-local q, to, steps = queue_keys(NAME, 1), queue_keys(ARGV[9], 17), 0
--- Expired messages must not count towards max_length.
-if ARGV[10] ~= '' then
-    repeat steps = steps + 1 until expire(to) == 0 or steps == 20
-end
+local q, to = queue_keys(NAME, 1), queue_keys(ARGV[9], 17)
+if ARGV[10] ~= '' then make_room(to) end
 local room = tonumber(ARGV[10]) and tonumber(ARGV[10]) - length(to) or 1e12
 if room <= 0 then return 'full' end
 local redriven = ARGV[7] ~= ''

@@ -12,7 +12,8 @@
 --   KEYS[8]  busy      hash    group → id of the message that the rest of the group waits for
 --   KEYS[9]  expiring  zset    ids that are not in flight, by expiry time
 --   KEYS[10] waiters   zset    'channel op' of each waiting consumer, by the entry's expiry
---   KEYS[11] answer    string  the saved result of this op id, returned to retries
+--   KEYS[11] answer    string  the saved result of this op id, unless it is stored compactly: see
+--                              `saved_result.lua`
 --   KEYS[12] events    stream  one entry per change, covering one or more messages
 --   KEYS[13] names     set     the queues of this shard
 --   KEYS[14] fifo      list    heads of ready blocks, until `split_ready_block` splits them

@@ -13,20 +13,23 @@
 --              | 'undeclared' | 'paused' | 'full'
 local state = redis.call('HMGET', KEYS[1], 'd', 'pp', 'fifo', 'held', 'rooms')
 if not state[1] then return 'undeclared' end
-local saved = redis.call('GET', KEYS[11])
+--#include saved_result.lua
 if saved then return saved end
 if state[2] == '1' then return 'paused' end
+
+-- A lasting result keeps only 64 bits of the digest: see `op_id_digests.check_result`.
+local function save(result)
+    save_result(result .. ARGV[7], ARGV[4], result .. string.sub(ARGV[7], 1, 17))
+end
 
 local function would_overflow(number)
     return ARGV[5] ~= '' and redis.call('HLEN', KEYS[2]) + (state[3] or 0) + (state[4] or 0)
         + (state[5] or 0) + number > tonumber(ARGV[5])
 end
 
--- Expired messages must not count towards max_length.
 if ARGV[5] ~= '' and redis.call('ZCOUNT', KEYS[9], '-inf', NOW) > 0 then
     --#include messages.lua
-    local q, steps = queue_keys(NAME, 1), 0
-    repeat steps = steps + 1 until expire(q) == 0 or steps == 20
+    make_room(queue_keys(NAME, 1))
 end
 
 -- This fast path comes before the include, because defining those functions takes longer.
@@ -44,7 +47,7 @@ if ARGV[8] == 'block' then
     redis.call('HSET', KEYS[16], unpack(lines))
     redis.call('RPUSH', KEYS[14], unpack(heads))
     redis.call('HINCRBY', KEYS[1], 'fifo', incoming)
-    redis.call('SET', KEYS[11], 'ok' .. ARGV[7], 'PX', ARGV[4])
+    save('ok')
     emit(KEYS[1], KEYS[12], 'message.published', NAME,
         '{"ids":[' .. table.concat(ids, ',') .. ']}')
     wake(KEYS[10], incoming)
@@ -84,8 +87,8 @@ for index, from in ipairs(fresh) do
     table.insert(ids, ARGV[from])
     ready = ready + 1
 end
-local result = 'as ' .. table.concat(results, ' ')
-redis.call('SET', KEYS[11], result .. ARGV[7], 'PX', ARGV[4])
+local result = #fresh == incoming and 'ok' or 'as ' .. table.concat(results, ' ')
+save(result)
 if #ids > 0 then
     emit(q.config, q.events, 'message.published', NAME, '{"ids":' .. json_ids(ids) .. ',"priorities":['
         .. table.concat(priorities, ',') .. '],"dues":[' .. table.concat(dues, ',') .. '],"groups":['

@@ -48,22 +48,33 @@ if saved then
     return append_reserved(ids, {0, 60000000})
 end
 
-local has_exhausted, more = 0, false
--- When there is nothing to clean up, this costs three reads and defines no functions.
+-- Return the expired ids among the first `number` ready ones, and how many precede the first.
+local function expired_at_front(number)
+    local ids, expired = redis.call('ZRANGE', KEYS[3], 0, number - 1), {}
+    local live = #ids
+    if #ids == 0 then return expired, live end
+    for index, ends in ipairs(redis.call('ZMSCORE', KEYS[9], unpack(ids))) do
+        if ends and tonumber(ends) <= now then
+            table.insert(expired, ids[index])
+            live = math.min(live, index - 1)
+        end
+    end
+    return expired, live
+end
+
+local has_exhausted, more = 0, false   -- `more`: expired messages are left for the next call
+-- When there is nothing to clean up, this costs three reads and skips the include.
 if redis.call('ZCOUNT', KEYS[5], '-inf', NOW) + redis.call('ZCOUNT', KEYS[4], '-inf', NOW)
         + redis.call('ZCOUNT', KEYS[9], '-inf', NOW) > 0 then
     redis.call('ZREM', KEYS[10], '')   -- allows writes at maxmemory: see prelude.lua
     --#include messages.lua
     local q = queue_keys(NAME, 1)
-    expire(q)
+    -- Leases come first, because a message whose lease just ended may itself have expired.
     has_exhausted = requeue_expired_leases(q, tonumber(ARGV[7]))
+    expire(q, BATCH_MAX)
     promote_due(q)
-    -- A message whose lease just ended may itself have expired.
-    expire(q)
-    if state[2] ~= '1' then
-        if not expire_front(q, tonumber(ARGV[5])) then return {has_exhausted, '0'} end
-        more = redis.call('ZCOUNT', KEYS[9], '-inf', NOW) > 0
-    end
+    more = state[2] ~= '1' and redis.call('ZCOUNT', KEYS[9], '-inf', NOW) > 0
+    if more then delete_expired(q, (expired_at_front(CLEANUP_MAX))) end
 end
 
 local popped, before_fifo = {}, nil
@@ -109,7 +120,8 @@ if state[2] ~= '1' and state[3] and state[3] ~= '0' then
     end
 end
 
-if state[2] ~= '1' then
+if more then wanted = select(2, expired_at_front(wanted)) end
+if state[2] ~= '1' and wanted > 0 then
     popped = redis.call('ZPOPMIN', KEYS[3], wanted)
     -- Put back the messages that follow a suspect, or that come after the next block.
     local alone = #popped > 0 and tonumber(popped[2]) < 0
@@ -128,7 +140,7 @@ if state[2] ~= '1' then
     popped = kept
 end
 if #popped == 0 then
-    -- An expired message may be blocking the rest of its group.
+    -- A live message may be behind the expired ones.
     if more then return {has_exhausted, '0'} end
     -- This is the first write, which must not need memory: see prelude.lua.
     if state[2] == '1' then redis.call('ZREM', KEYS[10], '') end

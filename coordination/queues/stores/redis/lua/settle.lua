@@ -7,7 +7,7 @@
 --              'full': the same, followed by the action, the delay in us, and the error
 --   ARGV[6]    name of the dead-letter queue, whose keys are KEYS[17…]; '' if there is none
 --   Returns    'undeclared', or one digit per message: 1 if settled, 0 if the receipt is stale
-local saved = redis.call('GET', KEYS[11])
+--#include saved_result.lua
 if saved then return saved end
 if redis.call('HEXISTS', KEYS[1], 'd') == 0 then return 'undeclared' end
 
@@ -25,7 +25,7 @@ if ARGV[5] == 'block' then
         redis.call('HINCRBY', KEYS[1], 'acked', number)
         emit(KEYS[1], KEYS[12], 'message.acked', NAME, '{"ids":[' .. id_list .. ']}')
         local result = string.rep('1', number)
-        redis.call('SET', KEYS[11], result, 'PX', ARGV[4])
+        save_result(result, ARGV[4])
         return result
     end
     for id in string.gmatch(id_list, '[^",]+') do
@@ -71,7 +71,7 @@ if #stale > 0 then
     emit(KEYS[1], KEYS[12], 'message.refused', NAME, '{"ids":' .. cjson.encode(stale) .. '}')
 end
 local result = table.concat(results)
-redis.call('SET', KEYS[11], result, 'PX', ARGV[4])
+save_result(result, ARGV[4])
 if plain or #valid == 0 then return result end
 
 --#include messages.lua

@@ -16,9 +16,8 @@ if now > tonumber(ARGV[6]) then return 'late' end
 if state[2] == '1' then return 'paused' end
 --#include messages.lua
 if ARGV[5] ~= '' then
-    local q, steps = queue_keys(NAME, 1), 0
-    -- Expired messages must not count towards max_length.
-    repeat steps = steps + 1 until expire(q) == 0 or steps == 20
+    local q = queue_keys(NAME, 1)
+    make_room(q)
     if length(q) + ARGV[4] > tonumber(ARGV[5]) then return 'full' end
 end
 redis.call('HSET', KEYS[17], OP, ARGV[4])

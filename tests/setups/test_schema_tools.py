@@ -41,6 +41,7 @@ assert counter("stock", using="database").get() == 7
 queue("mail", using="database").publish(4)
 bodies = [each.body for each in queue("mail", using="database").reserve(batch=9)]
 assert bodies == [1, 2, 3, 4], bodies
+assert queue("mail", using="database").stats().held == 4
 """
 
 
@@ -89,6 +90,13 @@ def test_dump_of_sqlite_can_be_loaded_after_a_flush(project, tmp_path):
     project.settings["DATABASES"]["default"] = sqlite(tmp_path / "db")
 
     run(project, MIGRATE, DUMP, LOAD)
+
+
+def test_sqlite_without_migrations_counts_its_messages(project, tmp_path):
+    project.settings["DATABASES"]["default"] = sqlite(tmp_path / "db")
+    project.settings["MIGRATION_MODULES"] = {"coordination": None}
+
+    run(project, MIGRATE, DUMP, MIGRATE, LOAD)
 
 
 def test_messages_keep_their_order_when_a_dump_is_loaded_into_a_new_database(project, tmp_path):

@@ -37,7 +37,7 @@ class QueueStoreFactories(NamedTuple):
     Its argument is the `QueueStore`. None if the store needs no reservations, because it inserts
     the messages inside a prepared database transaction.
     """
-    counter: Callable[[QueueStore], MessageCounter] | None
+    counter: Callable[[Any], MessageCounter] | None
     """Builds the `MessageCounter` that the auditor uses. None if the store cannot count a queue
     atomically.
     """

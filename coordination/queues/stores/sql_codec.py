@@ -8,6 +8,7 @@ from typing import Any
 from coordination.kernel import typed_values
 from coordination.kernel.timestamps import from_us
 from coordination.queues.core import declarations
+from coordination.queues.core.message_counts import QueueCounts
 from coordination.queues.core.types import (
     SCAN_PAGE_SIZE,
     Declaration,
@@ -54,43 +55,51 @@ TOTAL_COLUMNS = (
     *("published", "acked", "dead", "expired", "purged", "moved_in", "moved_out", "redriven"),
     *("delivered", "lapsed"),
 )
+_TOTALS = ", ".join(f"coalesce(sum({column}), 0) AS {column}" for column in TOTAL_COLUMNS)
 
 
-def _count(*stages: MessageStage, queue: str = "q") -> str:
-    values = ", ".join(str(stage.value) for stage in stages)
-    return (
-        f"(SELECT count(*) FROM concord_queue_message m WHERE m.queue_id = {queue}.id "  # noqa: S608
-        f"AND m.stage IN ({values}))"
-    )
+def _rows_of(table: str, name: str) -> str:
+    return f"{table} WHERE queue_id = (SELECT id FROM concord_queue WHERE name = {name})"  # noqa: S608
 
 
 def _oldest(sort: int) -> str:
     # The oldest message of one priority, or the oldest suspect, which the index finds directly.
+    # A queue that was just emptied is not searched: its index is full of deleted entries.
     return (
-        "(SELECT m.published_us FROM concord_queue_message m WHERE m.queue_id = q.id "  # noqa: S608
-        f"AND m.stage = 0 AND m.sort = {sort} ORDER BY m.seq LIMIT 1)"
+        "CASE WHEN c.ready > 0 THEN (SELECT m.published_us FROM concord_queue_message m "  # noqa: S608
+        f"WHERE m.queue_id = q.id AND m.stage = 0 AND m.sort = {sort} ORDER BY m.seq LIMIT 1) END"
     )
 
 
-COUNT_COLUMNS = ",\n".join(
-    [
-        _count(MessageStage.READY, MessageStage.ARRIVED, MessageStage.WAITING_FOR_GROUP),
-        _count(MessageStage.ARRIVED, MessageStage.WAITING_FOR_GROUP),
-        _count(MessageStage.DELAYED),
-        _count(MessageStage.IN_FLIGHT),
-        _count(*MessageStage, queue="d"),
-        *(_oldest(sort) for sort in range(-1, 10)),
-        *(
-            f"(SELECT coalesce(sum(t.{column}), 0) FROM concord_queue_tally t "  # noqa: S608
-            "WHERE t.queue_id = q.id)"
-            for column in TOTAL_COLUMNS
-        ),
-    ]
-)
-"""The SQL select list that counts the messages of a queue `q` and its dead-letter queue `d`.
+def stats_sql(*, name: str, dead_letter: str, now: str) -> str:
+    """Return the query whose row `decode_stats` decodes. The arguments are SQL expressions.
 
-Reading all counts in one statement keeps them consistent with each other.
-"""
+    The query reads the running counts that triggers keep in `concord_queue_depth`, so its cost does
+    not depend on the length of the queue. One statement keeps all figures consistent.
+    """
+    stages = ("ready", "grouped", "delayed", "in_flight")
+    return f"""
+SELECT {now}, q.declaration, CAST(q.publishing_paused AS int), CAST(q.consuming_paused AS int),
+    c.ready + c.grouped, c.grouped, c.delayed, c.in_flight,
+    (SELECT coalesce(sum({" + ".join(stages)}), 0)
+        FROM {_rows_of("concord_queue_depth", dead_letter)}),
+    {", ".join(_oldest(sort) for sort in range(-1, 10))}, t.*
+FROM concord_queue q,
+    (SELECT {", ".join(f"coalesce(sum({each}), 0) AS {each}" for each in stages)}
+        FROM {_rows_of("concord_queue_depth", name)}) c,
+    (SELECT {_TOTALS} FROM {_rows_of("concord_queue_tally", name)}) t
+WHERE q.name = {name}"""  # noqa: S608
+
+
+def count_sql(*, name: str, now: str) -> str:
+    """Return the query whose row `decode_counts` decodes. The arguments are SQL expressions.
+
+    The query counts the message rows themselves: a running count would be no evidence for the
+    auditor.
+    """
+    return f"""
+SELECT {now}, (SELECT count(*) FROM {_rows_of("concord_queue_message", name)}), {_TOTALS}
+FROM {_rows_of("concord_queue_tally", name)}"""  # noqa: S608
 
 
 def encode_batch(batch: Sequence[OutgoingMessage]) -> tuple[str, ...]:
@@ -250,14 +259,10 @@ def decode_scanned(rows: Sequence[Sequence[Any]]) -> ScanPage:
 
 
 def decode_stats(row: Sequence[Any], queue: Declaration, *, store: str) -> QueueStats:
-    """Convert the result row of a queue's statistics query to `QueueStats`.
-
-    The row holds the current time, the queue's options and pause flags, and `COUNT_COLUMNS`.
-    """
+    """Convert the row of `stats_sql` to `QueueStats`."""
     now, declaration, publishing, consuming, *rest = row
     ready, grouped, delayed, in_flight, dead = (int(each) for each in rest[:5])
     ages = [int(now) - int(at) for at in rest[5:16] if at is not None]
-    totals = dict(zip(TOTAL_COLUMNS, (int(each) for each in rest[16:]), strict=True))
     return QueueStats(
         name=queue.name,
         store=store,
@@ -270,7 +275,24 @@ def decode_stats(row: Sequence[Any], queue: Declaration, *, store: str) -> Queue
         oldest_age=max(0, *ages) / 1e6 if ages else None,
         publishing_paused=bool(int(publishing)),
         consuming_paused=bool(int(consuming)),
-        totals=QueueTotals(**totals),
+        totals=_decode_totals(rest[16:]),
         declaration=declarations.from_fields(queue.name, json.loads(declaration)),
         extra=MappingProxyType({"messages": ready + delayed + in_flight}),
     )
+
+
+def decode_counts(row: Sequence[Any], queue: str, *, store: str) -> QueueCounts:
+    """Convert the row of `count_sql` to `QueueCounts`."""
+    now, held, *totals = row
+    return QueueCounts(
+        store=store,
+        queue=queue,
+        at_us=int(now),
+        totals=_decode_totals(totals),
+        held=int(held),
+        deliverable=int(held),  # Every row has a stage, and every stage leads to delivery.
+    )
+
+
+def _decode_totals(values: Sequence[Any]) -> QueueTotals:
+    return QueueTotals(**dict(zip(TOTAL_COLUMNS, map(int, values), strict=True)))

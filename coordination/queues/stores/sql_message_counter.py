@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Protocol
 
 from coordination.queues.core import declarations
 from coordination.queues.core.message_counts import QueueCounts
@@ -10,13 +10,17 @@ from coordination.queues.core.types import MessageState
 from coordination.queues.stores.protocol import IDS_MAX, QueueStore
 
 
+class SqlQueueStore(QueueStore, Protocol):
+    """A queue store that keeps each message in a row."""
+
+    def count_rows(self, queue: str) -> QueueCounts:
+        """Count a queue's message rows one by one, and read its totals in the same statement."""
+
+
 class SqlMessageCounter:
-    """Counts the messages in a PostgreSQL or SQLite store's queues, for the auditor.
+    """Counts the messages in a PostgreSQL or SQLite store's queues, for the auditor."""
 
-    It reuses the store's `stats`, which already counts the message rows.
-    """
-
-    def __init__(self, store: QueueStore) -> None:
+    def __init__(self, store: SqlQueueStore) -> None:
         self.alias = store.alias
         self._store = store
 
@@ -26,16 +30,7 @@ class SqlMessageCounter:
 
     def count(self, queue: str) -> QueueCounts:
         """Return the counts and totals of a queue, read in one atomic step."""
-        stats = self._store.stats(_placeholder_declaration(queue))
-        assert stats.totals is not None
-        return QueueCounts(
-            store=self.alias,
-            queue=queue,
-            at_us=int(stats.at.timestamp() * 1_000_000),
-            totals=stats.totals,
-            held=stats.held,
-            deliverable=stats.held,  # Every row has a stage, and every stage leads to delivery.
-        )
+        return self._store.count_rows(queue)
 
     def ids(self, queue: str) -> set[str] | None:
         """Return the ids of all messages in a queue, or None if there are too many."""

@@ -4,7 +4,7 @@ Publishing inside `atomic()` on the store's database uses Django's connection an
 transaction. Every other operation runs on the store's own connections. In the caller's transaction,
 a rollback would undo the counting of a delivery attempt, or release a message that is still being
 processed. Leases and delays use the server's clock. The locking is described in
-`migrations/sql/0009_queues.sql`.
+`migrations/sql/0009_queues.sql`, and the running counts in `0036_queue_depth.sql`.
 """
 
 import json
@@ -32,6 +32,7 @@ from coordination.exceptions import CoordinationError, StoreUnavailable
 from coordination.kernel import text_sanitizer
 from coordination.kernel.settings.values import StoreSettings
 from coordination.queues.core import declarations, op_id_digests
+from coordination.queues.core.message_counts import QueueCounts
 from coordination.queues.core.types import (
     ALL_CAPABILITIES,
     RESULT_TTL_MS,
@@ -58,7 +59,7 @@ POLL_WITHOUT_LISTEN_MS = 250
 WAIT_SHARE = 0.8
 """The fraction of a call's timeout that it may spend waiting for locks held by other publishers."""
 CLEANUP_SHARE = 0.01
-"""The fraction of calls that also delete expired rows.
+"""The fraction of calls that also delete expired rows, and merge totals and counts.
 
 Each cleanup deletes more rows than the calls in between create.
 """
@@ -90,10 +91,8 @@ SCAN = """
 SELECT {} FROM concord_queue_message m
 WHERE m.queue_id = (SELECT id FROM concord_queue WHERE name = $1) AND m.seq > $2 AND m.seq <= $3
 ORDER BY m.seq LIMIT $4"""
-STATS = f"""
-SELECT concord_now_us(), q.declaration, q.publishing_paused::int, q.consuming_paused::int,
-    {sql_codec.COUNT_COLUMNS}
-FROM concord_queue q LEFT JOIN concord_queue d ON d.name = $2 WHERE q.name = $1"""  # noqa: S608
+STATS = sql_codec.stats_sql(name="$1", dead_letter="$2", now="concord_now_us()")
+COUNT_ROWS = sql_codec.count_sql(name="$1", now="concord_now_us()")
 
 
 class PostgreSQLQueues:
@@ -231,15 +230,14 @@ class PostgreSQLQueues:
         its receipt is no longer valid.
         """
         receipt_batch = sql_codec.ReceiptBatch([each.receipt for each in batch])
-        args = (
-            result_ttl_ms,
-            queue.dead_letter or "",
-            *receipt_batch.columns,
-            *receipt_batch.encode_actions(batch),
-        )
+        actions = receipt_batch.encode_actions(batch)
+        args = (result_ttl_ms, queue.dead_letter or "", *receipt_batch.columns, *actions)
         digits = self._with_redeclare(
             lambda: self._call("settle", queue.name, op, *args, deadline_ms=deadline_ms), queue
         )
+        if any(actions):
+            # Unless all are acked, each message leaves as many rows to merge as a call does.
+            self._sometimes_clean_up(calls=len(batch) - 1)
         return receipt_batch.decode_results(digits)
 
     def extend(
@@ -409,6 +407,10 @@ class PostgreSQLQueues:
             rows = self._run(STATS, queue.name, queue.dead_letter or "")
         return sql_codec.decode_stats(rows[0], queue, store=self.alias)
 
+    def count_rows(self, queue: str) -> QueueCounts:
+        """Count a queue's message rows one by one, and read its totals in the same statement."""
+        return sql_codec.decode_counts(self._run(COUNT_ROWS, queue)[0], queue, store=self.alias)
+
     def names(self) -> list[str]:
         """Return the sorted names of the store's queues."""
         return sorted(str(name) for (name,) in self._run(NAMES))
@@ -455,11 +457,14 @@ class PostgreSQLQueues:
             *(self._node, *args),
             deadline_ms=deadline_ms,
         )
-        if random() < CLEANUP_SHARE:  # noqa: S311
+        self._sometimes_clean_up()
+        return str(result)
+
+    def _sometimes_clean_up(self, calls: int = 1) -> None:
+        if random() < CLEANUP_SHARE * calls:  # noqa: S311
             # The call itself succeeded. If the cleanup fails, a later call does it.
             with suppress(CoordinationError):
                 self._run(CLEANUP)
-        return str(result)
 
     def _run(self, sql: str, *params: Value, deadline_ms: int | None = None) -> list[Row]:
         deadline_ms = deadline_ms or self.deadline_ms
@@ -523,6 +528,8 @@ class PostgreSQLQueues:
         # The messages are published either way, and consumers also poll.
         with suppress(CoordinationError):
             self._run("SELECT concord_queue_wake_by_name($1, $2)", name, count)
+            # A process that publishes only inside transactions makes no other call that cleans up.
+            self._sometimes_clean_up()
 
     def _save_declaration(
         self, queue: Declaration, *, replace: bool = False, deadline_ms: int | None = None

@@ -35,8 +35,7 @@ def run_step(
     if (saved := tx.saved_result()) is not None:
         return saved
     if to is not None and max_length is not None:
-        to.expire()
-        limit = min(limit, max_length - to.length())
+        limit = min(limit, to.make_room(limit, max_length))
         if limit <= 0:
             return "full"
     last = int(cursor) if cursor else tx.db.execute(LAST_SEQ, (tx.id,)).fetchone()[0]

@@ -36,10 +36,9 @@ SELECT message FROM concord_queue_dedup WHERE queue_id = ? AND dedup = ? AND unt
 SAVE_DEDUP = "INSERT OR REPLACE INTO concord_queue_dedup VALUES (?, ?, ?, ?)"
 ADD_WAITER = "INSERT OR REPLACE INTO concord_queue_waiter VALUES (?, ?, ?, ?)"
 REMOVE_WAITER = "DELETE FROM concord_queue_waiter WHERE queue_id = ? AND op = ?"
-# Exclude expired messages, because more may have expired than one call deletes.
-READY = (
-    "queue_id = ? AND stage = ? AND (expires_us = 0 OR expires_us > ?) ORDER BY sort, seq LIMIT ?"
-)
+READY = "queue_id = ? AND stage = ? ORDER BY sort, seq LIMIT ?"
+SKIPPED_MAX = 100
+"""How many expired messages a `reserve` call looks past, if more expired than it deletes."""
 NEXT_DUE = """
 SELECT sort FROM concord_queue_message WHERE queue_id = ? AND stage = ? ORDER BY sort LIMIT 1
 """
@@ -136,11 +135,7 @@ def is_paused(tx: QueueTransaction) -> bool:
 
 def has_capacity(tx: QueueTransaction, queue: Declaration, number: int) -> bool:
     """Return whether `number` more messages fit within `max_length`."""
-    if queue.max_length is None:
-        return True
-    # Expired messages must not count towards max_length.
-    tx.expire()
-    return tx.length() + number <= queue.max_length
+    return queue.max_length is None or tx.make_room(number, queue.max_length) >= number
 
 
 def deduplicate(
@@ -243,11 +238,10 @@ def reserve(
     ((_, paused),) = tx.db.execute(READ_PAUSED, (tx.id,))
     rows: list[Row] = []
     if not paused:
-        rows = tx.rows(READY, tx.id, MessageStage.READY, tx.now_us, count)
-        if rows and rows[0]["sort"] < 0:
-            del rows[1:]
-        if not rows and tx.expired():
-            return ReserveResult([], 0)  # an expired message may be blocking its group
+        has_expired = bool(tx.expired())
+        rows = _next_ready(tx, count, skipping=SKIPPED_MAX if has_expired else 0)
+        if not rows and has_expired:
+            return ReserveResult([], 0)  # a live message may be behind the expired ones
     if not rows:
         return ReserveResult([], _update_waiter(tx, waiter_ttl_ms=waiter_ttl_ms, channel=channel))
     ends_us = tx.now_us + queue.visibility_ms * 1_000
@@ -264,6 +258,14 @@ def reserve(
     tx.emit("message.taken", ids, attempts=attempted, until=ends_us)
     tx.save_result(" ".join(str(row["seq"]) for row in rows), result_ttl_ms)
     return ReserveResult(messages, 0)
+
+
+def _next_ready(tx: QueueTransaction, count: int, *, skipping: int) -> list[Row]:
+    """Return up to `count` messages to deliver, looking past up to `skipping` expired ones."""
+    front = tx.rows(READY, tx.id, MessageStage.READY, count + skipping)
+    live = [row for row in front if not 0 < row["expires_us"] <= tx.now_us]
+    is_suspect = bool(live) and live[0]["sort"] < 0
+    return live[: 1 if is_suspect else count]
 
 
 def _update_waiter(tx: QueueTransaction, *, waiter_ttl_ms: int, channel: str) -> int:

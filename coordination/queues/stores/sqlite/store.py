@@ -8,6 +8,7 @@ next to the database file.
 """
 
 import sqlite3
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
@@ -25,6 +26,7 @@ from coordination.connections.sqlite.wakeup_pipe import WakeupPipe, send_wakeup
 from coordination.exceptions import NotSupportedByStore
 from coordination.kernel.settings.values import StoreSettings
 from coordination.queues.core import declarations, op_id_digests
+from coordination.queues.core.message_counts import QueueCounts
 from coordination.queues.core.types import (
     ALL_CAPABILITIES,
     RESULT_TTL_MS,
@@ -44,10 +46,16 @@ from coordination.queues.stores import defaults, move_permits, result_codes, sql
 from coordination.queues.stores.message_encryption import MessageDecryptor
 from coordination.queues.stores.sqlite import bulk_operations, operations
 from coordination.queues.stores.sqlite.transaction import QueueTransaction
+from coordination.runtime import clock
 from coordination.runtime.wakeup import Wakeup, WakeupRegistry
 
 POLL_WITHOUT_PIPE_MS = 250
 """The polling interval when the notification pipe cannot be created."""
+BACKLOG_PAUSE_S = 0.01
+"""The pause between two steps through a backlog of expired messages.
+
+SQLite does not queue its writers, so steps without a pause would lock out other processes.
+"""
 EVENT_LOG_LENGTH = 100_000
 CLEANUP_SHARE = 0.01
 """The fraction of queue calls that also delete expired rows."""
@@ -73,11 +81,8 @@ SCAN = (
     "SELECT {} FROM concord_queue_message m WHERE m.queue_id = ? AND m.seq > ? AND m.seq <= ? "
     "ORDER BY m.seq LIMIT ?"
 )
-STATS = (
-    "SELECT ?, q.declaration, q.publishing_paused, q.consuming_paused, "  # noqa: S608
-    f"{sql_codec.COUNT_COLUMNS} FROM concord_queue q LEFT JOIN concord_queue d ON d.name = ? "
-    "WHERE q.id = ?"
-)
+STATS = sql_codec.stats_sql(name=":name", dead_letter=":dead_letter", now=":now")
+COUNT_ROWS = sql_codec.count_sql(name=":name", now=":now")
 DELETE_EXPIRED = (
     "DELETE FROM concord_queue_answer WHERE until_us <= ?",
     "DELETE FROM concord_queue_dedup WHERE until_us <= ?",
@@ -182,6 +187,8 @@ class SqliteQueues:
                 waiter_ttl_ms=waiter_ttl_ms,
                 channel=channel,
             )
+        if not result.messages and not result.poll_after_ms:
+            time.sleep(BACKLOG_PAUSE_S)
         if self._pipe.is_available:
             return result
         return ReserveResult(result.messages, min(result.poll_after_ms, POLL_WITHOUT_PIPE_MS))
@@ -353,9 +360,16 @@ class SqliteQueues:
     def stats(self, queue: Declaration) -> QueueStats:
         """Return the queue's current statistics."""
         with self._transaction(queue) as tx:
-            params = (tx.now_us, queue.dead_letter or "", tx.id)
+            params = {"name": queue.name, "dead_letter": queue.dead_letter, "now": tx.now_us}
             row = tx.db.execute(STATS, params).fetchone()
         return sql_codec.decode_stats(row, queue, store=self.alias)
+
+    def count_rows(self, queue: str) -> QueueCounts:
+        """Count a queue's message rows one by one, and read its totals in the same statement."""
+        with self.read_transaction() as db:
+            params = {"name": queue, "now": clock.time_ns() // 1_000}
+            row = db.execute(COUNT_ROWS, params).fetchone()
+        return sql_codec.decode_counts(row, queue, store=self.alias)
 
     def names(self) -> list[str]:
         """Return the sorted names of the store's queues."""
@@ -404,7 +418,7 @@ class SqliteQueues:
             id_ = self._queue_id(db, queue)
             tx = QueueTransaction(db, id_, queue.name, self._node, op)
             yield tx
-            if not joined and random() < CLEANUP_SHARE:  # noqa: S311
+            if random() < CLEANUP_SHARE:  # noqa: S311
                 for statement in DELETE_EXPIRED:
                     db.execute(statement, (tx.now_us,))
                 db.execute(TRIM_EVENTS, (EVENT_LOG_LENGTH,))

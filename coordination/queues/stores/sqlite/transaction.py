@@ -19,10 +19,7 @@ from coordination.runtime import clock
 CLEANUP_BATCH_SIZE = 1_000
 """The maximum number of expired leases, due messages or expired messages handled per query."""
 CLEANUP_ROUNDS_MAX = 20
-"""The maximum number of batches of expired messages that one store call deletes.
-
-Several are allowed, because an expired message blocks the rest of its group until it is deleted.
-"""
+"""The maximum number of batches of expired messages that one call deletes to make room."""
 COLUMNS = (
     *("queue_id", "stage", "sort", "seq", "message", "body", "headers", "priority", "grp"),
     *("published_us", "due_us", "expires_us", "attempts", "taken_by", "suspect", "source", "error"),
@@ -129,11 +126,19 @@ class QueueTransaction:
         This is the stored messages plus those that prepared transactions will publish on commit.
         """
         ((number, reserved),) = self.db.execute(
-            "SELECT count(*), (SELECT coalesce(sum(messages), 0) FROM concord_queue_hold "
-            "WHERE queue_id = ?1) FROM concord_queue_message WHERE queue_id = ?1",
+            "SELECT coalesce(sum(ready + delayed + grouped + in_flight), 0), "
+            "(SELECT coalesce(sum(messages), 0) FROM concord_queue_hold WHERE queue_id = ?1) "
+            "FROM concord_queue_depth WHERE queue_id = ?1",
             (self.id,),
         )
         return int(number) + int(reserved)
+
+    def make_room(self, number: int, max_length: int) -> int:
+        """Delete expired messages until `number` more fit, and return how many more fit."""
+        for _ in range(CLEANUP_ROUNDS_MAX):
+            if self.length() + number <= max_length or not self.expire():
+                break
+        return max_length - self.length()
 
     def allocate_seqs(self, count: int) -> range:
         """Allocate the queue's next `count` sequence numbers."""
@@ -283,12 +288,10 @@ class QueueTransaction:
             *(self.id, self.now_us, limit),
         )
 
-    def expire(self) -> None:
-        """Delete expired messages."""
-        for _ in range(CLEANUP_ROUNDS_MAX):
-            expired = self.expired(CLEANUP_BATCH_SIZE)
-            self.delete(expired)
-            self.add_to_total("expired", len(expired))
-            self.emit("message.expired", [row["message"] for row in expired])
-            if len(expired) < CLEANUP_BATCH_SIZE:
-                return
+    def expire(self) -> int:
+        """Delete one batch of expired messages, and return their number."""
+        expired = self.expired(CLEANUP_BATCH_SIZE)
+        self.delete(expired)
+        self.add_to_total("expired", len(expired))
+        self.emit("message.expired", [row["message"] for row in expired])
+        return len(expired)

@@ -145,7 +145,7 @@ def test_every_change_records_an_event(q: Queue) -> None:
         (f"{IN_GROUP}(0, 1, 4) LIMIT 1", (1, "g"), "concord_queue_group (<expr>=? AND grp=? AND"),
         (f"{IN_GROUP}(3) ORDER BY seq LIMIT 1", (1, "g"), "concord_queue_group (<expr>=? AND grp="),
         (DEAD_LETTERS_OF, (1, "a", 9, 9), "concord_queue_source (<expr>=? AND source=? AND seq<?)"),
-        (READY, (1, 0, 9, 9), "(queue_id=? AND stage=?)"),
+        (READY, (1, 0, 9), "(queue_id=? AND stage=?)"),
         (BY_RECEIPT, (1, 9, "op", 1), "concord_queue_taken (<expr>=?)"),
     ],
     ids=["one of a group", "next of a group", "letters of a queue", "ready", "of a receipt"],

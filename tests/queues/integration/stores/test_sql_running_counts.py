@@ -1,0 +1,196 @@
+"""The running counts from which PostgreSQL and SQLite answer `stats()`."""
+
+from collections.abc import Callable
+from importlib import import_module
+from typing import Any
+
+import pytest
+from django.apps import apps
+from django.db import connections, transaction
+
+from coordination import Message, queue
+from coordination.queues.api import Queue
+from coordination.queues.stores import backends, sql_codec
+from coordination.queues.stores.tables import MessageStage, QueueMessage
+from tests.support.databases import ALIASES
+from tests.support.locks.store_requests import pass_time
+from tests.support.queues.consumption import one
+from tests.support.queues.stores import postgresql_queues, sqlite_queues
+
+__all__ = ["postgresql_queues", "sqlite_queues"]
+
+pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
+
+MIGRATION = import_module("coordination.migrations.0036_queue_depth")
+ROWS_READ = """
+SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables
+WHERE relname = 'concord_queue_message'"""
+OF_ALL_KINDS = [
+    *range(5),
+    *(Message(n, delay=3600) for n in range(2)),
+    *(Message(n, group="g") for n in range(4)),
+    Message("over", expires=0.001),
+]
+only_postgresql = pytest.mark.parametrize("q", ["postgresql"], indirect=True)
+
+
+@pytest.fixture(params=["postgresql", "sqlite"])
+def q(request: pytest.FixtureRequest) -> Queue:
+    return queue("a", using=request.getfixturevalue(f"{request.param}_queues"))
+
+
+def run(q: Queue, sql: str) -> list[Any]:
+    with connections[str(q.store.database)].cursor() as cursor:
+        cursor.execute(sql)
+        return list(cursor.fetchall()) if cursor.description else []
+
+
+def check_stats(q: Queue) -> None:
+    """Assert that `stats()` equals a count of the message rows."""
+
+    def count(name: str, *stages: MessageStage) -> int:
+        rows = run(
+            q,
+            "SELECT m.stage FROM concord_queue_message m "
+            f"JOIN concord_queue q ON q.id = m.queue_id WHERE q.name = '{name}'",
+        )
+        return sum(stage in stages for (stage,) in rows)
+
+    stats = q.stats()
+    assert stats.grouped == count("a", MessageStage.ARRIVED, MessageStage.WAITING_FOR_GROUP)
+    assert stats.ready - stats.grouped == count("a", MessageStage.READY)
+    assert stats.delayed == count("a", MessageStage.DELAYED)
+    assert stats.in_flight == count("a", MessageStage.IN_FLIGHT)
+    assert stats.dead == count("a.dlq", *MessageStage)
+
+
+def rows_read(q: Queue, sql: str) -> int:
+    """Return how many message rows PostgreSQL reads for a statement."""
+    with transaction.atomic():
+        ((before,),) = run(q, ROWS_READ)
+        run(q, sql)
+        return int(run(q, ROWS_READ)[0][0] - before)
+
+
+def test_counts_follow_every_change(q: Queue) -> None:
+    messages = QueueMessage.objects.using(q.store.database)
+    changes: list[Callable[[], object]] = [
+        lambda: q.publish_many(OF_ALL_KINDS),
+        lambda: one(q).ack(),
+        lambda: one(q).extend(60),
+        lambda: one(q).nack(delay=3600),
+        lambda: q.reject(q.reserve(batch=3)[-1]),
+        q.redrive,
+        lambda: messages.filter(stage=MessageStage.DELAYED).delete(),
+        lambda: q.move("a.dlq"),
+        lambda: q.publish_many(OF_ALL_KINDS),
+        q.purge,
+    ]
+    for change in changes:
+        change()
+        check_stats(q)
+
+
+def test_migration_counts_existing_messages_and_can_be_repeated(q: Queue) -> None:
+    def migrate(*steps: Callable[..., None]) -> None:
+        for each in steps:
+            with connections[str(q.store.database)].schema_editor() as editor:
+                each(apps, editor)
+
+    migrate(MIGRATION.drop)
+    try:
+        q.publish_many(OF_ALL_KINDS)
+        one(q).reject()
+        taken = q.reserve(batch=2)
+    finally:
+        migrate(MIGRATION.create)
+    taken[0].ack()
+    for _ in range(2):
+        migrate(MIGRATION.create, MIGRATION.count_existing)
+        check_stats(q)
+
+
+def test_auditor_does_not_rely_on_the_running_counts(q: Queue) -> None:
+    lost, _ = q.publish_many(range(2))
+    run(q, f"DELETE FROM concord_queue_message WHERE message = '{lost}'")
+    run(q, "UPDATE concord_queue_depth SET ready = 2 WHERE ready = 1")
+    run(q, "DELETE FROM concord_queue_depth WHERE ready = -1")
+    (counter,) = (each for each in backends.counters() if each.alias == q.store.alias)
+
+    assert counter.count("a").missing == 1
+
+
+def test_publishers_that_always_join_a_transaction_clean_up(
+    q: Queue, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    q.publish_many(range(2))
+    run(q, "UPDATE concord_queue_answer SET until_us = 0")
+    monkeypatch.setattr(f"{type(q.store).__module__}.CLEANUP_SHARE", 1)
+    for _ in range(3):
+        with transaction.atomic(using=q.store.database):
+            q.publish("x")
+
+    assert run(q, "SELECT count(*) FROM concord_queue_answer") == [(3,)]
+    rows = "SELECT ready FROM concord_queue_depth JOIN concord_queue ON id = queue_id"
+    assert run(q, rows) == [(5,)]
+
+
+@pytest.mark.parametrize("q", ["sqlite"], indirect=True)
+def test_sqlite_stats_and_max_length_cost_the_same_at_any_depth(q: Queue) -> None:
+    bounded = queue("b", using=q.store.alias, max_length=10_000)
+    costs = []
+    for count in (1, 1_000):
+        bounded.publish_many(range(count))
+        instructions: list[None] = []
+        database = connections[str(q.store.database)].connection
+        database.set_progress_handler(lambda seen=instructions: seen.append(None), 1)
+        bounded.publish("x")
+        bounded.stats()
+        database.set_progress_handler(None, 1)
+        costs.append(len(instructions))
+
+    assert costs[1] < costs[0] + 1_000
+
+
+@only_postgresql
+def test_stats_reads_only_the_oldest_message(q: Queue) -> None:
+    q.publish_many(range(1_000))
+
+    assert rows_read(q, sql_codec.stats_sql(name="'a'", dead_letter="'a.dlq'", now="0")) <= 11
+
+
+@only_postgresql
+def test_reserve_does_not_read_the_whole_expired_backlog(q: Queue) -> None:
+    for _ in range(8):
+        q.publish_many([Message("over", expires=0.001)] * 1_000)
+    pass_time(0.01)
+    reserve = "SELECT concord_queue_reserve('s n', 'a', 'op', 1000, 1, 1000000, 0, '', '', 0)"
+
+    assert rows_read(q, reserve) < 3_500
+
+
+@only_postgresql
+def test_advancing_a_group_does_not_read_all_its_messages(q: Queue) -> None:
+    q.publish_many([Message(n, group="g") for n in range(1_000)])
+    advance = "SELECT concord_queue_free(id, '{g}', 0) FROM concord_queue WHERE name = 'a'"
+
+    assert rows_read(q, advance) <= 5
+
+
+@only_postgresql
+def test_large_batches_leave_few_rows_to_sum(q: Queue) -> None:
+    rows = "SELECT ready FROM concord_queue_depth JOIN concord_queue ON id = queue_id"
+    q.publish_many([Message(n, group=f"g{n}") for n in range(200)])
+    taken = q.reserve(batch=200)
+    assert len(run(q, rows)) <= 4
+
+    q.nack(taken, delay=0)
+    assert run(q, rows) == [(200,)]
+
+
+@only_postgresql
+def test_truncating_the_messages_resets_the_counts(q: Queue) -> None:
+    q.publish_many(OF_ALL_KINDS)
+    run(q, "TRUNCATE concord_queue_message")
+
+    assert q.stats().held == 0

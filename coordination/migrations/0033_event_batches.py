@@ -17,7 +17,8 @@ SELECT id, seq, kind, object, name, version, at, node, actor, data FROM concord_
 ON CONFLICT DO NOTHING;
 SET CONSTRAINTS ALL IMMEDIATE;
 DROP TABLE concord_event_batch, concord_event_gap CASCADE;
-DROP FUNCTION concord_event_write, concord_batch_data, concord_last_lock_version;
+DROP FUNCTION concord_event_write, concord_event_save_removed, concord_batch_data,
+    concord_last_lock_version;
 ALTER TABLE concord_event_row RENAME TO concord_event;
 CREATE INDEX concord_event_counter_op ON concord_event (name, (data->>'id'))
     WHERE object = 'counter';

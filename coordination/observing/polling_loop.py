@@ -63,17 +63,20 @@ def run_loop(
     failures, periodic_due_at, pause_s = 0, 0.0, 0.0
     while not stop.is_set():
         try:
-            done = step()
+            try:
+                done: int | None = step()
+            except CursorMoved:
+                done = None
             if periodic is not None and clock.monotonic() >= periodic_due_at:
                 periodic()
                 periodic_due_at = clock.monotonic() + periodic_every_s
             failures = 0
-            if is_behind is not None and is_behind():
+            if done is None:
+                pause_s = LOST_RACE_PAUSE_S
+            elif is_behind is not None and is_behind():
                 pause_s = 0.0
             else:
                 pause_s = intervals.busy_s if done else intervals.after_idle_step(pause_s)
-        except CursorMoved:
-            pause_s = LOST_RACE_PAUSE_S
         except Exception as error:
             # This is the top of the thread, so log the error and keep running.
             failures += 1

@@ -20,7 +20,9 @@ PAGE_EVENTS = 2_000
 
 # Every batch starts by updating its shards' cursors, and ends with the feed's. Locking them in that
 # order pauses all observers, auditors and pruners.
-LOCK_CURSORS = "SELECT FROM concord_cursor ORDER BY name = %s, name FOR UPDATE"
+LOCK_CURSORS = """
+SELECT FROM concord_cursor WHERE name !~ '^(observer|progress):' ORDER BY name = %s, name FOR UPDATE
+"""
 
 
 def rebuild(event_log: EventLog, projections: Sequence[Projection]) -> int:

@@ -74,27 +74,47 @@ ALTER VIEW concord_event ALTER node SET DEFAULT '';
 ALTER VIEW concord_event ALTER actor SET DEFAULT '';
 
 
+-- concord_event_save_removed: mark the events that concord_event_remove has listed as removed.
+-- The setting concord.removed holds their batch's object type and last_seq, and then their seqs.
+CREATE FUNCTION concord_event_save_removed() RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    v_words text[] := string_to_array(current_setting('concord.removed', true), ' ');
+BEGIN
+    IF cardinality(v_words) > 0 THEN
+        UPDATE concord_event_batch SET removed = removed + x.seqs, size = size - x.events
+        FROM (SELECT range_agg(int8range(seq, seq + 1)) AS seqs, count(DISTINCT seq) AS events
+              FROM unnest(v_words[3:]::bigint[]) AS seq) x
+        WHERE object = v_words[1] AND last_seq = v_words[2]::bigint;
+        DELETE FROM concord_event_batch
+        WHERE object = v_words[1] AND last_seq = v_words[2]::bigint AND size = 0;
+        PERFORM set_config('concord.removed', '', true);
+    END IF;
+END $$;
+
+
 -- concord_event_remove: delete an event from its row or batch. Returns whether it was there.
+-- A batch is updated once for all its events. An update per event would take quadratic time.
 CREATE FUNCTION concord_event_remove(e concord_event) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
-    v_last bigint;
-    v_size int;
+    v_listed text := coalesce(current_setting('concord.removed', true), '');
+    v_batch text;
 BEGIN
     -- The second attempt finds an event that an observer moved to another batch during the first.
     FOR attempt IN 1..2 LOOP
         DELETE FROM concord_event_row WHERE id = e.id;
         IF FOUND THEN RETURN true; END IF;
-        UPDATE concord_event_batch b
-        SET removed = b.removed + int8multirange(int8range(e.seq, e.seq + 1)), size = b.size - 1
+        SELECT b.object || ' ' || b.last_seq INTO v_batch FROM concord_event_batch b
         WHERE b.object = e.object AND NOT b.removed @> e.seq
             AND (e.seq - b.first_seq) = ANY(b.offsets)
             AND b.last_seq = (SELECT min(last_seq) FROM concord_event_batch
                               WHERE object = e.object AND last_seq >= e.seq)
-        RETURNING b.last_seq, b.size INTO v_last, v_size;
+        FOR UPDATE;
         IF FOUND THEN
-            IF v_size = 0 THEN
-                DELETE FROM concord_event_batch WHERE object = e.object AND last_seq = v_last;
+            IF NOT starts_with(v_listed, v_batch || ' ') THEN
+                PERFORM concord_event_save_removed();
+                v_listed := v_batch;
             END IF;
+            PERFORM set_config('concord.removed', v_listed || ' ' || e.seq, true);
             RETURN true;
         END IF;
     END LOOP;
@@ -107,7 +127,10 @@ CREATE FUNCTION concord_event_write() RETURNS trigger LANGUAGE plpgsql AS $$
 DECLARE
     v_ids regclass;
 BEGIN
-    IF TG_OP = 'DELETE' THEN
+    IF TG_LEVEL = 'STATEMENT' THEN
+        PERFORM concord_event_save_removed();
+        RETURN NULL;
+    ELSIF TG_OP = 'DELETE' THEN
         RETURN CASE WHEN concord_event_remove(OLD) THEN OLD END;
     ELSIF TG_OP = 'INSERT' THEN
         v_ids := pg_get_serial_sequence('concord_event_row', 'id');
@@ -134,6 +157,8 @@ END $$;
 
 CREATE TRIGGER concord_event_write INSTEAD OF INSERT OR UPDATE OR DELETE ON concord_event
     FOR EACH ROW EXECUTE FUNCTION concord_event_write();
+CREATE TRIGGER concord_event_written AFTER UPDATE OR DELETE ON concord_event
+    FOR EACH STATEMENT EXECUTE FUNCTION concord_event_write();
 
 
 -- concord_recent_counter_events: at least the newest p_limit events of the counter shards p_names,
@@ -141,25 +166,20 @@ CREATE TRIGGER concord_event_write INSTEAD OF INSERT OR UPDATE OR DELETE ON conc
 CREATE FUNCTION concord_recent_counter_events(p_names text[], p_limit bigint)
 RETURNS SETOF concord_event LANGUAGE plpgsql STABLE
 SET jit = off SET plan_cache_mode = force_custom_plan AS $$
-DECLARE
-    v_last bigint;
-    v_found bigint;
 BEGIN
     RETURN QUERY SELECT e.* FROM unnest(p_names) AS n(name), LATERAL (
         SELECT id, seq, kind, object, r.name, version, at, node, actor, data
         FROM concord_event_row r WHERE object = 'counter' AND r.name = n.name
         ORDER BY version DESC LIMIT p_limit) e;
-    FOR v_last IN SELECT last_seq FROM concord_event_batch
+    RETURN QUERY SELECT e.* FROM (
+        SELECT last_seq FROM concord_event_batch
         WHERE object = 'counter' AND names && p_names ORDER BY last_seq DESC LIMIT p_limit
-    LOOP
-        RETURN QUERY SELECT id, seq, kind, object, name, version, at, node, actor, data
+    ) b, LATERAL (
+        SELECT id, seq, kind, object, name, version, at, node, actor, data
         FROM concord_batched_event
-        WHERE object = 'counter' AND last_seq = v_last AND name = ANY(p_names)
-        ORDER BY seq DESC LIMIT p_limit;
-        GET DIAGNOSTICS v_found = ROW_COUNT;
-        p_limit := p_limit - v_found;
-        EXIT WHEN p_limit <= 0;
-    END LOOP;
+        WHERE object = 'counter' AND last_seq = b.last_seq AND name = ANY(p_names)
+        ORDER BY seq DESC LIMIT p_limit
+    ) e ORDER BY b.last_seq DESC LIMIT p_limit;
 END $$;
 
 

@@ -52,9 +52,14 @@ _IS_SCATTERED: Final = f"""
 SELECT EXISTS (SELECT FROM {_ROWS_IN_WINDOW} AND actor = '')
     OR (SELECT count(*) > 1 AND avg(size) < {SMALL_BATCH_EVENTS} FROM {_BATCHES_IN_WINDOW})
 """  # noqa: S608
+# A snapshot is its object's first row, so the later rows of an earlier release are not scanned.
 _TAKE_SNAPSHOTS: Final = f"""
 WITH taken AS (
-    DELETE FROM concord_event_row WHERE object = %s AND name = ANY(%s::text[]) AND seq + 0 <= %s
+    DELETE FROM concord_event_row WHERE id = ANY(ARRAY(
+        SELECT first.id FROM unnest(%s::text[]) AS x(name), LATERAL (
+            SELECT id, seq FROM concord_event_row e WHERE e.object = %s AND e.name = x.name
+            ORDER BY version LIMIT 1) first
+        WHERE first.seq <= %s))
     RETURNING *
 ) SELECT json_agg({ROW_JSON} ORDER BY seq)::text FROM taken
 """  # noqa: S608
@@ -158,7 +163,7 @@ class HistoryCompactor:
             return ()
         names = list({event.name for event in old})
         (taken,) = database.run(
-            self._using, Statement(_TAKE_SNAPSHOTS, (self._type, names, pruned))
+            self._using, Statement(_TAKE_SNAPSHOTS, (names, self._type, pruned))
         )
         return self._summarize([*parse_rows(taken.rows[0][0]), *old])
 

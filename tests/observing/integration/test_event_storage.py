@@ -130,6 +130,16 @@ def test_events_in_a_batch_can_be_changed_and_deleted(own: OwnRedis) -> None:
     assert stored() == (0, 0)
 
 
+def test_one_delete_removes_events_from_several_batches(own: OwnRedis) -> None:
+    for _ in range(3):
+        use("a", 2)
+        observe()
+
+    assert Event.objects.filter(version__range=(3, 10)).delete()[0] == 8
+    assert [row["version"] for row in all_events()] == [1, 2, 11, 12]
+    assert stored() == (0, 2)
+
+
 def test_dump_flush_and_load_keep_each_event_once(on_postgresql: None, tmp_path: Path) -> None:
     use("a", 2)
     observe()

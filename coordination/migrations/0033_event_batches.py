@@ -4,6 +4,7 @@ No event is copied. `concord observe` packs the existing rows into batches in th
 """
 
 import re
+from collections.abc import Sequence
 from pathlib import Path
 
 from django.apps.registry import Apps
@@ -26,7 +27,7 @@ CREATE INDEX concord_event_counter_op ON concord_event (name, (data->>'id'))
 FUNCTIONS = r"""
 SELECT pg_get_functiondef(oid) FROM pg_proc
 WHERE pronamespace = (SELECT oid FROM pg_namespace WHERE nspname = current_schema())
-    AND proname LIKE 'concord\_%' AND prosrc LIKE '%concord\_event%'
+    AND proname LIKE 'concord\_%' AND prokind = 'f'
 """
 LOCK_KEY = "concord_lock_key(p_node, p_kind, p_name)"
 VERSION_FROM_FUNCTION = f"concord_last_lock_version({LOCK_KEY})"
@@ -34,25 +35,23 @@ VERSION_FROM_TABLE = (
     "coalesce((SELECT max(e.version) FROM concord_event e"  # noqa: S608
     f" WHERE e.object = 'lock' AND e.name = {LOCK_KEY}), 0)"
 )
+#: The SQL of the installed functions before and after this migration.
+FRAGMENTS = (
+    ("INTO concord_event (", "INTO concord_event_row ("),
+    (VERSION_FROM_TABLE, VERSION_FROM_FUNCTION),
+)
 
 
 def create(apps: Apps | None, schema_editor: BaseDatabaseSchemaEditor) -> None:
     if _has_table(schema_editor, "concord_event"):
-        functions = _function_definitions(schema_editor)
         schema_editor.execute(SOURCE.read_text(), params=None)
-        for source in functions:
-            writing = _replace(source, "INTO concord_event (", "INTO concord_event_row (")
-            reading = _replace(writing, VERSION_FROM_TABLE, VERSION_FROM_FUNCTION)
-            schema_editor.execute(reading, params=None)
+        _rewrite_functions(schema_editor, FRAGMENTS)
 
 
 def drop(apps: Apps | None, schema_editor: BaseDatabaseSchemaEditor) -> None:
     if _has_table(schema_editor, "concord_event_batch"):
         schema_editor.execute(UNPACK, params=None)
-        for source in _function_definitions(schema_editor):
-            writing = source.replace("concord_event_row", "concord_event")
-            reading = _replace(writing, VERSION_FROM_FUNCTION, VERSION_FROM_TABLE)
-            schema_editor.execute(reading, params=None)
+        _rewrite_functions(schema_editor, [(after, before) for before, after in FRAGMENTS])
 
 
 def _has_table(schema_editor: BaseDatabaseSchemaEditor, table: str) -> bool:
@@ -61,16 +60,19 @@ def _has_table(schema_editor: BaseDatabaseSchemaEditor, table: str) -> bool:
     return connection.vendor == "postgresql" and table in connection.introspection.table_names()
 
 
-def _function_definitions(schema_editor: BaseDatabaseSchemaEditor) -> list[str]:
-    """Return the installed SQL functions that use the event log. They differ between databases."""
+def _rewrite_functions(
+    schema_editor: BaseDatabaseSchemaEditor, replacements: Sequence[tuple[str, str]]
+) -> None:
+    """Replace fragments of the installed SQL functions, which differ between databases."""
     with schema_editor.connection.cursor() as cursor:
         cursor.execute(FUNCTIONS)
-        return [source for (source,) in cursor.fetchall()]
-
-
-def _replace(source: str, old: str, new: str) -> str:
-    """Replace the SQL fragment `old`, however it is broken into lines."""
-    return re.sub(r"\s+".join(map(re.escape, old.split())), new, source)
+        for (source,) in cursor.fetchall():
+            rewritten = source
+            for old, new in replacements:
+                # A fragment may be broken into lines.
+                rewritten = re.sub(r"\s+".join(map(re.escape, old.split())), new, rewritten)
+            if rewritten != source:
+                cursor.execute(rewritten)
 
 
 def _flushed_table(name: str, table: str, key: str) -> migrations.CreateModel:

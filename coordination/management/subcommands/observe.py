@@ -45,7 +45,7 @@ PIPELINES = (
     caches.PIPELINE,
 )
 PRUNE_AGAIN_ROWS = 1_000
-GC_ALLOCATIONS = 100_000
+GC_ALLOCATIONS = 200_000
 """The allocations between garbage collections. A batch makes many objects, but no cycles."""
 
 

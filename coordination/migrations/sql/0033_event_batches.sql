@@ -32,8 +32,8 @@ CREATE TABLE IF NOT EXISTS concord_event_gap (
 
 
 -- concord_batch_data: the `data` of the event at p_index in a batch's body.
-CREATE FUNCTION concord_batch_data(p_body jsonb, p_index text, p_at_us bigint) RETURNS jsonb
-LANGUAGE sql IMMUTABLE COST 20 AS $$
+CREATE OR REPLACE FUNCTION concord_batch_data(p_body jsonb, p_index text, p_at_us bigint)
+RETURNS jsonb LANGUAGE sql IMMUTABLE COST 20 AS $$
     SELECT coalesce(jsonb_object_agg(key, CASE coding
         WHEN 'number' THEN cell
         WHEN 'time' THEN to_jsonb(cell::numeric + p_at_us)
@@ -44,7 +44,7 @@ LANGUAGE sql IMMUTABLE COST 20 AS $$
 $$;
 
 
--- OFFSET 0 makes PostgreSQL parse a body once per batch, and not at all if a query does not need it.
+-- OFFSET 0 makes PostgreSQL parse a body once per batch, and only if the query needs it.
 CREATE VIEW concord_batched_event AS
 SELECT (e.body #>> ARRAY['id', e.index::text])::bigint + e.place AS id,
     b.first_seq + e.place AS seq,
@@ -76,7 +76,7 @@ ALTER VIEW concord_event ALTER actor SET DEFAULT '';
 
 -- concord_event_save_removed: mark the events that concord_event_remove has listed as removed.
 -- The setting concord.removed holds their batch's object type and last_seq, and then their seqs.
-CREATE FUNCTION concord_event_save_removed() RETURNS void LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION concord_event_save_removed() RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     v_words text[] := string_to_array(current_setting('concord.removed', true), ' ');
 BEGIN
@@ -94,7 +94,8 @@ END $$;
 
 -- concord_event_remove: delete an event from its row or batch. Returns whether it was there.
 -- A batch is updated once for all its events. An update per event would take quadratic time.
-CREATE FUNCTION concord_event_remove(e concord_event) RETURNS boolean LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION concord_event_remove(e concord_event) RETURNS boolean
+LANGUAGE plpgsql AS $$
 DECLARE
     v_listed text := coalesce(current_setting('concord.removed', true), '');
     v_batch text;
@@ -123,7 +124,7 @@ END $$;
 
 
 -- concord_event_write: apply a write to the view. A changed event leaves its batch for a row.
-CREATE FUNCTION concord_event_write() RETURNS trigger LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION concord_event_write() RETURNS trigger LANGUAGE plpgsql AS $$
 DECLARE
     v_ids regclass;
 BEGIN
@@ -163,7 +164,7 @@ CREATE TRIGGER concord_event_written AFTER UPDATE OR DELETE ON concord_event
 
 -- concord_recent_counter_events: at least the newest p_limit events of the counter shards p_names,
 -- in no order. Only the batches that hold them are decoded.
-CREATE FUNCTION concord_recent_counter_events(p_names text[], p_limit bigint)
+CREATE OR REPLACE FUNCTION concord_recent_counter_events(p_names text[], p_limit bigint)
 RETURNS SETOF concord_event LANGUAGE plpgsql STABLE
 SET jit = off SET plan_cache_mode = force_custom_plan AS $$
 BEGIN
@@ -185,7 +186,8 @@ END $$;
 
 -- concord_last_lock_version: the version of a lock's newest event, or 0. The observer moves events
 -- into a batch in the transaction that updates the lock's record, and STABLE reads both at once.
-CREATE FUNCTION concord_last_lock_version(p_key text) RETURNS bigint LANGUAGE plpgsql STABLE AS $$
+CREATE OR REPLACE FUNCTION concord_last_lock_version(p_key text) RETURNS bigint
+LANGUAGE plpgsql STABLE AS $$
 DECLARE
     v_observed bigint;
 BEGIN

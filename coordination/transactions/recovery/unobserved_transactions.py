@@ -8,7 +8,7 @@ that starts later reports a gap and does not mistake a missing witness for a vio
 from coordination import conf
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
-from coordination.observing.event_log import FEED_CURSOR
+from coordination.observing.cursors import FEED_CURSOR
 
 PAGE = 200
 RETENTION_FACTOR = 2

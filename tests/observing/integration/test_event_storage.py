@@ -1,12 +1,14 @@
 """History is stored in batches, which the `Event` model shows and the pruners keep small."""
 
 from datetime import timedelta
+from importlib import import_module
 from io import StringIO
 from pathlib import Path
 from typing import Any
 
 import pytest
 from django.core.management import call_command
+from django.db import connection
 from django.utils import timezone
 from hypothesis import given
 from hypothesis import settings as hypothesis_settings
@@ -197,10 +199,13 @@ def test_history_of_one_row_per_event_migrates_unchanged(own: OwnRedis) -> None:
     held(lock("b", renew=False).acquire())
     observe()
     before = all_events(), records(), replay_lock_history("default")
-    run_sql("CREATE TEMPORARY TABLE expected AS SELECT * FROM concord_event")
-    run_sql("DELETE FROM concord_event_batch")
-    run_sql("INSERT INTO concord_event_row SELECT * FROM expected")
-    run_sql("DROP TABLE expected")
+    migration = import_module("coordination.migrations.0033_event_batches")
+    with connection.schema_editor() as editor:
+        migration.drop(None, editor)
+        assert "concord_event" in connection.introspection.table_names()
+        assert all_events() == before[0]
+        migration.create(None, editor)
+    assert stored() == (11, 0)
 
     for step in (lambda: 0, LockPruner("default").step):
         drain(step)

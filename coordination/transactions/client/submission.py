@@ -6,9 +6,9 @@ branches to this node's workers.
 """
 
 import logging
-from contextlib import suppress
 
 from coordination.exceptions import CoordinationError
+from coordination.transactions.core import saga_progress
 from coordination.transactions.core.engine import SendPhase
 from coordination.transactions.core.types import (
     Form,
@@ -62,10 +62,12 @@ def submit(begin: PendingBegin) -> InlineResult:
 def _run_inline_steps(begin: PendingBegin) -> TransactionStatus | None:
     """Run the saga steps that belong to the caller's process.
 
-    The transaction's rows must be durable first, because each step commits immediately.
+    If all steps are inline, the first body may run while the transaction's rows are being written,
+    but none of its work is durable before them. Raises the errors of `begin`.
     """
     new = begin.new
-    begin.wait()
+    if not all(branch.inline for branch in new.branches):
+        begin.wait()
     inline = {branch.seq: new.first_attempt(branch) for branch in new.branches if branch.inline}
     requested = {
         SendPhase(Phase.PREPARE, branch.seq)
@@ -73,10 +75,19 @@ def _run_inline_steps(begin: PendingBegin) -> TransactionStatus | None:
         if not branch.after and not branch.inline
     }
     saga = SagaRunner(
-        gid=new.gid, local_seqs=inline, first_attempts=inline, recheck_all=True, handled=requested
+        gid=new.gid,
+        local_seqs=inline,
+        first_attempts=inline,
+        begin=begin,
+        derived=saga_progress.after_begin(new),
+        recheck_all=True,
+        handled=requested,
     )
-    with suppress(*RETRYABLE):  # a worker runs the remaining steps
+    try:
         saga.advance()
+    except RETRYABLE:  # once the rows are stored, a worker runs the remaining steps
+        if begin.result is None:
+            raise
     return saga.status
 
 

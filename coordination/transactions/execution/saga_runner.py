@@ -5,14 +5,17 @@ has unblocked, so a step is normally requested once. The sweeper resends lost re
 """
 
 import logging
+import math
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from coordination import conf
 from coordination.exceptions import UnknownParticipant
 from coordination.runtime import clock
+from coordination.transactions.core import saga_progress
 from coordination.transactions.core.engine import Decide, SendPhase, StartContinuation, step
 from coordination.transactions.core.types import (
+    BranchBallot,
     BranchSnapshot,
     BranchWork,
     Phase,
@@ -25,6 +28,7 @@ from coordination.transactions.execution.branch_group import BranchGroup
 from coordination.transactions.messaging import branch_requests
 from coordination.transactions.participants.registry import find, lookup
 from coordination.transactions.stores.backends import store
+from coordination.transactions.stores.pending_begin import PendingBegin
 
 logger = logging.getLogger(__name__)
 
@@ -58,6 +62,10 @@ class SagaRunner:
     """The steps that the caller runs in its own process, by number. Their first attempt needs no
     read from the coordinator's database.
     """
+    begin: PendingBegin | None = None
+    """The in-flight insert of the saga's rows. None in a worker, where they already exist."""
+    derived: TransactionSnapshot | None = None
+    """The snapshot for the next round, if it is known without reading the saga's rows."""
     changed: set[int] = field(default_factory=set)
     """The numbers of the saga steps that this process has just run or finished.
 
@@ -83,12 +91,11 @@ class SagaRunner:
         return self.status
 
     def _run_round(self) -> bool:
-        """Read the saga's rows once and run the actions that are due. Return whether any
-        progressed.
-        """
+        """Run the actions that are due in one snapshot. Return whether more may be due now."""
         changed, recheck_all = self.changed, self.recheck_all
         self.changed, self.recheck_all = set(), False
-        for snapshot in store().snapshots([self.gid]):
+        derived, self.derived = self.derived, None
+        for snapshot in [derived] if derived else store().snapshots([self.gid]):
             sends: list[SendPhase] = []
             for effect in step(snapshot):
                 if isinstance(effect, Decide):
@@ -110,6 +117,7 @@ class SagaRunner:
 
         At most `branches_per_message` steps run here; any further ones also go to workers.
         """
+        round_started = clock.monotonic()
         self.handled.update(sends)
         due = [(send, snapshot.branches[send.seq - 1]) for send in sends]
         local = [send for send, branch in due if self._is_local(branch)]
@@ -118,41 +126,59 @@ class SagaRunner:
         branch_requests.send(snapshot, others, resend=False)
         if not local:
             return
-        seqs = [send.seq for send in local]
+        works = self._works(snapshot, [send.seq for send in local])
         if local[0].phase is Phase.FINISH:
-            self.finish(self._claim(seqs))
-        elif all(seq in self.first_attempts for seq in seqs):
-            elapsed_ms = int((clock.monotonic() - self.started) * 1000)
-            self.prepare([self.first_attempts[seq].after_ms(elapsed_ms) for seq in seqs])
-        else:
-            self.prepare(self._claim(seqs))
+            self.finish(works)
+            if all(branch.finished or branch.seq in self.changed for branch in snapshot.branches):
+                self.changed.clear()  # no step is left to unblock
+        elif (ballots := self.prepare(works)) and self.status is not None:
+            elapsed_ms = math.ceil((clock.monotonic() - round_started) * 1000)
+            self.derived = saga_progress.after_votes(
+                snapshot, ballots, self.status, elapsed_ms=elapsed_ms
+            )
 
     def _is_local(self, branch: BranchSnapshot) -> bool:
         if self.local_seqs is not None:
             return branch.seq in self.local_seqs
         return branch.node == conf.current().node and find(branch.participant) is not None
 
-    def _claim(self, seqs: Sequence[int]) -> list[BranchWork]:
-        return [with_local_route(work) for work in store().claim(self.gid, seqs)]
+    def _works(self, snapshot: TransactionSnapshot, seqs: Sequence[int]) -> list[BranchWork]:
+        """Return the input of the steps `seqs`. Claim them unless they are the caller's own."""
+        if not all(seq in self.first_attempts for seq in seqs):
+            return [with_local_route(work) for work in store().claim(self.gid, seqs)]
+        elapsed_ms = int((clock.monotonic() - self.started) * 1000)
+        return [
+            replace(
+                work,
+                remaining_ms=work.remaining_ms - elapsed_ms,
+                outcome=snapshot.outcome,
+                after_commit=snapshot.branches[work.seq - 1].after_commit,
+            )
+            for work in (self.first_attempts[seq] for seq in seqs)
+        ]
 
-    def prepare(self, works: Sequence[BranchWork]) -> None:
-        """Run the given saga steps and record their votes.
+    def prepare(self, works: Sequence[BranchWork]) -> Sequence[BranchBallot]:
+        """Run the given saga steps, record their votes, and return the recorded votes.
 
         Steps that have already voted, or whose saga is decided, are skipped. A step that cannot run
         now is left for a retry.
         """
         waiting = [work for work in works if work.vote is None and work.outcome is None]
         if not waiting:
-            return
-        group = BranchGroup(gid=self.gid, works=waiting)
+            return ()
+        group = BranchGroup(gid=self.gid, works=waiting, begin=self.begin)
         try:
             group.prepare()
         except RETRYABLE as error:
+            if self.begin is not None and self.begin.result is None:
+                raise
             logger.warning("Could not run the steps of %s; will retry: %s", self.gid, error)
-        if group.status is not None:
-            self.status = group.status
-            self.changed |= {ballot.seq for ballot in group.ballots}
-            self.recheck_all = self.recheck_all or group.status.decided_now
+        if group.status is None:
+            return ()
+        self.status = group.status
+        self.changed |= {ballot.seq for ballot in group.ballots}
+        self.recheck_all = self.recheck_all or group.status.decided_now
+        return group.ballots
 
     def finish(self, works: Sequence[BranchWork]) -> None:
         """Finish the given steps of a decided saga: complete them after a commit, or undo them.

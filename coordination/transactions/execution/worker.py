@@ -183,7 +183,7 @@ def _precommit_for_peer(work: BranchWork) -> None:
     dispatch.report("precommitted", gid=work.gid, seq=work.seq, node=node_of(work.gid), facts={})
 
 
-def _step(gid: str, begin: Callable[[SagaRunner], None]) -> None:
+def _step(gid: str, begin: Callable[[SagaRunner], object]) -> None:
     """Run the saga steps that a message requests, then every step that they unblock.
 
     `begin` is the function that runs the requested steps. A prepare request that arrives after the

@@ -288,7 +288,7 @@ def test_record_with_a_lost_reply_is_not_repeated(enlist: Enlist, at: str) -> No
         hooks[at] = lambda: hooks.pop(at) and proxy.lose_the_next_reply()
         tx = saga(enlist)
         tx.submit()
-        assert proxy.lost.is_set()
+        assert proxy.lost.wait(20)  # the caller does not wait for the reply to the last result
         row = sweep_until_it_ended(tx.gid)
 
     assert row.outcome == ("committed" if enlist is enlist_three else "aborted")

@@ -27,9 +27,8 @@ the caller's wait for the outcome (raw, naive, DBOS: the last response). The coo
 tables are in a third database of that PostgreSQL, or, for the last agent, in the second
 participant's. Workers: two processes prepare, two finish; 32 are threads of one process. Neither
 observer nor sweeper runs. Concord's own statements never go through Django's cursors, only the
-participants' do: it is one path, so both goals of a form are read against one figure. CPU is the
-calling process's; commits, fsyncs and messages are per transaction, servers' own counts (RabbitMQ's
-messages are not counted).
+participants' do. CPU is the calling process's; commits, fsyncs and messages are per transaction,
+servers' own counts (RabbitMQ's messages are not counted).
 """
 
 

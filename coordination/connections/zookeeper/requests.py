@@ -30,8 +30,8 @@ class WatchEvent(Protocol):
 WatchCallback = Callable[[WatchEvent], None]
 """A ZooKeeper watch callback, called once when the node changes or the connection is lost.
 
-It runs in a kazoo thread. Callbacks that compare equal are registered only once for each node, so
-repeated reads do not leak watches.
+It runs in kazoo's connection thread, so it must not block. Callbacks that compare equal are
+registered only once for each node, so repeated reads do not leak watches.
 """
 
 

@@ -17,12 +17,11 @@ import time
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 from enum import StrEnum
-from functools import partial
 from typing import Any
 
 from kazoo.client import KazooClient
 from kazoo.exceptions import AuthFailedError, ZookeeperError
-from kazoo.handlers.threading import KazooTimeoutError, SequentialThreadingHandler
+from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.hosts import collect_hosts
 from kazoo.protocol.serialization import Connect
 from kazoo.protocol.states import KazooState, KeeperState
@@ -35,6 +34,7 @@ from coordination.connections.zookeeper.errors import (
     ZooKeeperDenied,
     ZooKeeperRefused,
 )
+from coordination.connections.zookeeper.kazoo_handler import KazooHandler
 from coordination.connections.zookeeper.namespace_paths import namespaced, restored
 from coordination.connections.zookeeper.pending_replies import (
     BlockingReplySlot,
@@ -365,21 +365,6 @@ def _validate_hosts(hosts: str, root: str) -> None:
         host.encode("idna")  # this error would kill kazoo's thread
 
 
-class _KazooHandler(SequentialThreadingHandler):
-    """Starts kazoo's threads as Concord background threads.
-
-    Under gevent these threads are greenlets, which would otherwise keep running in a forked child.
-    """
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.sleep_func = time.sleep  # kazoo bound its own on import, perhaps before gevent's patch
-
-    def spawn(self, func: Callable[..., object], *args: Any, **kwargs: Any) -> threading.Thread:
-        # `retire` waits for these threads.
-        return runtime.start_thread(partial(func, *args, **kwargs), "concord-kazoo", joined=False)
-
-
 class _SessionClient:
     """Wraps one kazoo client until it is closed or replaced, and detects an unresponsive server."""
 
@@ -390,7 +375,7 @@ class _SessionClient:
             connection_retry={**RECONNECT, "sleep_func": time.sleep},
             command_retry={"sleep_func": time.sleep},
             logger=logger,
-            handler=_KazooHandler(),
+            handler=KazooHandler(),
             **login_arguments(store.security),
         )
         self.connector = ZooKeeperConnector(self.client, store.security, store._connect_ms / 1000)

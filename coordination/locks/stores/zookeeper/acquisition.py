@@ -118,11 +118,14 @@ class AcquireOperation:
             )
         if queue.admits(request.mode, request.limit):
             return self._join_holders(queue)
+        # Look for expired holders first, unless the request would have to queue behind waiters.
+        if self._stay_ms and len(queue.names) > queue.admitted:
+            return self._join_waiters(queue)
         left_ms = self._blocked_ms(queue, len(queue.names)) if queue.names else 0
         if left_ms is None:
             return None
         if self._stay_ms:
-            return self._join_waiters(queue, left_ms)
+            return self._join_waiters(queue)
         (call,) = self._op.send(GetData(shared.tree.result(request.id)))
         if not isinstance(call, ZooKeeperRefused):
             return RequestFinished()
@@ -164,7 +167,7 @@ class AcquireOperation:
                 raise
             return None
 
-    def _join_waiters(self, queue: ClaimQueue, left_ms: int) -> AcquireResult | None:
+    def _join_waiters(self, queue: ClaimQueue) -> AcquireResult | None:
         request = self._request
         # For a barrier, check the version: a new waiter may have passed a different number of
         # parties.
@@ -175,12 +178,11 @@ class AcquireOperation:
             if conflict.error_code not in ("BadVersion", "NoNode"):
                 raise
             return None
-        if request.mode is LockMode.PARTY or self._shared.wakeups.has_waiter(request.id):
+        own_claim = self._shared.own_claim(request.id)
+        if own_claim is None or request.mode is not LockMode.EXCLUSIVE:
             return result
-        # Set no watch yet. The caller has no wakeup registered, and it polls again after
-        # registering.
-        position = len(queue.names) - queue.admitted + 1
-        return result or Blocked(position=position, retry_after_ms=left_ms)
+        # An exclusive waiter may watch any claim ahead of it, so the earlier read is recent enough.
+        return self._wait(own_claim.claim, queue.with_claim(own_claim.claim))
 
     def _create_claim(self, guard: Step, *, holding: bool) -> AcquireResult | None:
         """Create the request's ephemeral node, as a holder or a waiter, together with its event.

@@ -7,8 +7,8 @@ expire without notice.
 """
 
 import weakref
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager
 from typing import Any
 
 from coordination import runtime
@@ -189,17 +189,13 @@ class ZooKeeperLocks:
         """
         return None
 
-    @contextmanager
-    def wakeup(self, request: LockRequest) -> Iterator[Wakeup]:
-        """Yield the `Wakeup` on which the waiting caller sleeps.
+    def wakeup(self, request: LockRequest) -> AbstractContextManager[Wakeup]:
+        """Return a context manager for the `Wakeup` on which the waiting caller sleeps.
 
         The `Wakeup` is notified when the lock may have been handed to this request, and when the
         ZooKeeper session changes.
         """
-        with self._shared.wakeups.register(request.id) as wakeup:
-            # The first call set no watches, so make the waiter poll again immediately.
-            wakeup.notify()
-            yield wakeup
+        return self._shared.wakeups.register(request.id)
 
     def events(self, *, after: int = -1, limit: int = EVENTS_MAX) -> list[LockLogEvent]:
         """Return up to `limit` lock events that follow position `after` in the event log, in order.

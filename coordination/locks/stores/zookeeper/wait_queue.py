@@ -66,6 +66,11 @@ class ClaimQueue:
         joined = [*self.names, ClaimName("", mode, limit, "", 0)]
         return mode is not LockMode.PARTY and grant_rules.count_grantable(joined, ()) == len(joined)
 
+    def with_claim(self, claim: ClaimNode) -> "ClaimQueue":
+        """Return a copy with a new claim at the end."""
+        added = sorted_claim_names([claim.path.rpartition("/")[2]])
+        return replace(self, names=[*self.names, *added])
+
     def index(self, id_: str) -> int | None:
         """Return the index of the lock request `id_` in the wait queue, or None if it is absent."""
         return next((at for at, each in enumerate(self.names) if each.id == id_), None)

@@ -50,9 +50,9 @@ def member(name: str, limit: int) -> LockRequest:
 
 @contextmanager
 def listening(store: ZooKeeperLocks, request: LockRequest) -> Iterator[Wakeup]:
-    """Register a request's wakeup and consume its initial notification."""
+    """Register a request's wakeup and consume any earlier notification."""
     with store.wakeup(request) as wakeup:
-        assert wakeup.wait(0)
+        wakeup.wait(0)
         yield wakeup
 
 

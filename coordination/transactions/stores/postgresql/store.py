@@ -93,7 +93,7 @@ REMEMBER_FLUSH = "SELECT set_config('concord.flush', current_setting('synchronou
 FLUSH = "SELECT set_config('synchronous_commit', current_setting('concord.flush'), true)"
 TODAY = "SELECT floor(extract(epoch FROM clock_timestamp()) / 86400)::int"
 TRACEPARENT = """
-SELECT coalesce(data #>> '{branches,0,traceparent}', '') FROM concord_event
+SELECT coalesce(data #>> '{branches,0,traceparent}', '') FROM concord_event_row
 WHERE object = 'transaction' AND name = %s AND version = 1"""
 THEN_SIGNATURE = "SELECT then_signature FROM concord_transaction WHERE gid = %s"
 

@@ -268,15 +268,14 @@ class ZooKeeperStore:
             previous.retire()
             self._notify_listeners(SessionState.LOST)
         until = min(until, clock.monotonic() + self._connect_ms / 1000)
-        # Do not wait on the shared event: an interruption could leave it locked and hang every
-        # thread. See `BlockingReplySlot`.
-        pause = threading.Event()
         connector = session_client.connector
         while not (session_client.connected.is_set() and connector.is_logged_in):
             left_s = until - clock.monotonic()
             if left_s <= 0 or connector.login_failed:
                 raise self._not_connected(connector.failure)
-            pause.wait(min(left_s, CONNECT_POLL_S))
+            # Do not wait on the shared event: an interruption could leave it locked and hang every
+            # thread. See `BlockingReplySlot`.
+            threading.Event().wait(min(left_s, CONNECT_POLL_S))
         return session_client
 
     def _not_connected(self, failure: str = "") -> StoreUnavailable:

@@ -215,21 +215,21 @@ class LockEventLog:
 
     def change(
         self, op: ZooKeeperOperation, update: Callable[[LogHeader], LogHeader | None]
-    ) -> None:
+    ) -> bool:
         """Replace the event log's header with `update(header)`, using compare-and-set.
 
         If another client changed the header first, `update` is called again with the new header. If
-        `update` returns None, nothing is written.
+        `update` returns None, nothing is written. Return whether the header was written.
         """
         while True:
             log = self.load(op)
             new = update(log)
             if new is None:
-                return
+                return False
             (reply,) = op.send(Multi((SetData(self._tree.log, new.packed(), log.version),)))
             self._log = None
             if not isinstance(reply, ZooKeeperRefused):
-                return
+                return True
 
     # Tokens
 
@@ -290,16 +290,20 @@ class LockEventLog:
 
     # Segments
 
-    def close_segment(self, op: ZooKeeperOperation) -> None:
-        """Rotate the event log: if the current segment is full, close it and start the next."""
+    def close_segment(self, op: ZooKeeperOperation) -> bool:
+        """Rotate the event log: if the current segment is full, close it and start the next.
+
+        Return whether this call closed the segment. Every process that writes to it may try.
+        """
         log = self.load(op)
         _, stat = op.send_one(GetData(self._tree.segment(log.segment)))
-        if stat.children >= SEGMENT_EVENTS:
-            self.change(
-                op,
-                lambda now: replace(now, closed=True) if now.segment == log.segment else None,
-            )
-            self.load(op)
+        if stat.children < SEGMENT_EVENTS:
+            return False
+        closed = self.change(
+            op, lambda now: replace(now, closed=True) if now.segment == log.segment else None
+        )
+        self.load(op)
+        return closed
 
     def _open_next(self, op: ZooKeeperOperation, log: LogHeader) -> None:
         _, stat = op.send_one(GetData(self._tree.segment(log.segment)))

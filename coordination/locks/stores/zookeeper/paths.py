@@ -10,6 +10,7 @@
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 
 from coordination.connections.zookeeper.paths import quote_node_name, unquote_node_name
 from coordination.locks.core.types import LockMode, Resource, ResourceKind
@@ -106,6 +107,7 @@ def sequence_exhausted(claims: Sequence[ClaimName]) -> bool:
     return bool(claims) and not 0 <= claims[-1].number < SEQUENCE_MAX
 
 
+@lru_cache(maxsize=4_096)  # every read of a queue lists nearly the same nodes
 def _claim_name(node: str) -> ClaimName | None:
     head, _, tail = node.partition("-")
     id_, number = tail[:-11], tail[-10:]

@@ -28,11 +28,15 @@ from coordination.locks.stores.zookeeper.result_nodes import parse_result
 from coordination.runtime import clock
 from coordination.runtime.wakeup import WakeupRegistry
 
-RESULT_SAMPLE_SIZE = 100
-"""How many ZooKeeper nodes with saved request results are checked for expiry in one cleanup.
+RESULT_SAMPLE_SIZE = 32
+"""How many ZooKeeper nodes with saved request results are checked for expiry at a time.
 
 A cleanup runs each time a segment of the lock event log is full.
 """
+RESULT_SAMPLES_MAX = 16
+"""The most samples that a cleanup checks under one deadline."""
+EXPIRED_SHARE_MAX = 0.25
+"""A cleanup ends with the first sample in which less than this fraction has expired."""
 BUSY_S = 2.0
 """After a lock was found busy, how long acquires read its queue first instead of assuming that the
 lock is free.
@@ -260,30 +264,33 @@ class SharedStoreState:
 
     def _close_segment(self) -> None:
         def close(op: ZooKeeperOperation) -> None:
-            self.event_log.close_segment(op)
-            self.event_log.trim(op)
-            self._delete_orphaned_results(op)
+            if self.event_log.close_segment(op):
+                self.run_in_background("trim the event log", self.event_log.trim)
+                self.run_in_background("delete orphaned results", self._delete_orphaned_results)
 
         self.run_in_background("close an event segment", close)
 
-    def _delete_orphaned_results(self, op: ZooKeeperOperation) -> None:
-        """Check a random sample of the nodes that store request results, and delete the expired
-        ones.
+    def _delete_orphaned_results(self, op: ZooKeeperOperation) -> float | None:
+        """Check random samples of the nodes that store results, and delete the expired ones.
 
         A process normally deletes its own result nodes. This cleans up after processes that have
-        exited.
+        exited. Return 0, to be run again, if even the last sample had many expired nodes.
         """
         names, _ = op.send_one(GetChildren(self.tree.results))
-        sample = random.sample(names, min(RESULT_SAMPLE_SIZE, len(names)))
-        paths = [f"{self.tree.results}/{name}" for name in sample]
-        now_ms = op.now().at_least()
-        old = [
-            path
-            for path, node in zip(paths, op.send(*map(GetData, paths)), strict=True)
-            if not isinstance(node, ZooKeeperRefused)
-            and node[1].mtime_ms + parse_result(node[0]).result_ttl_ms < now_ms
-        ]
-        self._remove(op, old)
+        names = random.sample(names, min(RESULT_SAMPLE_SIZE * RESULT_SAMPLES_MAX, len(names)))
+        for at in range(0, len(names), RESULT_SAMPLE_SIZE):
+            paths = [f"{self.tree.results}/{name}" for name in names[at : at + RESULT_SAMPLE_SIZE]]
+            now_ms = op.now().at_least()
+            old = [
+                path
+                for path, node in zip(paths, op.send(*map(GetData, paths)), strict=True)
+                if not isinstance(node, ZooKeeperRefused)
+                and node[1].mtime_ms + parse_result(node[0]).result_ttl_ms < now_ms
+            ]
+            self._remove(op, old)
+            if len(old) < RESULT_SAMPLE_SIZE * EXPIRED_SHARE_MAX:
+                return None
+        return 0.0 if names else None
 
     def _remove(self, op: ZooKeeperOperation, paths: Sequence[str]) -> None:
         for at in range(0, len(paths), BATCH):

@@ -9,9 +9,10 @@ from coordination import lock
 from coordination.exceptions import LockLost
 from coordination.locks.core.types import Blocked, Resource, ResourceKind
 from coordination.locks.stores.zookeeper import event_log
+from coordination.locks.stores.zookeeper.result_nodes import RequestOutcome, create_result
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
 from tests.support.connections.own_zookeeper import OwnZooKeeper, own_zookeeper
-from tests.support.locks.store_requests import expect_granted, held, make_request, until
+from tests.support.locks.store_requests import expect_granted, held, make_request, pass_time, until
 from tests.support.locks.zookeeper_store import client_of, names, own, root, threads, use
 
 __all__ = ["own", "own_zookeeper", "root", "threads", "use"]
@@ -152,3 +153,23 @@ def test_exclusive_waiter_joins_and_watches_in_one_call(own: ZooKeeperLocks) -> 
         assert not wakeup.wait(0)
         own.release(first)
         assert wakeup.wait(20)
+
+
+def test_full_segment_removes_all_results_that_exited_processes_left(
+    own: ZooKeeperLocks, own_zookeeper: OwnZooKeeper, root: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(event_log, "SEGMENT_EVENTS", 2)
+    results = f"{root}/concord/done"
+    own._shared.start_operation(20_000).commit(
+        *(
+            create_result(f"{results}/{number}", RequestOutcome.RELEASED, result_ttl_ms=1)
+            for number in range(600)
+        )
+    )
+    pass_time(0.01)
+
+    for number in range(3):
+        own.acquire(make_request(f"a{number}", ttl_ms=60_000), waiter_ttl_ms=0)
+
+    with own_zookeeper.client() as client:
+        until(lambda: not client.get_children(results))

@@ -18,6 +18,7 @@ _SUFFIX = re.compile(r"(?<=/concord)-test-[0-9a-f]{16}")
 
 class _RestoredEvent(NamedTuple):
     path: str | None
+    type: str
 
 
 @dataclass(frozen=True)
@@ -30,7 +31,7 @@ class _RestoringWatch:
     watch: WatchCallback
 
     def __call__(self, event: WatchEvent) -> None:
-        self.watch(_RestoredEvent(restored(event.path)))
+        self.watch(_RestoredEvent(restored(event.path), event.type))
 
 
 def namespaced(request: Request, *, root: str, name: str) -> Request:

@@ -26,6 +26,10 @@ class WatchEvent(Protocol):
     def path(self) -> str | None:
         """The node's path, or None if the connection was lost."""
 
+    @property
+    def type(self) -> str:
+        """What happened: "CHANGED", "DELETED", "CHILD", or "NONE" if the connection was lost."""
+
 
 WatchCallback = Callable[[WatchEvent], None]
 """A ZooKeeper watch callback, called once when the node changes or the connection is lost.

@@ -11,6 +11,7 @@ otherwise as a waiter. A blocked request that does not wait adds no claim.
 
 from collections.abc import Sequence
 from dataclasses import replace
+from functools import partial
 
 from coordination.connections.zookeeper.errors import ZooKeeperRefused
 from coordination.connections.zookeeper.requests import (
@@ -44,6 +45,7 @@ from coordination.locks.stores.zookeeper.claim_nodes import (
 )
 from coordination.locks.stores.zookeeper.event_log import LogHeader
 from coordination.locks.stores.zookeeper.paths import claim_prefix, sequence_exhausted
+from coordination.locks.stores.zookeeper.predecessor_watch import PredecessorWatch, can_follow
 from coordination.locks.stores.zookeeper.request_sender import ZooKeeperOperation
 from coordination.locks.stores.zookeeper.shared_state import OwnClaim, SharedStoreState
 from coordination.locks.stores.zookeeper.wait_queue import ClaimQueue
@@ -182,7 +184,11 @@ class AcquireOperation:
         if own_claim is None or request.mode is not LockMode.EXCLUSIVE:
             return result
         # An exclusive waiter may watch any claim ahead of it, so the earlier read is recent enough.
-        return self._wait(own_claim.claim, queue.with_claim(own_claim.claim))
+        position, joined = len(queue.names), queue.with_claim(own_claim.claim)
+        ahead, own = joined.names[-2:]
+        if can_follow(ahead, own, position=position):
+            return self._follow(own_claim, queue.path_of(ahead), position=position)
+        return self._wait(own_claim.claim, joined)
 
     def _create_claim(self, guard: Step, *, holding: bool) -> AcquireResult | None:
         """Create the request's ephemeral node, as a holder or a waiter, together with its event.
@@ -260,6 +266,15 @@ class AcquireOperation:
     # Requests that already have a claim
 
     def _poll(self, own_claim: OwnClaim) -> AcquireResult | None:
+        watch, own_claim.predecessor = own_claim.predecessor, None
+        if watch is not None and not own_claim.stale:
+            if watch.has_freed_lock:
+                return self._confirm(own_claim.claim)
+            if watch.may_be_granted_now and self._is_fresh(own_claim.claim):
+                return self._follow(own_claim, watch.path, position=None)
+        return self._poll_queue(own_claim)
+
+    def _poll_queue(self, own_claim: OwnClaim) -> AcquireResult | None:
         request, shared = self._request, self._shared
         queue, claim = self._read_own_claim(own_claim)
         if queue is None or claim is None:
@@ -279,6 +294,30 @@ class AcquireOperation:
             return None
         return self._confirm(claim) if position < queue.admitted else self._wait(claim, queue)
 
+    def _follow(self, own_claim: OwnClaim, path: str, *, position: int | None) -> Blocked | None:
+        """Watch the data of the claim at `path`, which is directly ahead. See `predecessor_watch`.
+
+        `position` is the waiter's index in the queue, if that was just read. Return None if the
+        queue must be read: the claim is gone, or it still waits and the position is unknown.
+        """
+        request, shared = self._request, self._shared
+        watch = PredecessorWatch(path, partial(shared.wakeups.notify, request.id))
+        (reply,) = self._op.send(GetData(path, watch))
+        if isinstance(reply, ZooKeeperRefused):
+            return None
+        ahead = ClaimNode(path, decode_record(reply[0]), reply[1])
+        if ahead.record.state is not ClaimState.WAITING:
+            watch.was_granted, position = True, 1
+        if position is None:
+            return None
+        left_ms = wait_queue.check_blocker(
+            shared, self._op, request.resource, ahead, admitted=position == 1
+        )
+        if left_ms is None:
+            return None
+        own_claim.predecessor = watch
+        return Blocked(position=position, retry_after_ms=left_ms)
+
     def _read_own_claim(self, own_claim: OwnClaim) -> tuple[ClaimQueue | None, ClaimNode | None]:
         """Return the wait queue and this request's znode in it. Either is None if deleted."""
         request = self._request
@@ -296,8 +335,7 @@ class AcquireOperation:
     def _mark_stale(self) -> None:
         own_claim = self._shared.own_claim(self._request.id)
         if own_claim is not None:
-            own_claim.stale = True
-            own_claim.expects_own_event = False
+            own_claim.mark_stale()
 
     def _repeat_grant(self, claim: ClaimNode) -> AcquireResult | None:
         clock = self._op.now()
@@ -384,14 +422,18 @@ class AcquireOperation:
         admitted_ahead = 0 if claim.record.mode is LockMode.PARTY else queue.admitted
         return Blocked(position=position - admitted_ahead + 1, retry_after_ms=left_ms)
 
+    def _is_fresh(self, claim: ClaimNode) -> bool:
+        """Return whether the waiter's TTL was restarted recently."""
+        age_ms = self._op.now().at_most() - claim.stat.mtime_ms
+        is_recent = age_ms < self._stay_ms * REFRESH_AFTER_SHARE
+        return is_recent and claim.record.lasts_ms == self._stay_ms
+
     def _refresh_waiter(self, claim: ClaimNode) -> ClaimNode | None:
         """Restart the waiter's TTL. Return None if another process wrote the node in the meantime.
 
         The write is skipped if the TTL was restarted recently, to avoid a write on every poll.
         """
-        clock = self._op.now()
-        age_ms = clock.at_most() - claim.stat.mtime_ms
-        if age_ms < self._stay_ms * REFRESH_AFTER_SHARE and claim.record.lasts_ms == self._stay_ms:
+        if self._is_fresh(claim):
             return claim
         own_claim = self._shared.own_claim(self._request.id)
         if own_claim is not None:

@@ -23,6 +23,7 @@ from coordination.locks.stores.zookeeper.claim_nodes import ClaimNode
 from coordination.locks.stores.zookeeper.event_log import BATCH, LockEventLog
 from coordination.locks.stores.zookeeper.leader_clock import LeaderClock
 from coordination.locks.stores.zookeeper.paths import LockPaths
+from coordination.locks.stores.zookeeper.predecessor_watch import PredecessorWatch
 from coordination.locks.stores.zookeeper.request_sender import ZooKeeperOperation
 from coordination.locks.stores.zookeeper.result_nodes import parse_result
 from coordination.runtime import clock
@@ -68,6 +69,12 @@ class OwnClaim:
     """
     expects_own_event: bool = False
     """Whether the next ZooKeeper watch event for this node comes from this process's own write."""
+    predecessor: PredecessorWatch | None = None
+    """The watch on the claim ahead, if the waiter's latest call set one."""
+
+    def mark_stale(self) -> None:
+        """Note that the node has changed, so that the next poll reads it again."""
+        self.stale, self.expects_own_event = True, False
 
     def on_watch_event(self, event: WatchEvent) -> None:
         """Wake the waiter when a ZooKeeper watch fires, unless the waiter's own write fired it."""
@@ -161,11 +168,18 @@ class SharedStoreState:
         own_claim = self._own_claims.get(claim.record.id)
         if own_claim is None or own_claim.claim.path != claim.path:
             own_claim = OwnClaim(resource, claim, self.wakeups)
-        own_claim.claim, own_claim.stale = claim, False
-        own_claim.ends_at = clock.monotonic() + claim.record.lasts_ms / 1000
         with self._mutex:
+            own_claim.claim, own_claim.stale = claim, False
+            own_claim.ends_at = clock.monotonic() + claim.record.lasts_ms / 1000
             self._own_claims[claim.record.id] = own_claim
         return own_claim
+
+    def replace_claim(self, own_claim: OwnClaim, old: ClaimNode, new: ClaimNode) -> None:
+        """Cache a heartbeat's write, unless the waiter's own thread has cached a later one."""
+        with self._mutex:
+            if own_claim.claim == old:
+                own_claim.claim = new
+                own_claim.ends_at = clock.monotonic() + new.record.lasts_ms / 1000
 
     def drop_claim(self, id_: str) -> None:
         """Remove the ZooKeeper node of the lock request `id_` from this process's cache."""

@@ -19,6 +19,7 @@ from coordination.locks.core.types import (
     AcquireResult,
     Blocked,
     Granted,
+    HeartbeatReply,
     LastPoll,
     LockInfo,
     LockMode,
@@ -31,6 +32,7 @@ from coordination.locks.stores.zookeeper import lock_info, release, renewal, wai
 from coordination.locks.stores.zookeeper.acquisition import AcquireOperation
 from coordination.locks.stores.zookeeper.event_log import RawEvent
 from coordination.locks.stores.zookeeper.event_nodes import LockLogEvent
+from coordination.locks.stores.zookeeper.heartbeat import send_heartbeat
 from coordination.locks.stores.zookeeper.release import ReleaseOperation
 from coordination.locks.stores.zookeeper.renewal import RenewOperation
 from coordination.locks.stores.zookeeper.request_sender import ZooKeeperOperation
@@ -55,7 +57,7 @@ TICK_S = 1.0
 
 
 class ZooKeeperLocks:
-    """Implements `LockStore` for ZooKeeper."""
+    """Implements `LockStore` and `HeartbeatStore` for ZooKeeper."""
 
     def __init__(self, store: ZooKeeperStore, *, node: str) -> None:
         self.alias = store.alias
@@ -101,6 +103,12 @@ class ZooKeeperLocks:
             self.release(request, deadline_ms=deadline_ms)
             return Blocked(position=None, retry_after_ms=result.retry_after_ms)
         return result
+
+    def heartbeat(
+        self, waiters: Mapping[Resource, Sequence[str]], *, waiter_ttl_ms: int
+    ) -> list[HeartbeatReply]:
+        """Restart the TTL of the waiters, and remove the expired claims that block them."""
+        return send_heartbeat(self._shared, waiters, waiter_ttl_ms=waiter_ttl_ms)
 
     def release(
         self,

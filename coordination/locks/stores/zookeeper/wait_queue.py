@@ -61,6 +61,11 @@ class ClaimQueue:
         """How many requests at the head of the queue may hold the lock. Not valid for barriers."""
         return grant_rules.count_grantable(self.names, ())
 
+    @property
+    def is_barrier(self) -> bool:
+        """Whether the claims are parties of a barrier."""
+        return bool(self.names) and self.names[0].mode is LockMode.PARTY
+
     def admits(self, mode: LockMode, limit: int) -> bool:
         """Return whether a new request at the end of the queue could be granted immediately."""
         joined = [*self.names, ClaimName("", mode, limit, "", 0)]
@@ -225,7 +230,7 @@ def hand_over_if_late(shared: SharedStoreState, op: ZooKeeperOperation, resource
     queue = read_queue(shared, op, resource)
     if queue is None:
         return False
-    if queue.names and queue.names[0].mode is LockMode.PARTY:
+    if queue.is_barrier:
         release_barrier(shared, op, queue)
         return False
     check_again = False
@@ -294,7 +299,7 @@ def watch_blocker_ms(
     if isinstance(existing, ZooKeeperRefused) or isinstance(names, ZooKeeperRefused):
         return None
     claim = ClaimNode(path, decode_record(existing[0]), existing[1])
-    return _left_ms(shared, op, queue, claim, admitted=position <= queue.admitted)
+    return check_blocker(shared, op, queue.resource, claim, admitted=position <= queue.admitted)
 
 
 def blocked_ms(
@@ -310,7 +315,9 @@ def blocked_ms(
     removed = False
     for at in range(0, len(blockers), BATCH):
         for claim in read_claims(op, queue, blockers[at : at + BATCH]):
-            left_ms = _left_ms(shared, op, queue, claim, admitted=position <= admitted)
+            left_ms = check_blocker(
+                shared, op, queue.resource, claim, admitted=position <= admitted
+            )
             removed = removed or left_ms is None
             left.append(left_ms or 0)
         any_live = any(left)
@@ -319,10 +326,10 @@ def blocked_ms(
     return None if removed or not left else max(0, min(left))
 
 
-def _left_ms(
+def check_blocker(
     shared: SharedStoreState,
     op: ZooKeeperOperation,
-    queue: ClaimQueue,
+    resource: Resource,
     claim: ClaimNode,
     *,
     admitted: bool,
@@ -333,12 +340,12 @@ def _left_ms(
     """
     now_ms = op.now().at_least()
     if claim.until_ms <= now_ms:
-        remove_expired(shared, op, queue.resource, claim)
+        remove_expired(shared, op, resource, claim)
         return None
     left_ms = claim.until_ms - now_ms
     if admitted and claim.record.state is ClaimState.WAITING:
         if shared.overdue(claim.path, after_s=PICKUP_MS / 1000):
-            hand_over(shared, op, queue.resource, [claim])
+            hand_over(shared, op, resource, [claim])
             return min(left_ms, HANDOVER_TTL_MS)
         return min(left_ms, PICKUP_MS)
     return left_ms

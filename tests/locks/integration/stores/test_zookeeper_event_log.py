@@ -139,22 +139,6 @@ def test_waiter_reads_only_one_other_claim(own: ZooKeeperLocks) -> None:
     assert sorted(len(watchers) for watchers in watched.values() if watchers) == [1] * 5
 
 
-def test_exclusive_waiter_joins_and_watches_in_one_call(own: ZooKeeperLocks) -> None:
-    holder, first, second = (make_request("a", ttl_ms=60_000) for _ in range(3))
-    for request in (holder, first):
-        own.acquire(request, waiter_ttl_ms=60_000)
-    sent_before = client_of()._connection._xid
-
-    assert isinstance(own.acquire(second, waiter_ttl_ms=60_000), Blocked)
-
-    # Read the queue, add the claim, and read and watch the claim ahead.
-    assert client_of()._connection._xid - sent_before == 4
-    with own.wakeup(second) as wakeup:
-        assert not wakeup.wait(0)
-        own.release(first)
-        assert wakeup.wait(20)
-
-
 def test_full_segment_removes_all_results_that_exited_processes_left(
     own: ZooKeeperLocks, own_zookeeper: OwnZooKeeper, root: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

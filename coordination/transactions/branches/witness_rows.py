@@ -8,11 +8,17 @@ transaction ends, so a prepared transaction keeps it. A session that gets the lo
 that no attempt is running or prepared, and that it reads the final state of the witness row.
 """
 
+import secrets
 from typing import Any
 
 from coordination.connections.django_db import database
-from coordination.connections.django_db.database import ConnectionLost, Statement
-from coordination.transactions.errors import BranchBusy
+from coordination.connections.django_db.database import (
+    UNREACHABLE,
+    ConnectionLost,
+    Statement,
+    StatementError,
+)
+from coordination.transactions.errors import BranchBusy, InDoubt
 
 COMMITTED, TOMBSTONE = "W", "A"
 
@@ -23,6 +29,7 @@ WRITE_TOMBSTONE = """
 INSERT INTO concord_witness (branch_gid, kind, at)
 SELECT %s, 'A', clock_timestamp() WHERE pg_try_advisory_xact_lock(hashtextextended(%s, 0))
 ON CONFLICT DO NOTHING"""
+DELETE = "DELETE FROM concord_witness WHERE branch_gid = %s"
 
 
 def read(using: str, branch_gid: str) -> str | None:
@@ -46,6 +53,19 @@ def is_prepared(using: str, branch_gid: str) -> bool:
     """Return whether the branch is prepared in this database."""
     exists: bool = database.run(using, Statement(IS_PREPARED, (branch_gid,)))[0].rows[0][0]
     return exists
+
+
+def wait_for_standbys(using: str) -> None:
+    """Wait until the synchronous standbys have every branch that is prepared in this database.
+
+    A branch is listed as prepared while its PREPARE still waits for them. A later commit waits for
+    all earlier WAL, so this inserts and deletes a row. Raises InDoubt if that commit fails.
+    """
+    key = f"flush:{secrets.token_hex(8)}"
+    try:
+        database.run(using, Statement(WRITE_TOMBSTONE, (key, key)), Statement(DELETE, (key,)))
+    except (StatementError, *UNREACHABLE) as error:
+        raise InDoubt(str(error)) from error
 
 
 def write_tombstone(using: str, branch_gid: str) -> str:

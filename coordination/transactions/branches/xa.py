@@ -130,7 +130,8 @@ def _no_vote(work: BranchWork, refusal: NoVoteReason) -> BranchBallot:
 def vote_from_prior_state(work: BranchWork, kind: str) -> BranchBallot:
     """Return the vote of a branch that an earlier attempt already prepared, committed or aborted.
 
-    The vote is no if the branch was aborted (`kind` is TOMBSTONE), and otherwise yes.
+    The vote is no if the branch was aborted (`kind` is TOMBSTONE), and otherwise yes. Raises
+    InDoubt if a prepared branch may not survive a failover yet.
     """
     if kind == witness_rows.TOMBSTONE:
         return BranchBallot(
@@ -139,6 +140,8 @@ def vote_from_prior_state(work: BranchWork, kind: str) -> BranchBallot:
             actual=ActualOutcome.ABORTED,
             reason="it was already aborted",
         )
+    if kind == PREPARED:
+        witness_rows.wait_for_standbys(work.using)
     # An earlier attempt prepared or committed and its vote was lost. It may have stored signatures.
     return BranchBallot(seq=work.seq, vote=Vote.YES, after_commit=True)
 

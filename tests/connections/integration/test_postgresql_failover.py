@@ -2,8 +2,10 @@
 
 import socket
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from datetime import timedelta
+from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -32,6 +34,7 @@ from tests.support.connections.losing_proxy import LosingProxy
 from tests.support.connections.postgresql_pair import Pair, pair
 from tests.support.databases import ALIASES
 from tests.support.stack import wait_until
+from tests.support.threads import disconnected
 from tests.support.transactions import broker, ledger
 from tests.support.workers.beats import beating
 
@@ -231,6 +234,40 @@ def test_primitives_and_prepared_branches_survive_a_failover(both: Pair, add: st
         assert message.body == "sent before"
         message.ack()
     both.join()
+
+
+@override_settings(COORDINATION=coordination())
+def test_resent_prepare_does_not_vote_before_the_standby_has_the_branch(
+    both: Pair, add: str
+) -> None:
+    """A branch is in pg_prepared_xacts while its PREPARE still waits for the standby."""
+
+    def waiting() -> int:
+        return len(both.primary.ask("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'"))
+
+    with ledger.ledgers(), alias(both, both.primary.port):
+        tx = distributed_transaction("unreplicated", wait=False, deadline=60)
+        tx.enlist(add)
+        tx.enlist("test.a.add", cents=1)
+        tx.submit()
+        branch = Branch.objects.filter(transaction=tx.gid, seq=1)
+        prepare = partial(disconnected, partial(worker.prepare, tx.gid, [1]))
+        both.standby.stop()
+        with ThreadPoolExecutor(2) as workers:
+            try:
+                workers.submit(prepare)
+                wait_until("PREPARE waits for the standby", lambda: waiting() == 1)
+                resent = workers.submit(prepare)
+                wait_until("the resent request ran", lambda: resent.done() or waiting() > 1)
+                vote_without_standby = branch.get().vote
+            finally:
+                both.standby.start()
+        prepare()
+        vote_with_standby = branch.get().vote
+        tx.cancel()
+        worker.finish(tx.gid, [1])
+
+    assert (vote_without_standby, vote_with_standby) == (None, "yes")
 
 
 class BeatRouter:

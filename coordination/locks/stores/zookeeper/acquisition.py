@@ -114,7 +114,8 @@ class AcquireOperation:
                 name=request.name,
                 store=shared.store.alias,
             )
-        if request.mode is LockMode.PARTY:
+        is_party = request.mode is LockMode.PARTY
+        if is_party and any(each.limit != request.limit for each in queue.names):
             check_party_count(
                 request, expected=self._expected_parties(queue), store=shared.store.alias
             )

@@ -59,6 +59,9 @@ TICK_S = 1.0
 class ZooKeeperLocks:
     """Implements `LockStore` and `HeartbeatStore` for ZooKeeper."""
 
+    joins_max = 16
+    """Readers and barrier parties join by compare-and-set, so a crowd would retry for too long."""
+
     def __init__(self, store: ZooKeeperStore, *, node: str) -> None:
         self.alias = store.alias
         self.deadline_ms = store.deadline_ms

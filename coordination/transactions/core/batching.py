@@ -8,8 +8,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
-COMMITS_PER_DECISION = 8
-INTERVAL_MS_MAX = 50
+COMMITS_PER_DECISION = 4
+INTERVAL_MS_MAX = 25
+"""Limits the size of messages when participants are slow, so that many workers can share them."""
+LATENCIES_AVERAGED = 8
 VOTES_MAX = 16
 
 
@@ -17,7 +19,7 @@ VOTES_MAX = 16
 class GroupCommitPacing:
     """How long a process collects its threads' new transactions before storing them in one commit.
 
-    The interval is an eighth of the average time that a transaction takes to be decided. While the
+    The interval is a quarter of the average time that a transaction takes to be decided. While the
     workers are idle, the interval is negligible. While they have a backlog, the longer interval
     merges many Celery messages into few, and adds little to the caller's total wait.
     """
@@ -30,7 +32,7 @@ class GroupCommitPacing:
         `latency_ms` is how long a caller waited for its transaction to be decided.
         """
         return GroupCommitPacing(
-            self.latency_ms + (latency_ms - self.latency_ms) / COMMITS_PER_DECISION
+            self.latency_ms + (latency_ms - self.latency_ms) / LATENCIES_AVERAGED
         )
 
     @property

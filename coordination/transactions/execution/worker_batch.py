@@ -29,8 +29,10 @@ from coordination.transactions.messaging import dispatch
 
 logger = logging.getLogger(__name__)
 
-VOTES_WAIT_S = 0.01
+VOTES_WAIT_S = 0.04
 """How long a worker may delay recording a vote, so that several votes share one commit."""
+STALLED_AFTER_S = 0.02
+"""How long one transaction may run before the watchdog records the votes of those before it."""
 WATCHDOG_INTERVAL_S = 0.02
 HAND_OFF_AFTER_S = 0.25
 """How long a worker spends on one Celery message before it asks other workers for help.
@@ -51,7 +53,7 @@ class WorkerBatch:
         self._waiting = deque(groups)
         self._prepared: deque[BranchGroup] = deque()
         self._done = threading.Event()
-        self._vote_due = 0.0
+        self._vote_due = self._stalled_at = 0.0
 
     def run(self) -> None:
         """Prepare every transaction, record the votes, and finish the transactions they decide."""
@@ -81,6 +83,7 @@ class WorkerBatch:
                 error,
             )
             return
+        self._stalled_at = clock.monotonic() + STALLED_AFTER_S
         if not self._prepared:
             self._vote_due = clock.monotonic() + VOTES_WAIT_S
         self._prepared.append(group)
@@ -135,7 +138,7 @@ class WorkerBatch:
         try:
             while not self._done.wait(WATCHDOG_INTERVAL_S):
                 try:
-                    if self._prepared and clock.monotonic() >= self._vote_due + VOTES_WAIT_S:
+                    if self._prepared and clock.monotonic() >= self._stalled_at:
                         self._flush_votes()
                         WorkerBatch.vote_batch = self.vote_batch.reset()
                     if clock.monotonic() >= hand_off_at:

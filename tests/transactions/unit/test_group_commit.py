@@ -165,7 +165,7 @@ def test_interval_is_a_fraction_of_the_decision_latency() -> None:
         idle, busy, stuck = idle.with_latency(4), busy.with_latency(80), stuck.with_latency(30_000)
 
     assert GroupCommitPacing().interval_ms == 0
-    assert idle.interval_ms < 1 < busy.interval_ms < 11
+    assert idle.interval_ms < 1 < busy.interval_ms < 21
     assert stuck.interval_ms == INTERVAL_MS_MAX
 
 

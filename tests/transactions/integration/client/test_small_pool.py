@@ -69,6 +69,7 @@ def test_batch_votes_while_its_next_body_waits_for_a_row(monkeypatch):
     monkeypatch.setattr(worker_batch.WorkerBatch, "vote_batch", VoteBatchSize(size=16))
     monkeypatch.setattr(worker_batch, "HAND_OFF_AFTER_S", 60)
     monkeypatch.setattr(worker_batch, "VOTES_WAIT_S", 0.5)
+    monkeypatch.setattr(worker_batch, "STALLED_AFTER_S", 0.5)
     both = [distributed_transaction("add", wait=False, deadline=20) for _ in range(2)]
     for tx in both:
         tx.enlist("bank.small.add")

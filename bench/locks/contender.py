@@ -11,6 +11,7 @@ from bench.locks.contention_stats import Record
 from bench.locks.implementation import LockImplementation
 
 HOLD_S = 0.001
+WARM_UP_GRANTS = 2
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -29,6 +30,10 @@ def contend(round_: Round, ready: Ready) -> dict[str, Any]:
     hold = round_.implementation.make()
     with hold(f"{round_.lock}:{os.getpid()}"):
         pass  # Connect and load the scripts.
+    ready()
+    for _ in range(WARM_UP_GRANTS):  # Open the connections that only a waiter needs.
+        with hold(round_.lock):
+            time.sleep(HOLD_S)
     records: list[Record] = []
     overlaps = 0
     ready()

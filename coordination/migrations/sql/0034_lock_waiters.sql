@@ -13,6 +13,14 @@ CREATE INDEX IF NOT EXISTS concord_lock_claim_holders ON concord_lock_claim (loc
     WHERE token IS NOT NULL;
 
 
+-- concord_lock_key: the name of a lock's events. PostgreSQL inlines this form. With concat_ws, which
+-- is not immutable, it would parse and plan the function for each event.
+CREATE OR REPLACE FUNCTION concord_lock_key(p_node text, p_kind text, p_name text) RETURNS text
+LANGUAGE sql IMMUTABLE AS $$
+    SELECT split_part(p_node, ' ', 1) || ' ' || p_kind || ' ' || p_name
+$$;
+
+
 -- concord_lock_serve: hand the lock to the waiters at the head of the queue that can have it now, by
 -- the rules of core/grant_rules.py. Expired claims are removed once one of them is in the way.
 CREATE OR REPLACE FUNCTION concord_lock_serve(

@@ -1,5 +1,6 @@
 """A thousand threads that wait for held locks. An agent loads this module."""
 
+import gc
 import secrets
 import threading
 import time
@@ -43,6 +44,7 @@ class IdleWaiters:
                 if any(each.done() for each in waits):
                     break
                 time.sleep(SETTLE_S / 4)
+            gc.collect()  # starting the threads has made a full collection due
             time.sleep(SETTLE_S)
             cpu = self._cpu_s()
             time.sleep(seconds)

@@ -8,9 +8,10 @@ store no longer has. It runs once a second, and also when a lease that blocks a 
 import logging
 import math
 import threading
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Sequence
 from copy import copy
 from dataclasses import dataclass, field
+from functools import lru_cache
 from weakref import WeakValueDictionary
 
 from coordination import runtime
@@ -54,10 +55,15 @@ class HeartbeatWaiter:
 class _ResourceWaiters:
     """This process's waiters for one resource."""
 
+    resource: Resource
     outage: OutageTracker
     waiters: set[HeartbeatWaiter] = field(default_factory=set)
     due_at: float = math.inf
     """When the resource needs a heartbeat, if that is before the regular one."""
+
+
+_DueWaiters = tuple[_ResourceWaiters, list[HeartbeatWaiter]]
+"""A resource, and the waiters that it had when its heartbeat became due."""
 
 
 class Heartbeat:
@@ -109,7 +115,7 @@ class Heartbeat:
             self._start()
             if (group := self._resources.get(resource)) is None:
                 outage = OutageTracker(resource, until=math.inf)
-                group = self._resources[resource] = _ResourceWaiters(outage)
+                group = self._resources[resource] = _ResourceWaiters(resource, outage)
             group.waiters.add(waiter)
 
     def remove(self, waiter: HeartbeatWaiter) -> None:
@@ -144,7 +150,7 @@ class Heartbeat:
         while (due := self._await_due()) is not None:
             self._send(due)
 
-    def _await_due(self) -> dict[Resource, list[HeartbeatWaiter]] | None:
+    def _await_due(self) -> list[_DueWaiters] | None:
         """Block until a heartbeat is due and return its waiters, or None if the thread must end."""
         needed_at = clock.monotonic()
         with self._mutex:
@@ -158,57 +164,55 @@ class Heartbeat:
                 self._sleeps_until = max(due_at, self._sent_at + MIN_INTERVAL_S)
                 if now < self._sleeps_until:
                     self._changed.wait(self._sleeps_until - now)
-                elif due := self._take_due(now):
+                elif due := self._take_due(groups, now):
                     self._sent_at = now
                     return due
             self._thread = None
             return None
 
-    def _take_due(self, now: float) -> dict[Resource, list[HeartbeatWaiter]]:
-        """Return the waiters whose heartbeat is due, by resource."""
-        all_due = now >= self._all_due_at
-        if all_due:
+    def _take_due(self, groups: list[_ResourceWaiters], now: float) -> list[_DueWaiters]:
+        if now >= self._all_due_at:
             self._all_due_at = now + INTERVAL_S
-        due = {}
-        for resource, group in self._resources.copy().items():
-            if all_due or now >= group.due_at:
-                group.due_at = math.inf
-                due[resource] = list(group.waiters)
-        return due
+        else:
+            groups = [each for each in groups if now >= each.due_at]
+        for group in groups:
+            group.due_at = math.inf
+        return [(group, list(group.waiters)) for group in groups]
 
-    def _send(self, due: Mapping[Resource, list[HeartbeatWaiter]]) -> None:
-        ids = {resource: [each.request.id for each in waiters] for resource, waiters in due.items()}
+    def _send(self, due: list[_DueWaiters]) -> None:
+        ids = {group.resource: [each.request.id for each in waiters] for group, waiters in due}
         sent_at = clock.monotonic()
-        replies: list[HeartbeatReply | Exception]
+        replies: Sequence[HeartbeatReply | Exception]
         try:
-            replies = [*self._store.heartbeat(ids, waiter_ttl_ms=self._waiter_ttl_ms)]
+            replies = self._store.heartbeat(ids, waiter_ttl_ms=self._waiter_ttl_ms)
         except CoordinationError as error:
             replies = [error] * len(due)
         except Exception as error:
             logger.exception("The heartbeat of lock waiters failed; they will poll instead.")
             replies = [error] * len(due)
-        for (resource, waiters), reply in zip(due.items(), replies, strict=True):
-            if (group := self._resources.get(resource)) is None:
-                continue
+        for (group, waiters), reply in zip(due, replies, strict=True):
             if isinstance(reply, HeartbeatReply):
                 group.outage.end()
                 retry_ms = _handle_reply(waiters, reply, sent_at=sent_at)
             else:
                 retry_ms = _handle_error(waiters, reply, group.outage)
             if retry_ms < INTERVAL_S * 1000:
-                self.schedule(resource, after_ms=retry_ms)
+                self.schedule(group.resource, after_ms=retry_ms)
 
 
 def _handle_reply(waiters: list[HeartbeatWaiter], reply: HeartbeatReply, *, sent_at: float) -> int:
     """Wake the waiters that must act. Return the milliseconds until the next heartbeat is due."""
-    blocked = Blocked(position=1, retry_after_ms=reply.retry_after_ms, now_us=reply.now_us)
-    last_poll = LastPoll(blocked, sent_at)
     for waiter in waiters:
         if waiter.request.id in reply.to_wake or waiter.is_cancelled():
             waiter.wakeup.notify()
         else:
-            waiter.last_poll = last_poll
+            waiter.last_poll = _last_poll(reply.now_us, sent_at)
     return reply.retry_after_ms
+
+
+@lru_cache(maxsize=32)  # the resources of one heartbeat share a few timestamps
+def _last_poll(now_us: int, sent_at: float) -> LastPoll:
+    return LastPoll(Blocked(position=1, retry_after_ms=0, now_us=now_us), sent_at)
 
 
 def _handle_error(waiters: list[HeartbeatWaiter], error: Exception, outage: OutageTracker) -> int:

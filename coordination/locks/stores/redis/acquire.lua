@@ -58,8 +58,6 @@ end
 
 --#include wait_queue.lua
 
-local current, count = holders()
-
 -- Polling confirms a handover, so the full lease starts now.
 local function held(record)
     if record.state == 'handed' then
@@ -69,16 +67,30 @@ local function held(record)
         save_result(record.token, ARGV[9])
         emit('lock.granted', id, record.token, record_json(record))
     end
-    set_key_expiry(current)
     return granted_reply(record.token, record.since, record.ends, record.revoke, record.index)
 end
 
-if current[id] then return held(current[id]) end
+-- A holder's call does not read the other holders, because there may be many.
+local own = redis.call('HGET', HELD, id)
+own = own and unpack_record(own)
+if own and tonumber(own.ends) > now then
+    local reply, key_ttl = held(own), (own.ends - now) / 1000 + ABANDONED_MS
+    if redis.call('PTTL', HELD) < key_ttl then redis.call('PEXPIRE', HELD, text(key_ttl)) end
+    return reply
+end
+
+local current, count = holders()
+local function granted()
+    local reply = held(current[id])
+    set_key_expiry(current)
+    return reply
+end
+
 local stored_result = op_id_result or redis.call('GET', RESULT)
 if stored_result then return {'over', stored_result} end
 
 serve_queue(current, count)
-if current[id] then return held(current[id]) end
+if current[id] then return granted() end
 
 if mode == 'party' then
     local head = first_live_waiters(1)[1]
@@ -94,7 +106,7 @@ count = redis.call('HLEN', HELD)
 if mode ~= 'party' and redis.call('EXISTS', QUEUE) == 0 and compatible(record, current, count) then
     current[id] = grant(id, record, 'held', ttl)
     save_result(record.token, ARGV[9])
-    return held(current[id])
+    return granted()
 end
 if waiter_ttl > 0 or mode == 'party' then
     local existing = redis.call('HGET', WAITING, id)
@@ -108,7 +120,7 @@ if waiter_ttl > 0 or mode == 'party' then
 end
 if mode == 'party' then
     serve_queue(current, count)
-    if current[id] then return held(current[id]) end
+    if current[id] then return granted() end
     if waiter_ttl == 0 then
         leave_queue(id)
         emit('lock.gave_up', id, '0', '{}')

@@ -7,19 +7,20 @@
 -- Returns 'released', 'left' (the request was waiting) or 'lost' (it expired or was never granted).
 local id = ARGV[4]
 
--- Fast path for the only holder, when the queue is empty or starts with a live exclusive waiter.
--- The general path below would have the same result.
-local all = redis.call('HGETALL', HELD)
-if all[1] == id and not all[3] then
-    local token, ends = string.match(all[2], '^%a+\n%a+\n%d+\n(%d+)\n%d+\n(%d+)\n')
-    local head = tonumber(ends) > now and redis.call('ZRANGE', QUEUE, 0, 0)
-    if head and not head[1] then
-        redis.call('DEL', HELD)
+-- Fast paths for a live holder. The general path below reads every holder, and there may be many.
+local holder = redis.call('HGET', HELD, id)
+if holder then
+    local mode, token, ends = string.match(holder, '^%a+\n(%a+)\n%d+\n(%d+)\n%d+\n(%d+)\n')
+    local head = tonumber(ends) > now and redis.call('ZRANGE', QUEUE, '0', '0')
+    -- The holder blocks no waiter.
+    if head and (not head[1] or mode == 'party') then
+        redis.call('HDEL', HELD, id)
         save_result('released', ARGV[5])
         emit('lock.released', id, token, ARGV[6])
         return 'released'
     end
-    local packed = head and redis.call('HGET', WAITING, head[1])
+    -- It is the only holder, and the queue starts with a live exclusive waiter.
+    local packed = head and redis.call('HLEN', HELD) == 1 and redis.call('HGET', WAITING, head[1])
     local waiter_ends, ttl, channel, requester
     if packed then
         waiter_ends, ttl, channel, requester = string.match(packed,

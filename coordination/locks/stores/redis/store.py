@@ -19,11 +19,11 @@ from functools import cache, lru_cache
 from json.encoder import encode_basestring_ascii as quoted
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any
+from typing import Any, NamedTuple
 
 from coordination.connections.redis.notifier import RedisNotifier
 from coordination.connections.redis.op_id_results import with_op_id_results
-from coordination.connections.redis.store import Command, RedisStore
+from coordination.connections.redis.store import Argument, Command, RedisStore
 from coordination.exceptions import CoordinationError
 from coordination.kernel.timestamps import from_us
 from coordination.locks.core.types import (
@@ -78,6 +78,14 @@ def script_source(operation: str, *, op_id: bool = False) -> str:
     if op_id:
         prelude += with_op_id_results((_HERE / "op_id.lua").read_text())
     return prelude + own.replace("--#include wait_queue.lua\n", wait_queue)
+
+
+class _ShardHeartbeat(NamedTuple):
+    """One call of `heartbeat.lua`, and the indexes of its resources among those of all shards."""
+
+    indexes: list[int]
+    keys: list[Argument]
+    arguments: list[Argument]
 
 
 class RedisLocks:
@@ -172,25 +180,28 @@ class RedisLocks:
         self, waiters: Mapping[Resource, Sequence[str]], *, waiter_ttl_ms: int
     ) -> list[HeartbeatReply | CoordinationError]:
         """Restart the waiters' TTL and serve their queues, with one script call for each shard."""
-        by_shard: dict[int, list[Resource]] = {}
-        for resource in waiters:
-            by_shard.setdefault(shard_of(resource.name), []).append(resource)
-        calls = []
-        for resources in by_shard.values():
-            shared_keys, arguments = self._call(resources[0], "", waiter_ttl_ms)
-            keys = [key for each in resources for key in keys_of(each)[:3]]
-            lists = ["\n".join((each.kind, each.name, *waiters[each])) for each in resources]
-            calls.append(((*shared_keys, *keys), (*arguments, *lists)))
-        results: dict[Resource, HeartbeatReply | CoordinationError] = {}
-        replies = self._scripts["heartbeat"].many(calls)
-        for resources, reply in zip(by_shard.values(), replies, strict=True):
-            for index, resource in enumerate(resources, 1):
-                if isinstance(reply, CoordinationError):
-                    results[resource] = reply
-                else:
-                    left, *to_wake = reply[index].decode().split("\n")
-                    results[resource] = HeartbeatReply(set(to_wake), _ms(left), int(reply[0]))
-        return [results[each] for each in waiters]
+        shards: dict[str, _ShardHeartbeat] = {}
+        for index, (resource, ids) in enumerate(waiters.items()):
+            keys = keys_of(resource)
+            if (shard := shards.get(keys[-1])) is None:
+                first_keys, arguments = self._call(resource, "", waiter_ttl_ms)
+                shard = shards[keys[-1]] = _ShardHeartbeat([], [*first_keys], [*arguments])
+            shard.indexes.append(index)
+            shard.keys.extend(keys[:3])
+            shard.arguments.append("\n".join((resource.kind, resource.name, *ids)))
+        calls = [(shard.keys, shard.arguments) for shard in shards.values()]
+        results: dict[int, HeartbeatReply | CoordinationError] = {}
+        for shard, reply in zip(
+            shards.values(), self._scripts["heartbeat"].many(calls), strict=True
+        ):
+            if isinstance(reply, CoordinationError):
+                results |= dict.fromkeys(shard.indexes, reply)
+                continue
+            now_us = int(reply[0])
+            for index, lines in zip(shard.indexes, reply[1:], strict=True):
+                left, *to_wake = lines.decode().split("\n")
+                results[index] = HeartbeatReply(set(to_wake) if to_wake else (), _ms(left), now_us)
+        return [results[index] for index in range(len(waiters))]
 
     def force_release(
         self, resource: Resource, *, call: str, result_ttl_ms: int, actor: str, reason: str

@@ -2,6 +2,7 @@
 
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -12,11 +13,11 @@ from coordination.connections.redis.store import Script
 from coordination.exceptions import LockLost, OutcomeUnknown, StoreUnavailable
 from coordination.locks.client.acquisition import acquire
 from coordination.locks.client.grant import Grant
-from coordination.locks.core.types import Blocked, LastPoll
+from coordination.locks.core.types import Blocked, LastPoll, LockMode, Resource, ResourceKind
 from coordination.locks.stores.backends import lock_store
 from tests.support.connections.own_redis import OwnRedis, own_redis
 from tests.support.locks.redis_locks import DEADLINE_S, events, own
-from tests.support.locks.store_requests import held, make_request, pass_time, until
+from tests.support.locks.store_requests import expect_granted, held, make_request, pass_time, until
 
 __all__ = ["own", "own_redis"]
 
@@ -129,6 +130,23 @@ def test_frozen_server_does_not_extend_the_wait(
         finally:
             own.thaw()
     first.release()
+
+
+def test_party_passes_a_barrier_without_reading_the_other_parties(own: OwnRedis) -> None:
+    """Otherwise the last parties of a large barrier would expire before their turn."""
+    store, gate = lock_store("redis"), Resource(ResourceKind.BARRIER, "a")
+    parties = [
+        replace(make_request("a", mode=LockMode.PARTY, ttl_ms=60_000), resource=gate, limit=3)
+        for _ in range(3)
+    ]
+    for each in parties:
+        store.acquire(each, waiter_ttl_ms=60_000)
+    own.client().config_resetstat()
+
+    expect_granted(store.acquire(parties[0], waiter_ttl_ms=60_000))
+    store.release(parties[0])
+
+    assert "cmdstat_hgetall" not in own.client().info("commandstats")
 
 
 def test_formerly_contended_names_leave_no_keys(own: OwnRedis) -> None:

@@ -103,7 +103,26 @@ _COLUMNS = (
 _NAMES = tuple(each.name for each in fields(SqliteClaim))
 _values: Callable[[SqliteClaim], tuple[object, ...]] = attrgetter(*_NAMES)
 _MARKS = ", ".join("?" * (2 + len(_NAMES)))
-SELECT_CLAIMS = f"SELECT {_COLUMNS} FROM claim WHERE kind = ? AND name = ? ORDER BY position"  # noqa: S608
+_SELECT = f"SELECT {_COLUMNS} FROM claim WHERE kind = ? AND name = ?"  # noqa: S608
+SELECT_CLAIMS = f"{_SELECT} ORDER BY position"
+SELECT_CLAIM = f"{_SELECT} AND call = ?"
+SELECT_HOLDERS = f"{_SELECT} AND state <> 'waiting' ORDER BY position"
+SELECT_QUEUE = f"{_SELECT} AND state = 'waiting' ORDER BY position LIMIT ?"
+SELECT_EXPIRED = f"{_SELECT} AND until_us <= ? ORDER BY position"
+SUMMARY = """
+SELECT count(*) FILTER (WHERE state = 'waiting' AND position <= ?3),
+    min(until_us) FILTER (WHERE state <> 'waiting')
+FROM claim WHERE kind = ?1 AND name = ?2
+"""
+EXTEND_WAITER = """
+UPDATE claim SET until_us = ?, bell = ?
+WHERE kind = ? AND name = ? AND call = ? AND state = 'waiting'
+"""
+BLOCKED_UNTIL = """
+SELECT min(until_us) FILTER (WHERE state <> 'waiting' AND mode = 'exclusive')
+FROM claim WHERE kind = ? AND name = ? GROUP BY name HAVING min(until_us) > ?
+"""
+POSITION_MAX = 2**63 - 1
 SAVE = f"INSERT OR REPLACE INTO claim (kind, name, {_COLUMNS}) VALUES ({_MARKS})"  # noqa: S608
 REMOVE = "DELETE FROM claim WHERE kind = ? AND name = ? AND call = ?"
 SELECT_RESULT = "SELECT said FROM answer WHERE kind = ? AND name = ? AND call = ? AND until_us > ?"
@@ -120,46 +139,67 @@ INSERT INTO event (kind, object, name, at_us, node, actor, data) VALUES (?, ?, ?
 
 @dataclass(slots=True)
 class SqliteLockState:
-    """The holders and waiters ("claims") of one lock, loaded inside a transaction, with methods
-    that change and save them.
+    """Reads and changes the holders and waiters ("claims") of one lock inside a transaction.
+
+    The methods load only the claims that they need, because a queue may be long.
     """
 
     db: sqlite3.Connection
     resource: Resource
     now_us: int
     node: str
-    claims: dict[str, SqliteClaim] = field(default_factory=dict)
-    """The holders and waiters by request id, in order of arrival."""
     to_notify: list[tuple[str, str]] = field(default_factory=list)
     """The waiters to wake after the commit, each as its process's named pipe and its request id."""
-
-    def __post_init__(self) -> None:
-        for row in self.db.execute(SELECT_CLAIMS, self._key):
-            claim = claim_from_row(row)
-            self.claims[claim.call] = claim
 
     @property
     def _key(self) -> tuple[str, str]:
         return self.resource.kind.value, self.resource.name
 
-    @property
+    def _select(self, sql: str, *params: object) -> list[SqliteClaim]:
+        return [claim_from_row(row) for row in self.db.execute(sql, (*self._key, *params))]
+
+    def claims(self) -> list[SqliteClaim]:
+        """Return all holders and waiters, in order of arrival."""
+        return self._select(SELECT_CLAIMS)
+
+    def claim(self, call: str) -> SqliteClaim | None:
+        """Return the holder or waiter with this request id, or None."""
+        return next(iter(self._select(SELECT_CLAIM, call)), None)
+
     def holders(self) -> list[SqliteClaim]:
-        """The holders, in no particular order."""
-        return [each for each in self.claims.values() if each.state is not ClaimState.WAITING]
+        """Return the holders, in order of arrival."""
+        return self._select(SELECT_HOLDERS)
 
-    @property
-    def queue(self) -> list[SqliteClaim]:
-        """The waiters, in order of arrival."""
-        return [each for each in self.claims.values() if each.state is ClaimState.WAITING]
+    def first_waiters(self, count: int) -> list[SqliteClaim]:
+        """Return up to `count` waiters from the head of the queue."""
+        return self._select(SELECT_QUEUE, count)
 
-    @property
-    def first_expiry_us(self) -> int | None:
-        """When the earliest lease expires, or None if there are no holders."""
-        return min((each.until_us for each in self.holders), default=None)
+    def summary(self, up_to_position: int = POSITION_MAX) -> tuple[int, int | None]:
+        """Return the number of waiters up to a position, and when the first lease expires."""
+        ((waiters, expiry_us),) = self.db.execute(SUMMARY, (*self._key, up_to_position))
+        return waiters, expiry_us
 
-    def remove_expired(self) -> None:
-        """Remove holders whose lease expired and waiters whose heartbeats stopped."""
-        for claim in [each for each in self.claims.values() if each.until_us <= self.now_us]:
+    def blocked_until_us(self) -> int | None:
+        """Return when the lease expires, if the lock is held exclusively and no claim has expired.
+
+        There is then nothing to remove or to grant. Otherwise return None.
+        """
+        row = self.db.execute(BLOCKED_UNTIL, (*self._key, self.now_us)).fetchone()
+        return None if row is None else row[0]
+
+    def extend_waiter(self, call: str, *, ttl_ms: int, pipe_name: str) -> bool:
+        """Restart the TTL of a waiter. Return False if this request is not waiting."""
+        until_us = self.now_us + ttl_ms * 1_000
+        return self.db.execute(EXTEND_WAITER, (until_us, pipe_name, *self._key, call)).rowcount > 0
+
+    def remove_expired(self, *, spare: str | None = None) -> None:
+        """Remove holders whose lease expired and waiters whose heartbeats stopped.
+
+        The waiter with the request id `spare` stays, because it is the caller and so is alive.
+        """
+        for claim in self._select(SELECT_EXPIRED, self.now_us):
+            if claim.call == spare and claim.state is ClaimState.WAITING:
+                continue
             self.remove(claim)
             if claim.state is ClaimState.WAITING:
                 self.emit("lock.gave_up", claim)
@@ -184,7 +224,7 @@ class SqliteLockState:
             metadata=request.metadata,
             pipe_name=pipe_name,
         )
-        self.claims[claim.call] = claim
+        self.save(claim)
         return claim
 
     def serve_queue(self, caller: LockRequest | None = None) -> None:
@@ -193,15 +233,24 @@ class SqliteLockState:
         `caller` is the request that runs this transaction. If it is one of those waiters, it holds
         the lock immediately. The other waiters are woken and must confirm that they take the lock.
         """
-        queue = self.queue
-        grantable = queue[: grant_rules.count_grantable(queue, self.holders)]
-        while grantable:
-            group_size = grantable[0].limit if grantable[0].mode is LockMode.PARTY else 1
-            for party_index, claim in enumerate(grantable[:group_size]):
+        holders: list[SqliteClaim] | None = None
+        while group := self.first_waiters(1):
+            (head,) = group
+            if head.mode is LockMode.PARTY:
+                if self.summary()[0] < head.limit:
+                    return
+                group = self.first_waiters(head.limit)
+            else:
+                holders = self.holders() if holders is None else holders
+                if not grant_rules.compatible(head, holders):
+                    return
+                holders.append(head)
+            for party_index, claim in enumerate(group):
                 claim.party_index = party_index
                 self._grant(claim, caller)
                 self.save(claim)
-            del grantable[:group_size]
+            if head.mode is LockMode.EXCLUSIVE:
+                return
 
     def _grant(self, claim: SqliteClaim, caller: LockRequest | None) -> None:
         claim.token = self.next_token()
@@ -219,12 +268,10 @@ class SqliteLockState:
 
     def save(self, claim: SqliteClaim) -> None:
         """Write a holder or waiter to the `claim` table."""
-        self.claims[claim.call] = claim
         self.db.execute(SAVE, (*self._key, *_values(claim)))
 
     def remove(self, claim: SqliteClaim) -> None:
         """Delete a holder or waiter."""
-        del self.claims[claim.call]
         self.db.execute(REMOVE, (*self._key, claim.call))
 
     def next_token(self) -> int:

@@ -62,13 +62,6 @@ ABANDONED_US = 60_000_000
 CONTENDED = """
 SELECT DISTINCT kind, name FROM claim WHERE state = 'waiting' AND until_us > ? ORDER BY kind, name
 """
-EXTEND_WAITER = """
-UPDATE claim SET until_us = ? WHERE kind = ? AND name = ? AND call = ? AND state = 'waiting'
-"""
-EXCLUSIVE_LEASE = """
-SELECT min(until_us), min(until_us) FILTER (WHERE state <> 'waiting' AND mode = 'exclusive')
-FROM claim WHERE kind = ? AND name = ?
-"""
 HIGHEST = "SELECT token FROM clock"
 RAISE = "UPDATE clock SET token = max(token, ?)"
 ABANDONED = "SELECT DISTINCT kind, name FROM claim WHERE until_us <= ? LIMIT 100"
@@ -108,13 +101,9 @@ class SqliteLocks:
         The request stays queued for `waiter_ttl_ms`. With 0, it does not join the queue.
         """
         with self._open_lock(request.resource, deadline_ms) as lock:
-            own = lock.claims.get(request.id)
-            if own is not None and own.state is ClaimState.WAITING and waiter_ttl_ms > 0:
-                own.until_us = lock.now_us + waiter_ttl_ms * 1_000
-                own.pipe_name = self._pipe.name
-                lock.save(own)
-            lock.remove_expired()
-            own = lock.claims.get(request.id)
+            lock.remove_expired(spare=request.id if waiter_ttl_ms > 0 else None)
+            own = lock.claim(request.id)
+            was_queued = own is not None
             if own is None and lock.stored_result(request.id) is not None:
                 return RequestFinished()
             if own is None or own.state is ClaimState.WAITING:
@@ -132,7 +121,11 @@ class SqliteLocks:
                         request.id, ReleaseResult.LOST, result_ttl_ms=request.result_ttl_ms
                     )
                 return _lease(own, lock.now_us)
-            return self._blocked(lock, own)
+            position, ends_us = lock.summary(own.position)
+            return Blocked(
+                position=position if was_queued or waiter_ttl_ms > 0 else None,
+                retry_after_ms=self._retry_ms(ends_us, lock.now_us),
+            )
 
     def _queue(
         self,
@@ -143,25 +136,22 @@ class SqliteLocks:
         waiter_ttl_ms: int,
     ) -> SqliteClaim:
         """Add the request to the queue, and grant it immediately if nothing blocks it."""
-        new = own is None
         if own is None:
             if request.mode is LockMode.PARTY:
-                expected = next((each.limit for each in lock.queue), None)
+                expected = next((each.limit for each in lock.first_waiters(1)), None)
                 check_party_count(request, expected=expected, store=self.alias)
-            own = lock.enqueue(request, waiter_ttl_ms=waiter_ttl_ms, pipe_name=self._pipe.name)
+            lock.enqueue(request, waiter_ttl_ms=waiter_ttl_ms, pipe_name=self._pipe.name)
+        elif waiter_ttl_ms > 0:
+            lock.extend_waiter(request.id, ttl_ms=waiter_ttl_ms, pipe_name=self._pipe.name)
         lock.serve_queue(request)
-        if new and own.state is ClaimState.WAITING:
+        served = lock.claim(request.id)
+        assert served is not None
+        if own is None and served.state is ClaimState.WAITING:
             if waiter_ttl_ms > 0:
-                lock.emit_claim("lock.waiting", own)
-                lock.save(own)
+                lock.emit_claim("lock.waiting", served)
             else:
-                del lock.claims[own.call]
-        return own
-
-    def _blocked(self, lock: SqliteLockState, own: SqliteClaim) -> Blocked:
-        position = lock.queue.index(own) + 1 if own.call in lock.claims else None
-        retry_ms = self._retry_ms(lock.first_expiry_us, lock.now_us)
-        return Blocked(position=position, retry_after_ms=retry_ms)
+                lock.remove(served)
+        return served
 
     def _retry_ms(self, ends_us: int | None, now_us: int) -> int:
         retry_ms = NO_LEASE_RETRY_MS if ends_us is None else -(-(ends_us - now_us) // 1_000)
@@ -172,32 +162,24 @@ class SqliteLocks:
     ) -> list[HeartbeatReply]:
         """Restart the waiters' TTL and serve their queues, in one transaction."""
         with self._transaction(None) as transaction:
-            until_us = transaction.now_us + waiter_ttl_ms * 1_000
             return [
-                self._heartbeat(transaction, resource, ids, until_us=until_us)
+                self._heartbeat(transaction.load(resource), ids, ttl_ms=waiter_ttl_ms)
                 for resource, ids in waiters.items()
             ]
 
     def _heartbeat(
-        self,
-        transaction: "_LockTransaction",
-        resource: Resource,
-        ids: Sequence[str],
-        *,
-        until_us: int,
+        self, lock: SqliteLockState, ids: Sequence[str], *, ttl_ms: int
     ) -> HeartbeatReply:
-        db, key = transaction.db, (resource.kind.value, resource.name)
+        pipe_name = self._pipe.name
         to_wake = {
-            id_ for id_ in ids if not db.execute(EXTEND_WAITER, (until_us, *key, id_)).rowcount
+            id_ for id_ in ids if not lock.extend_waiter(id_, ttl_ms=ttl_ms, pipe_name=pipe_name)
         }
-        ((earliest_us, ends_us),) = db.execute(EXCLUSIVE_LEASE, key)
-        # Loading a long queue is slow, and nothing can change behind a live exclusive holder.
-        if ends_us is None or earliest_us <= transaction.now_us:
-            lock = transaction.load(resource)
+        ends_us = lock.blocked_until_us()
+        if ends_us is None:
             lock.remove_expired()
             lock.serve_queue()
-            ends_us = lock.first_expiry_us
-        return HeartbeatReply(to_wake, self._retry_ms(ends_us, transaction.now_us))
+            _, ends_us = lock.summary()
+        return HeartbeatReply(to_wake, self._retry_ms(ends_us, lock.now_us))
 
     def release(
         self,
@@ -211,12 +193,8 @@ class SqliteLocks:
         `details` are added to the event that the store records for this call.
         """
         with self._open_lock(request.resource, deadline_ms) as lock:
-            own = lock.claims.get(request.id)
-            if own is not None and own.state is ClaimState.WAITING:
-                # Treat the waiter as alive even if its TTL has passed, since it is the caller.
-                own.until_us = lock.now_us + 1
-            lock.remove_expired()
-            own, stored_result = lock.claims.get(request.id), lock.stored_result(request.id)
+            lock.remove_expired(spare=request.id)
+            own, stored_result = lock.claim(request.id), lock.stored_result(request.id)
             if own is not None:
                 waited = own.state is ClaimState.WAITING
                 result = ReleaseResult.LEFT if waited else ReleaseResult.RELEASED
@@ -245,7 +223,7 @@ class SqliteLocks:
 
     def _renew(self, lock: SqliteLockState, request: LockRequest) -> Granted | None:
         lock.remove_expired()
-        own = lock.claims.get(request.id)
+        own = lock.claim(request.id)
         if own is None or own.state is ClaimState.WAITING:
             lock.serve_queue()
             return None
@@ -270,7 +248,7 @@ class SqliteLocks:
                     return [int(token) for token in stored_result.split()]
                 lock.remove_expired()
                 tokens = []
-                for claim in lock.holders:
+                for claim in lock.holders():
                     lock.remove(claim)
                     if claim.state is ClaimState.HELD:
                         lock.save_result(
@@ -294,7 +272,7 @@ class SqliteLocks:
         details = {"actor": replace_surrogates(actor), "reason": replace_surrogates(reason)}
         with self._open_lock(resource) as lock:
             lock.remove_expired()
-            holders = lock.holders
+            holders = lock.holders()
             for claim in holders:
                 claim.revoked_at_us = lock.now_us + grace_ms * 1_000
                 lock.save(claim)
@@ -369,7 +347,7 @@ class SqliteLocks:
                     send_wakeup(self._sidecar.path, name, call)
 
     def _info(self, lock: SqliteLockState) -> LockInfo:
-        unexpired = [each for each in lock.claims.values() if each.until_us > lock.now_us]
+        unexpired = [each for each in lock.claims() if each.until_us > lock.now_us]
         holders = [each for each in unexpired if each.state is not ClaimState.WAITING]
         holders.sort(key=lambda each: each.token or 0)
         return LockInfo(
@@ -406,7 +384,7 @@ class _LockTransaction:
         self._node = node
 
     def load(self, resource: Resource) -> SqliteLockState:
-        """Load the current state of one lock."""
+        """Return the state of one lock."""
         lock = SqliteLockState(self.db, resource, self.now_us, self._node)
         self.locks.append(lock)
         return lock

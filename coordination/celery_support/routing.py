@@ -39,7 +39,20 @@ def send_direct(name: str, kwargs: dict[str, Any], *, queue: str, **options: Any
     if conf.current().signing is not None and "sealed" not in kwargs:
         call = TaskCall(args=(), kwargs=kwargs)
         options = task_messages.protect_message(name, call, options, encrypt=False)
-    current_app.send_task(name, **options)
+    try:
+        current_app.send_task(name, **options)
+    except _broker_errors() as error:
+        raise OperationalError(str(error)) from error
+
+
+def _broker_errors() -> tuple[type[Exception], ...]:
+    """Return the errors of the broker's client library.
+
+    Celery wraps only some in OperationalError. RabbitMQ's NOT_FOUND, for a queue whose node is cut
+    off from the cluster, is not among them.
+    """
+    connection: Any = current_app.connection_for_write()
+    return (*connection.connection_errors, *connection.channel_errors)
 
 
 def direct_to(name: str) -> dict[str, Any]:

@@ -42,6 +42,18 @@ def test_a_list_follows_every_change(web: Web, session: str) -> None:
         assert state.rows["database a"]["last"]["after"] == 6
 
 
+def test_a_list_follows_a_batch_of_which_the_feed_has_only_the_last_events(
+    web: Web, session: str
+) -> None:
+    count("a", 1)
+    with tab(web, session) as client:
+        state = TopicState(client, "counters", filter="")
+        counter("b", using=STORE).add_many([(1, f"op-{number}") for number in range(60)])
+        count("a", *[1] * 110)
+        until(state, lambda rows: rows["database a"]["value"] == 111 and "database b" in rows)
+        assert state.rows["database b"]["value"] == 60
+
+
 def test_a_counter_becomes_idle_without_an_event(web: Web, session: str) -> None:
     record("a", 3, ago_s=6)
     with tab(web, session) as client:

@@ -69,6 +69,15 @@ def test_verdict_is_unproven_until_a_transaction_has_ended() -> None:
     assert (verdict.state, verdict.reason) == ("UNPROVEN", "nothing has ended yet")
 
 
+def test_verdict_is_unproven_for_a_minute_after_unaudited_transactions_were_pruned() -> None:
+    move()
+    execute("default", "INSERT INTO concord_event_gap (object, events) VALUES ('transaction', 3)")
+    first, second = audit(), audit()
+    Verdict.objects.update(evidence=second.evidence | {"dropped_at_s": 0})
+
+    assert (first.state, second.state, audit().state) == ("UNPROVEN", "UNPROVEN", "HOLDS")
+
+
 def test_two_auditors_count_a_transaction_once() -> None:
     gids = [move() for _ in range(3)]
     one, other = an_auditor(), an_auditor()

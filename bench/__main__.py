@@ -5,11 +5,12 @@ import json
 import subprocess
 import sys
 
-from bench import caches, counters, dashboard, locks, queues, security, transactions
+from bench import caches, counters, dashboard, locks, queues, scaling, security, transactions
 from config.servers import ServerError
 
 PARTS = {
     "transactions": transactions.measure,
+    "scaling": scaling.measure,
     "locks": locks.measure,
     "counters": counters.measure,
     "queues": queues.measure,

@@ -74,13 +74,15 @@ def start_workers(servers: Servers) -> None:
         start_worker(servers, name, queues)
 
 
-def start_worker(servers: Servers, name: str, queues: str, **environment: str) -> None:
-    """Start a Celery worker with two processes, and with additional environment variables."""
+def start_worker(
+    servers: Servers, name: str, queues: str, *, processes: int = 2, **environment: str
+) -> None:
+    """Start a Celery worker, with additional environment variables."""
     servers.run(
         f"worker-{name}",
         [
             *(sys.executable, "-m", "celery", "--quiet", "--app", "config", "worker"),
-            *("--queues", queues, "--concurrency", "2"),
+            *("--queues", queues, "--concurrency", str(processes)),
             *("--hostname", f"{name}@%h", "--loglevel", "ERROR"),
             *("--without-gossip", "--without-mingle", "--without-heartbeat"),
         ],

@@ -1,0 +1,65 @@
+"""Runs the scaling benchmark: groups of 1, 2 and 4 workers on each broker take turns."""
+
+import os
+from contextlib import ExitStack
+
+from bench.harness.agents import Agent
+from bench.harness.machine_info import describe_machine
+from bench.harness.measurement import measure_agents
+from bench.harness.report import Report
+from bench.scaling.tables import WORKER_COUNTS, aim_of, case_name, table_of
+from bench.servers import bench_servers, start_worker
+from config.servers import Servers
+
+BROKERS = ("redis", "rabbitmq")
+
+NOTES = """
+Two-phase commit over two databases of one PostgreSQL (fsync on), with default settings. Each of the
+two participants waits 20 ms and runs an UPDATE, so one worker can reach at most 25 transactions a
+second. A worker is a Celery worker with one process, which prepares and finishes. 16 threads of one
+process start transactions and wait for their outcomes. Every case has its own workers and queues,
+and the cases of both brokers take turns in random order. "x 1 worker" is the median over the cycles
+of the throughput divided by that of one worker, with its quartiles. tx/s counts the time until
+everything is applied, p50 and p99 the caller's wait. Neither observer nor sweeper runs.
+"""
+
+
+def measure(*, seconds: float, broker: str) -> Report:
+    """Start the servers and workers, and measure all cases for `seconds` in total.
+
+    `broker` is not used: both brokers are measured.
+    """
+    with bench_servers("redis", optional=["rabbitmq"]) as servers, ExitStack() as stack:
+        load = os.getloadavg()[0]
+        brokers = [name for name in BROKERS if f"{name.upper()}_URL" in servers.environment]
+        failures = [f"{name} is not available" for name in BROKERS if name not in brokers]
+        agents = [
+            stack.enter_context(_start_group(servers, name, workers))
+            for name in brokers
+            for workers in WORKER_COUNTS
+        ]
+        series = measure_agents("workers", agents, seconds, failures, warm_up=1).series
+        tables = {name: table_of(name, series) for name in BROKERS}
+        return Report(
+            notes=" ".join(NOTES.split()),
+            surroundings=describe_machine(["celery", "kombu"]),
+            tables=[tables[name] for name in brokers],
+            goals=[aim_of(name, table) for name, table in tables.items()],
+            failures=failures,
+            load=(load, os.getloadavg()[0]),
+        )
+
+
+def _start_group(servers: Servers, broker: str, workers: int) -> Agent:
+    """Start the workers of one case, and return the agent that calls them."""
+    node = f"{broker}{workers}"
+    environment = {
+        "BENCH_NODE": node,
+        "BROKER": broker,
+        "DJANGO_SETTINGS_MODULE": "bench.scaling.settings",
+    }
+    queues = f"{node}.prepare,{node}.finish,{node}.decide"
+    for number in range(workers):
+        start_worker(servers, f"{node}-{number}", queues, processes=1, **environment)
+    name = case_name(broker, workers)
+    return Agent("bench.scaling.callers", name, str(workers), environment=environment)

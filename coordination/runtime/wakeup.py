@@ -104,10 +104,6 @@ class WakeupRegistry:
         finally:
             self._wakeups.pop(id_, None)
 
-    def has_waiter(self, id_: str) -> bool:
-        """Return whether a thread or task is registered as waiting for this request."""
-        return id_ in self._wakeups
-
     def is_registered(self, id_: str, wakeup: Wakeup) -> bool:
         """Return whether notifications for this request currently go to `wakeup`."""
         return self._wakeups.get(id_) is wakeup

@@ -17,8 +17,8 @@ from weakref import WeakValueDictionary
 from coordination import runtime
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.locks.client.outages import OutageTracker
-from coordination.locks.core.types import Blocked, HeartbeatReply, LastPoll, LockRequest, Resource
-from coordination.locks.stores.protocol import HeartbeatStore
+from coordination.locks.core.types import Blocked, LastPoll, LockRequest, Resource, WaitersReply
+from coordination.locks.stores.protocol import LockStore
 from coordination.runtime import clock
 from coordination.runtime.wakeup import Wakeup
 
@@ -69,7 +69,7 @@ _DueWaiters = tuple[_ResourceWaiters, list[HeartbeatWaiter]]
 class Heartbeat:
     """Sends the heartbeats to one store. Get an instance from `heartbeat_of()`."""
 
-    def __init__(self, store: HeartbeatStore, *, waiter_ttl_ms: int) -> None:
+    def __init__(self, store: LockStore, *, waiter_ttl_ms: int) -> None:
         self._store = store
         self._waiter_ttl_ms = waiter_ttl_ms
         self._reset()
@@ -182,7 +182,7 @@ class Heartbeat:
     def _send(self, due: list[_DueWaiters]) -> None:
         ids = {group.resource: [each.request.id for each in waiters] for group, waiters in due}
         sent_at = clock.monotonic()
-        replies: Sequence[HeartbeatReply | Exception]
+        replies: Sequence[WaitersReply | Exception]
         try:
             replies = self._store.heartbeat(ids, waiter_ttl_ms=self._waiter_ttl_ms)
         except CoordinationError as error:
@@ -191,7 +191,7 @@ class Heartbeat:
             logger.exception("The heartbeat of lock waiters failed; they will poll instead.")
             replies = [error] * len(due)
         for (group, waiters), reply in zip(due, replies, strict=True):
-            if isinstance(reply, HeartbeatReply):
+            if isinstance(reply, WaitersReply):
                 group.outage.end()
                 retry_ms = _handle_reply(waiters, reply, sent_at=sent_at)
             else:
@@ -200,7 +200,7 @@ class Heartbeat:
                 self.schedule(group.resource, after_ms=retry_ms)
 
 
-def _handle_reply(waiters: list[HeartbeatWaiter], reply: HeartbeatReply, *, sent_at: float) -> int:
+def _handle_reply(waiters: list[HeartbeatWaiter], reply: WaitersReply, *, sent_at: float) -> int:
     """Wake the waiters that must act. Return the milliseconds until the next heartbeat is due."""
     for waiter in waiters:
         if waiter.request.id in reply.to_wake or waiter.is_cancelled():
@@ -235,11 +235,11 @@ def _handle_error(waiters: list[HeartbeatWaiter], error: Exception, outage: Outa
     return retry_ms
 
 
-_heartbeats: WeakValueDictionary[tuple[HeartbeatStore, int], Heartbeat] = WeakValueDictionary()
+_heartbeats: WeakValueDictionary[tuple[LockStore, int], Heartbeat] = WeakValueDictionary()
 """The heartbeats in use. Each is kept alive by its thread."""
 
 
-def heartbeat_of(store: HeartbeatStore, *, waiter_ttl_ms: int) -> Heartbeat:
+def heartbeat_of(store: LockStore, *, waiter_ttl_ms: int) -> Heartbeat:
     """Return this process's heartbeat for the store's waiters with this TTL."""
     key = (store, waiter_ttl_ms)
     return _heartbeats.get(key) or _heartbeats.setdefault(

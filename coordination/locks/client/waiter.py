@@ -2,22 +2,12 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import cast
+from dataclasses import dataclass
 
-from coordination.locks.client.heartbeat import (
-    EXPIRY_MARGIN_S,
-    Heartbeat,
-    HeartbeatWaiter,
-    heartbeat_of,
-)
+from coordination.locks.client.heartbeat import Heartbeat, HeartbeatWaiter, heartbeat_of
 from coordination.locks.core.types import Blocked, LockRequest
-from coordination.locks.stores.protocol import HeartbeatStore, LockStore
+from coordination.locks.stores.protocol import LockStore
 
-POLL_INTERVAL_S = 1.2
-"""How often a waiter polls a store that takes no heartbeats.
-
-Like the heartbeat's interval, it is shorter than the time in which a waiter must accept a lock.
-"""
 SLEEP_MAX_S = 3_600.0
 """The longest sleep, because Python's timeouts must be finite."""
 
@@ -26,10 +16,11 @@ def never_cancelled() -> bool:
     return False
 
 
+@dataclass(slots=True, eq=False, kw_only=True)
 class LockWaiter(HeartbeatWaiter):
     """A request that waits in a lock's queue."""
 
-    heartbeat: Heartbeat | None = None
+    heartbeat: Heartbeat
 
     def plan_sleep(self, blocked: Blocked, *, left_s: float, must_poll: bool = False) -> float:
         """Return how long to sleep on `wakeup` after the store's reply `blocked`.
@@ -37,8 +28,8 @@ class LockWaiter(HeartbeatWaiter):
         `left_s` is the time until the wait times out. Pass `must_poll` after a call that failed,
         because the heartbeat does not repeat that call.
         """
-        if self.heartbeat is None or must_poll:
-            longest_s = min(blocked.retry_after_ms / 1000 + EXPIRY_MARGIN_S, POLL_INTERVAL_S)
+        if must_poll:
+            longest_s = blocked.retry_after_ms / 1000
         else:
             self.heartbeat.schedule(self.request.resource, after_ms=blocked.retry_after_ms)
             longest_s = SLEEP_MAX_S
@@ -59,16 +50,13 @@ def waiting(
     is_cancelled: Callable[[], bool] = never_cancelled,
 ) -> Iterator[LockWaiter]:
     """Yield a waiter that receives the request's notifications and heartbeats during the block."""
+    heartbeat = heartbeat_of(store, waiter_ttl_ms=waiter_ttl_ms)
     # A handover that happened before the wakeup was registered also notifies it.
     with store.wakeup(request) as wakeup:
-        waiter = LockWaiter(request, wakeup, is_cancelled)
-        if not hasattr(store, "heartbeat"):
-            yield waiter
-            return
-        heartbeat = heartbeat_of(cast("HeartbeatStore", store), waiter_ttl_ms=waiter_ttl_ms)
+        waiter = LockWaiter(request, wakeup, is_cancelled, heartbeat=heartbeat)
         try:
             heartbeat.add(waiter)
-            waiter.heartbeat, wakeup.on_missed = heartbeat, heartbeat.send_now
+            wakeup.on_missed = heartbeat.send_now
             yield waiter
         finally:
             heartbeat.remove(waiter)

@@ -142,7 +142,7 @@ class RequestFinished:
 AcquireResult = Granted | Blocked | RequestFinished
 
 
-class HeartbeatReply(NamedTuple):
+class WaitersReply(NamedTuple):
     """A store's reply to the heartbeat of one resource's waiters. See `Blocked` for the times."""
 
     to_wake: Collection[str]

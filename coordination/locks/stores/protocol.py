@@ -9,12 +9,12 @@ from coordination.locks.core.types import (
     AcquiredLease,
     AcquireResult,
     Granted,
-    HeartbeatReply,
     LastPoll,
     LockInfo,
     LockRequest,
     ReleaseResult,
     Resource,
+    WaitersReply,
 )
 from coordination.runtime.wakeup import Wakeup
 
@@ -28,8 +28,8 @@ class LockStore(Protocol):
     to a waiter, the waiter must promptly confirm that it takes the lock, or the next waiter gets
     it.
 
-    A store that has few connections also has an attribute `joins_max`: the number of new requests
-    that one process may send to it at once.
+    A store that a crowd of new requests would overload also has an attribute `joins_max`: the
+    number of them that one process may send at once.
     """
 
     alias: str
@@ -65,6 +65,15 @@ class LockStore(Protocol):
 
         Each result is the new lease, None if the lease was lost, or the error that the store
         returned for that request.
+        """
+
+    def heartbeat(
+        self, waiters: Mapping[Resource, Sequence[str]], *, waiter_ttl_ms: int
+    ) -> Sequence[WaitersReply | CoordinationError]:
+        """Restart the TTL of the waiters, which are given as request ids by resource.
+
+        Also remove expired holders, and hand each resource to the waiters that can have it now.
+        Return one reply for each resource, or the error that the store returned for it.
         """
 
     def force_release(
@@ -105,17 +114,4 @@ class LockStore(Protocol):
         """Return the lease in `message`, the store's notification that this waiter got the lock.
 
         Return None if the waiter must call `acquire()` to get the lease.
-        """
-
-
-class HeartbeatStore(Protocol):
-    """A lock store that serves all waiters of a process with one call. Other stores are polled."""
-
-    def heartbeat(
-        self, waiters: Mapping[Resource, Sequence[str]], *, waiter_ttl_ms: int
-    ) -> Sequence[HeartbeatReply | CoordinationError]:
-        """Restart the TTL of the waiters, which are given as request ids by resource.
-
-        Also remove expired holders, and hand each resource to the waiters that can have it now.
-        Return one reply for each resource, or the error that the store returned for it.
         """

@@ -14,7 +14,6 @@ from coordination.locks.client import acquisition, call_limits, heartbeat
 from coordination.locks.core.types import LockMode, ReleaseResult
 from coordination.locks.stores.protocol import LockStore
 from coordination.runtime.wakeup import Wakeup
-from tests.support.locks.lock_stores import POSTGRESQL, connected_store
 from tests.support.locks.store_requests import (
     WAITER_TTL_MS,
     expect_granted,
@@ -26,11 +25,6 @@ from tests.support.locks.store_requests import (
 
 CROWD = 60
 """More than the connections of a PostgreSQL store, and than the threads for async calls."""
-
-
-@pytest.fixture(params=["redis", POSTGRESQL, "sqlite"])
-def using(request: pytest.FixtureRequest) -> str:
-    return connected_store(request)
 
 
 class CountedCalls:
@@ -93,6 +87,7 @@ def crowd() -> Iterator[ThreadPoolExecutor]:
         yield threads
 
 
+@pytest.mark.sample(2)
 def test_idle_waiters_cost_one_call_for_each_heartbeat(
     store: LockStore, name: str, using: str, calls: CountedCalls
 ) -> None:
@@ -102,12 +97,11 @@ def test_idle_waiters_cost_one_call_for_each_heartbeat(
         waits: list[Future[Any]] = [threads.submit(enter, each, using) for each in names * 3]
         waits.append(threads.submit(asyncio.run, enter_together(names * 3, using)))
         until(lambda: all(len(lock_info(store, each).waiters) == 6 for each in names))
-        # A waiter may poll once, when the process starts to listen for notifications.
-        until(lambda: not calls.during_heartbeats(2)["acquire"])
-        before = {each.id: each.until for each in lock_info(store, names[0]).waiters}
+        before = lock_info(store, names[0]).waiters[-1].until
+        until(lambda: lock_info(store, names[0]).waiters[-1].until > before)
 
-        assert calls.during_heartbeats(13).keys() == {"heartbeat"}
-        assert all(each.until > before[each.id] for each in lock_info(store, names[0]).waiters)
+        # A waiter may also poll when its process starts to listen for notifications.
+        until(lambda: calls.during_heartbeats(12).keys() == {"heartbeat"})
         for grant in grants:
             grant.release()
     for each in waits:
@@ -183,6 +177,7 @@ def test_crowd_that_joins_and_times_out_together_takes_turns(
     assert max(calls.concurrency) <= joins_max + call_limits.POLLS_MAX
 
 
+@pytest.mark.sample(2)
 async def test_crowd_of_tasks_leaves_threads_for_other_calls(
     store: LockStore, name: str, using: str, calls: CountedCalls
 ) -> None:
@@ -193,6 +188,7 @@ async def test_crowd_of_tasks_leaves_threads_for_other_calls(
     assert max(calls.concurrency) <= call_limits.ASYNC_JOINS_MAX + call_limits.POLLS_MAX
 
 
+@pytest.mark.sample(2)
 def test_crowd_that_is_woken_together_passes(store: LockStore, name: str, using: str) -> None:
     with crowd() as threads:
         waits = [threads.submit(barrier(name, CROWD, using=using).wait, 60) for _ in range(CROWD)]

@@ -117,6 +117,9 @@ class ScriptedStore(Failing):
             raise result
         return result
 
+    def heartbeat(self, *_: object, **__: object) -> Any:
+        raise StoreUnavailable("refused")
+
     def wakeup(self, _request: LockRequest) -> nullcontext[Wakeup]:
         return nullcontext(Wakeup())
 

@@ -34,7 +34,6 @@ from coordination.locks.core.types import (
     Claimant,
     ClaimState,
     Granted,
-    HeartbeatReply,
     LastPoll,
     LockInfo,
     LockMode,
@@ -43,6 +42,7 @@ from coordination.locks.core.types import (
     RequestFinished,
     Resource,
     ResourceKind,
+    WaitersReply,
     check_party_count,
 )
 from coordination.runtime.retry import retry_if_unknown
@@ -87,7 +87,7 @@ ORDER BY l.kind, l.name, c.token, c.position"""  # noqa: S608
 
 
 class PostgresLocks:
-    """Implements `LockStore` and `HeartbeatStore` for a PostgreSQL database."""
+    """Implements `LockStore` for a PostgreSQL database."""
 
     joins_max = OPEN_MAX // 2
     """New requests leave half of the pool's connections to holders and waiters."""
@@ -151,7 +151,7 @@ class PostgresLocks:
 
     def heartbeat(
         self, waiters: Mapping[Resource, Sequence[str]], *, waiter_ttl_ms: int
-    ) -> list[HeartbeatReply]:
+    ) -> list[WaitersReply]:
         """Restart the waiters' TTL in one statement, and serve blocked queues in a second."""
         calls = [
             {"kind": resource.kind, "name": resource.name, "calls": ids}
@@ -162,7 +162,7 @@ class PostgresLocks:
         if expired:
             self._run(SERVE, f"{{{','.join(map(str, expired))}}}", self._node)
         return [
-            HeartbeatReply(set(json.loads(ids)) if ids else (), self._retry_ms(until, now))
+            WaitersReply(set(json.loads(ids)) if ids else (), self._retry_ms(until, now))
             for _, until, now, ids in rows
         ]
 

@@ -34,7 +34,6 @@ from coordination.locks.core.types import (
     Claimant,
     ClaimState,
     Granted,
-    HeartbeatReply,
     LastPoll,
     LockInfo,
     LockMode,
@@ -43,6 +42,7 @@ from coordination.locks.core.types import (
     RequestFinished,
     Resource,
     ResourceKind,
+    WaitersReply,
     check_party_count,
 )
 from coordination.locks.stores.redis.handover import (
@@ -89,7 +89,7 @@ class _ShardHeartbeat(NamedTuple):
 
 
 class RedisLocks:
-    """Implements `LockStore` and `HeartbeatStore` for Redis."""
+    """Implements `LockStore` for Redis."""
 
     def __init__(self, store: RedisStore, *, node: str) -> None:
         self.alias = store.alias
@@ -178,7 +178,7 @@ class RedisLocks:
 
     def heartbeat(
         self, waiters: Mapping[Resource, Sequence[str]], *, waiter_ttl_ms: int
-    ) -> list[HeartbeatReply | CoordinationError]:
+    ) -> list[WaitersReply | CoordinationError]:
         """Restart the waiters' TTL and serve their queues, with one script call for each shard."""
         shards: dict[str, _ShardHeartbeat] = {}
         for index, (resource, ids) in enumerate(waiters.items()):
@@ -190,7 +190,7 @@ class RedisLocks:
             shard.keys.extend(keys[:3])
             shard.arguments.append("\n".join((resource.kind, resource.name, *ids)))
         calls = [(shard.keys, shard.arguments) for shard in shards.values()]
-        results: dict[int, HeartbeatReply | CoordinationError] = {}
+        results: dict[int, WaitersReply | CoordinationError] = {}
         for shard, reply in zip(
             shards.values(), self._scripts["heartbeat"].many(calls), strict=True
         ):
@@ -200,7 +200,7 @@ class RedisLocks:
             now_us = int(reply[0])
             for index, lines in zip(shard.indexes, reply[1:], strict=True):
                 left, *to_wake = lines.decode().split("\n")
-                results[index] = HeartbeatReply(set(to_wake) if to_wake else (), _ms(left), now_us)
+                results[index] = WaitersReply(set(to_wake) if to_wake else (), _ms(left), now_us)
         return [results[index] for index in range(len(waiters))]
 
     def force_release(

@@ -26,7 +26,6 @@ from coordination.locks.core.types import (
     Blocked,
     ClaimState,
     Granted,
-    HeartbeatReply,
     LastPoll,
     LockInfo,
     LockMode,
@@ -35,6 +34,7 @@ from coordination.locks.core.types import (
     RequestFinished,
     Resource,
     ResourceKind,
+    WaitersReply,
     check_party_count,
 )
 from coordination.locks.stores.sqlite.lock_state import (
@@ -73,7 +73,7 @@ PRUNE_EVENTS = "DELETE FROM event WHERE position <= (SELECT max(position) FROM e
 
 
 class SqliteLocks:
-    """Implements `LockStore` and `HeartbeatStore` for a SQLite database."""
+    """Implements `LockStore` for a SQLite database."""
 
     joins_max = 2
     """All threads share one connection, so more new requests would only delay the other calls."""
@@ -159,7 +159,7 @@ class SqliteLocks:
 
     def heartbeat(
         self, waiters: Mapping[Resource, Sequence[str]], *, waiter_ttl_ms: int
-    ) -> list[HeartbeatReply]:
+    ) -> list[WaitersReply]:
         """Restart the waiters' TTL and serve their queues, in one transaction."""
         with self._transaction(None) as transaction:
             return [
@@ -167,9 +167,7 @@ class SqliteLocks:
                 for resource, ids in waiters.items()
             ]
 
-    def _heartbeat(
-        self, lock: SqliteLockState, ids: Sequence[str], *, ttl_ms: int
-    ) -> HeartbeatReply:
+    def _heartbeat(self, lock: SqliteLockState, ids: Sequence[str], *, ttl_ms: int) -> WaitersReply:
         pipe_name = self._pipe.name
         to_wake = {
             id_ for id_ in ids if not lock.extend_waiter(id_, ttl_ms=ttl_ms, pipe_name=pipe_name)
@@ -179,7 +177,7 @@ class SqliteLocks:
             lock.remove_expired()
             lock.serve_queue()
             _, ends_us = lock.summary()
-        return HeartbeatReply(to_wake, self._retry_ms(ends_us, lock.now_us))
+        return WaitersReply(to_wake, self._retry_ms(ends_us, lock.now_us))
 
     def release(
         self,

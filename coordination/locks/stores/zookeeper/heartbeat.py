@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from coordination.connections.zookeeper.errors import ZooKeeperRefused
 from coordination.connections.zookeeper.requests import GetChildren, GetData, Multi, SetData
-from coordination.locks.core.types import ClaimState, HeartbeatReply, LockMode, Resource
+from coordination.locks.core.types import ClaimState, LockMode, Resource, WaitersReply
 from coordination.locks.stores.zookeeper import wait_queue
 from coordination.locks.stores.zookeeper.claim_nodes import ClaimNode, decode_record
 from coordination.locks.stores.zookeeper.paths import ClaimName
@@ -24,13 +24,13 @@ REFRESH_AFTER_SHARE = 0.25
 
 def send_heartbeat(
     shared: SharedStoreState, waiters: Mapping[Resource, Sequence[str]], *, waiter_ttl_ms: int
-) -> list[HeartbeatReply]:
+) -> list[WaitersReply]:
     """Serve the waiters, and return one reply for each resource.
 
     Raises StoreUnavailable or OutcomeUnknown.
     """
     items = list(waiters.items())
-    replies: list[HeartbeatReply] = []
+    replies: list[WaitersReply] = []
     for at in range(0, len(items), RESOURCES_MAX):
         batch = dict(items[at : at + RESOURCES_MAX])
         replies += HeartbeatOperation(shared, waiter_ttl_ms=waiter_ttl_ms).run(batch)
@@ -45,7 +45,7 @@ class HeartbeatOperation:
         self._op = shared.start_operation()
         self._ttl_ms = waiter_ttl_ms
 
-    def run(self, waiters: Mapping[Resource, Sequence[str]]) -> list[HeartbeatReply]:
+    def run(self, waiters: Mapping[Resource, Sequence[str]]) -> list[WaitersReply]:
         """Refresh the waiters that are still blocked, and check the claims that block them."""
         shared = self._shared
         listings = self._op.send(*(GetChildren(shared.tree.name(each)) for each in waiters))
@@ -62,7 +62,7 @@ class HeartbeatOperation:
         self._refresh(list(blocked.values()))
         left_ms = self._check_blockers(queues)
         return [
-            HeartbeatReply(
+            WaitersReply(
                 to_wake={id_ for id_ in ids if id_ not in blocked or blocked[id_].stale},
                 retry_after_ms=left_ms.get(resource, self._ttl_ms),
             )

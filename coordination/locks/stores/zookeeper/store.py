@@ -19,13 +19,13 @@ from coordination.locks.core.types import (
     AcquireResult,
     Blocked,
     Granted,
-    HeartbeatReply,
     LastPoll,
     LockInfo,
     LockMode,
     LockRequest,
     ReleaseResult,
     Resource,
+    WaitersReply,
 )
 from coordination.locks.stores.session_loss import report_session_lost
 from coordination.locks.stores.zookeeper import lock_info, release, renewal, wait_queue
@@ -57,7 +57,7 @@ TICK_S = 1.0
 
 
 class ZooKeeperLocks:
-    """Implements `LockStore` and `HeartbeatStore` for ZooKeeper."""
+    """Implements `LockStore` for ZooKeeper."""
 
     joins_max = 16
     """Readers and barrier parties join by compare-and-set, so a crowd would retry for too long."""
@@ -109,7 +109,7 @@ class ZooKeeperLocks:
 
     def heartbeat(
         self, waiters: Mapping[Resource, Sequence[str]], *, waiter_ttl_ms: int
-    ) -> list[HeartbeatReply]:
+    ) -> list[WaitersReply]:
         """Restart the TTL of the waiters, and remove the expired claims that block them."""
         return send_heartbeat(self._shared, waiters, waiter_ttl_ms=waiter_ttl_ms)
 

@@ -6,6 +6,13 @@ from bench.harness.column_table import ColumnTable, violations
 from bench.harness.report import Goal, against
 from bench.queues import case_names
 
+RUN_AIMS = (
+    ("Redis", 0.4, case_names.CONCORD_RUN, case_names.CONCORD),
+    ("PostgreSQL", 0.4, case_names.CONCORD_POSTGRESQL_RUN, case_names.CONCORD_POSTGRESQL),
+    ("RabbitMQ", 1.0, case_names.CONCORD_RABBITMQ_RUN, case_names.AIO_PIKA_QUORUM),
+)
+"""For each server: the ratio to reach, the case of `run()`, and the case to compare it with."""
+
 
 def goals(
     both: Mapping[str, ColumnTable], publishing: ColumnTable, latency: ColumnTable
@@ -17,28 +24,10 @@ def goals(
         publishing: the table of publishing alone on RabbitMQ.
         latency: the latency table of all implementations.
     """
-    redis, postgresql = both["Redis"], both["PostgreSQL"]
-    ours = case_names.CONCORD_POSTGRESQL
     return [
-        against(
-            redis, "Redis, 64: streams, pipelined", 0.8, case_names.CONCORD, case_names.STREAMS
-        ),
         *(
-            against(publishing, f"RabbitMQ publish 64: {peer}", reach, ours_, peer)
-            for ours_ in (case_names.CONCORD_RABBITMQ,)
-            for reach, peer in (
-                (3.0, case_names.PIKA_CLASSIC),
-                (3.0, case_names.PIKA_QUORUM),
-                (1.0, case_names.AIO_PIKA_CLASSIC),
-                (1.0, case_names.AIO_PIKA_QUORUM),
-            )
-        ),
-        against(
-            postgresql, "PostgreSQL, 64: SKIP LOCKED, DELETE", 0.7, ours, case_names.SKIP_LOCKED
-        ),
-        against(postgresql, "... lease then DELETE", 0.7, ours, case_names.SKIP_LOCKED_LEASE),
-        against(
-            postgresql, "PostgreSQL, 64: procrastinate", 1.5, ours, case_names.PROCRASTINATE_BATCH
+            against(both[server], f"run() on {server}: {other}", reach, ours, other)
+            for server, reach, ours, other in RUN_AIMS
         ),
         Goal(
             "lost, duplicated or unacked by Concord",

@@ -25,8 +25,8 @@ from coordination.django_tasks.message_body import TENANTS_HEADER, is_call, task
 from coordination.django_tasks.tables import TaskRow
 from coordination.kernel.json_values import json_value
 from coordination.queues.api import Delivery
-from coordination.queues.client.consumer import release
 from coordination.queues.client.handler_call import call_handler
+from coordination.queues.client.message_iterator import release
 from coordination.queues.core.retry_rules import is_last_attempt
 from coordination.security import encryption
 

@@ -22,7 +22,7 @@ from coordination.kernel.timestamps import from_us
 from coordination.queues.bulk.auditing import audited_with_actor
 from coordination.queues.bulk.steps import ProgressCallback, audit_metadata, pick_message, run_steps
 from coordination.queues.client import acknowledgements, aio, op_ids, options
-from coordination.queues.client.consumer import QueueConsumer, consume
+from coordination.queues.client.consumer import run_consumer
 from coordination.queues.client.lease_renewal import confirm_leases
 from coordination.queues.client.message import (
     Message,
@@ -32,6 +32,7 @@ from coordination.queues.client.message import (
     message_ids,
     to_message_list,
 )
+from coordination.queues.client.message_iterator import consume
 from coordination.queues.client.options import OMITTED, Omitted, Seconds
 from coordination.queues.client.publisher import publish
 from coordination.queues.client.reservation import ReservedBatch, reserve
@@ -227,12 +228,11 @@ class Queue:
         """Call `handler` for each message until `stop` is set or SIGTERM or SIGINT arrives.
 
         The message is acked if the handler returns, and retried if it raises. Its lease is renewed
-        while the handler runs. On shutdown, running handlers finish first. An async handler raises
-        InvalidArgument.
+        while the handler runs. While handlers are fast, messages are reserved and acked in batches.
+        On shutdown, running handlers finish first. An async handler raises InvalidArgument.
         """
-
         workers = options.check_count(concurrency, what="concurrency", maximum=BATCH_MAX)
-        QueueConsumer(self, handler, to_deliveries=self._deliveries, concurrency=workers).run(stop)
+        run_consumer(self, handler, to_deliveries=self._deliveries, concurrency=workers, stop=stop)
 
     def ack(self, deliveries: Receipts) -> None:
         """Acknowledge deliveries or their receipts. Raises StaleReceipt, which lists the receipts

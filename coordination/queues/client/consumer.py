@@ -1,25 +1,27 @@
-"""The consumers behind `Queue.run()` and `Queue.consume()`.
+"""The consumer behind `Queue.run()`.
 
-`run()` reserves only as many messages as it can start at once, because reserving a message uses up
-one of its attempts. A message whose previous lease expired (a "suspect") may have crashed its
-consumer. It runs alone, so that another crash does not cost other messages an attempt.
+The calling thread reserves one message for each idle worker thread, and prefetches more while the
+handlers are fast. A worker that finds no next message acks all finished ones in one call. If the
+handlers turn slow, the calling thread sends those acks and releases the prefetched messages.
+
+A crash costs every reserved message an attempt. A message on its last attempt therefore never waits
+for a worker or for its ack. A message whose previous lease expired (a "suspect") may have crashed
+its consumer, so it runs alone.
 """
 
 from __future__ import annotations
 
-import itertools
 import logging
-import math
-import queue as stdlib_queue
 import threading
-from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from itertools import takewhile
 from typing import Generic, TypeVar
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
+from coordination import conf
 from coordination.connections.django_db import tenants
 from coordination.connections.django_db.lifecycle import (
     close_old_connections,
@@ -31,8 +33,6 @@ from coordination.exceptions import (
     InvalidArgument,
     NotSupportedByStore,
     OutcomeUnknown,
-    StaleReceipt,
-    StoreUnavailable,
 )
 from coordination.failpoints import hit
 from coordination.kernel.backoff import backoff_ms
@@ -40,11 +40,16 @@ from coordination.kernel.callables import require_sync_function
 from coordination.queues.client import acknowledgements, op_ids
 from coordination.queues.client.handler_call import call_handler
 from coordination.queues.client.lease_renewal import MessageLeaseRenewer, confirm_leases
+from coordination.queues.client.prefetch_buffer import STOP_CHECK_S, PrefetchBuffer
 from coordination.queues.client.protocols import LeasedMessage, QueueHandle
 from coordination.queues.client.reservation import ReservedBatch, reserve
+from coordination.queues.client.settler import MessageSettler
 from coordination.queues.client.tracing import handler_span
-from coordination.queues.core.types import SettleAction, Settlement
-from coordination.queues.stores import declaration_cache
+from coordination.queues.core import prefetch_rules
+from coordination.queues.core.prefetch_rules import HOLD_S
+from coordination.queues.core.retry_rules import is_last_attempt
+from coordination.queues.core.types import Declaration
+from coordination.queues.stores.protocol import PrefetchingStore
 from coordination.runtime import clock
 from coordination.runtime.shutdown import stop_on_signal
 from coordination.security import encryption
@@ -53,18 +58,36 @@ M = TypeVar("M", bound=LeasedMessage)
 
 logger = logging.getLogger(__name__)
 
-STOP_CHECK_S = 1.0
-"""How long to wait for messages before checking for shutdown."""
 BACKOFF_MS, BACKOFF_MS_MAX = 250, 5_000
-SETTLE_RETRY_S = 0.25
-"""Seconds between retries of an ack or nack that did not reach the store."""
+
+
+def run_consumer(
+    queue: QueueHandle,
+    handler: Callable[[M], object],
+    *,
+    to_deliveries: Callable[[ReservedBatch], list[M]],
+    concurrency: int,
+    stop: threading.Event | None,
+) -> None:
+    """Consume until `stop` is set or a signal arrives, then wait for running handlers.
+
+    `to_deliveries` converts reserved messages to the objects that the handler receives. Raises
+    InvalidArgument inside an event loop, or if the queue was declared differently.
+    """
+    require_sync_function(handler, what="handler")
+    require_no_event_loop("run()", "a thread")
+    return_pooled_connections()  # free this thread's connections for the handlers
+    with stop_on_signal(stop) as stopped:
+        QueueConsumer(
+            queue, handler, to_deliveries=to_deliveries, concurrency=concurrency, stop=stopped
+        ).run()
 
 
 class QueueConsumer(Generic[M]):
-    """Runs a handler on the messages of one queue, in a pool of threads.
+    """Runs a handler on the messages of one queue, in a pool of threads."""
 
-    `to_deliveries` converts reserved messages to the objects that the handler receives.
-    """
+    _declared: Declaration
+    """The queue's options when the last batch was reserved."""
 
     def __init__(
         self,
@@ -73,15 +96,16 @@ class QueueConsumer(Generic[M]):
         *,
         to_deliveries: Callable[[ReservedBatch], list[M]],
         concurrency: int,
+        stop: threading.Event,
     ) -> None:
-        require_sync_function(handler, what="handler")
         self._queue, self._handler, self._concurrency = queue, handler, concurrency
-        self._to_deliveries = to_deliveries
+        self._to_deliveries, self._stop = to_deliveries, stop
         self._renewer = MessageLeaseRenewer(queue)
-        self._changed = threading.Condition()
-        self._active = 0
-        self._jobs: stdlib_queue.SimpleQueue[M | None] = stdlib_queue.SimpleQueue()
-        self._stop = threading.Event()
+        self._settler = MessageSettler(queue, self._renewer, stop)
+        self._buffer = PrefetchBuffer[M](workers=concurrency, stop=stop)
+        self._prefetch = 0
+        self._peak_prefetch = 0
+        """The largest prefetch since the store last requeued what it had fetched ahead."""
         self._op = op_ids.new()
         """The op id of the next `reserve` call. It is reused until the call's outcome is known."""
         self._op_reused = False
@@ -89,16 +113,11 @@ class QueueConsumer(Generic[M]):
         whose outcome is unknown.
         """
 
-    def run(self, stop: threading.Event | None) -> None:
-        """Consume until `stop` is set or a signal arrives, then wait for running handlers.
-
-        Raises InvalidArgument inside an event loop, or if the queue was declared differently.
-        """
-        require_no_event_loop("run()", "a thread")
-        return_pooled_connections()  # free this thread's connections for the handlers
+    def run(self) -> None:
+        """Consume until `stop` is set, then wait for running handlers."""
         # The workers exit first, so leases are renewed until the last message is settled.
-        with stop_on_signal(stop) as self._stop, self._renewer.running(), self._worker_threads():
-            self._reserve_loop(self._stop)
+        with self._renewer.running(), self._worker_threads():
+            self._reserve_loop()
 
     @contextmanager
     def _worker_threads(self) -> Iterator[None]:
@@ -116,27 +135,23 @@ class QueueConsumer(Generic[M]):
                 each.start()
             yield
         finally:
-            for _ in threads:
-                self._jobs.put(None)
+            self._stop_prefetching(self._buffer.close())
+            self._send_acks()
             for each in threads:
                 if each.ident is not None:  # None if the thread could not be started
                     each.join()
 
-    def _worker_loop(self) -> None:
-        caller_tenants = tenants.current()
-        try:
-            while (delivery := self._jobs.get()) is not None:
-                # A tenant that one handler selects must not apply to the next message.
-                with tenants.activated(caller_tenants):
-                    self._process(delivery)
-        finally:
-            connections.close_all()
+    def _send_acks(self) -> None:
+        with self._buffer.sending_acks() as finished:
+            self._settler.ack(finished)
 
-    def _reserve_loop(self, stop: threading.Event) -> None:
-        failures = 0
-        while not stop.is_set():
-            idle_workers = self._idle_workers()
-            if idle_workers == 0:
+    # The reserving thread
+
+    def _reserve_loop(self) -> None:
+        buffer, failures = self._buffer, 0
+        while not buffer.is_closed():
+            idle_workers = self._wait_for_idle_workers()
+            if idle_workers == 0 or buffer.is_closed():
                 continue
             try:
                 deliveries = self._reserve(idle_workers)
@@ -154,16 +169,35 @@ class QueueConsumer(Generic[M]):
                     error,
                     exc_info=unexpected,
                 )
-                stop.wait(pause_ms / 1000)
+                self._stop.wait(pause_ms / 1000)
                 continue
             failures = 0
-            self._dispatch(deliveries, stop)
+            self._renewer.add(deliveries)
+            if any(each.suspect for each in deliveries):
+                self._run_alone(deliveries)
+            elif deliveries:
+                self._dispatch(deliveries, max(idle_workers, buffer.demand()))
 
-    def _reserve(self, count: int) -> list[M]:
+    def _wait_for_idle_workers(self) -> int:
+        """Wait briefly for demand and return it. Send whatever must not wait any longer."""
+        buffer = self._buffer
+        buffer.wait_for_demand()
+        # Read the demand first: once there is some, no worker leaves an ack behind.
+        idle_workers = buffer.demand()
+        is_stalled = buffer.is_stalled()
+        self._send_acks()
+        if is_stalled:
+            self._stop_prefetching(buffer.take_prefetched())
+        return idle_workers
+
+    def _reserve(self, idle_workers: int) -> list[M]:
         queue = self._queue
+        self._declared = queue.declared
+        self._adapt_prefetch()
+        count = prefetch_rules.batch_size(idle_threads=idle_workers, prefetch=self._prefetch)
         try:
             batch = reserve(
-                queue.store, queue.declared, op=self._op, count=count, wait_s=STOP_CHECK_S
+                queue.store, self._declared, op=self._op, count=count, wait_s=STOP_CHECK_S
             )
         except OutcomeUnknown:
             self._op_reused = True
@@ -171,52 +205,97 @@ class QueueConsumer(Generic[M]):
         deliveries = self._to_deliveries(batch)
         if self._op_reused:
             deliveries = confirm_leases(queue, deliveries)
-        self._next_op()
+        self._op, self._op_reused = op_ids.new(), False
         return deliveries
 
-    def _next_op(self) -> None:
-        self._op, self._op_reused = op_ids.new(), False
+    def _adapt_prefetch(self) -> None:
+        handled, handler_s = self._buffer.take_timings()
+        limit = prefetch_rules.prefetch_limit(
+            self._declared, body_bytes_max=conf.current().queues.body_bytes_max
+        )
+        self._prefetch = prefetch_rules.next_prefetch(
+            self._prefetch, handled=handled, handler_s=handler_s, limit=limit
+        )
+        if prefetch_rules.has_collapsed(self._prefetch, peak=self._peak_prefetch):
+            self._requeue_store_prefetch()
+        self._peak_prefetch = max(self._peak_prefetch, self._prefetch)
 
-    def _dispatch(self, deliveries: Sequence[M], stop: threading.Event) -> None:
+    def _dispatch(self, deliveries: Sequence[M], idle_workers: int) -> None:
+        assigned, surplus = deliveries[:idle_workers], deliveries[idle_workers:]
+        prefetched = list(takewhile(self._may_wait, surplus))
+        if len(prefetched) < len(surplus):
+            # Release before any handler starts, because one of them may crash the process.
+            self._stop_prefetching(surplus[len(prefetched) :])
+        deadline = min(clock.monotonic() + HOLD_S, deliveries[0].trusted_until)
+        self._buffer.fill(assigned, prefetched, deadline=deadline)
+
+    def _may_wait(self, delivery: M) -> bool:
+        """Return whether a message can wait for a worker without risking more than an attempt."""
+        if is_last_attempt(self._declared, delivery.attempts):
+            return False
+        expires_at = delivery.expires_at
+        return expires_at is None or expires_at.timestamp() > clock.time_ms() / 1000 + HOLD_S
+
+    def _run_alone(self, deliveries: Sequence[M]) -> None:
         for delivery in deliveries:
-            self._renewer.add(delivery)
-        for index, delivery in enumerate(deliveries):
-            if delivery.suspect:
-                self._wait_until_idle()
-            if stop.is_set():
-                self._release(deliveries[index:])
-                return
-            with self._changed:
-                self._active += 1
-            self._jobs.put(delivery)
-            if delivery.suspect:
-                self._wait_until_idle()
+            self._buffer.wait_until_idle()
+            self._buffer.fill([delivery], [], deadline=0)
+        self._buffer.wait_until_idle()
 
-    def _process(self, delivery: M) -> None:
+    def _stop_prefetching(self, unstarted: Sequence[M]) -> None:
+        """Release messages to other consumers, and let the prefetch grow again from 0."""
+        self._settler.release(unstarted)
+        self._buffer.take_timings()
+        self._prefetch = 0
+        if self._peak_prefetch:
+            self._requeue_store_prefetch()
+
+    def _requeue_store_prefetch(self) -> None:
+        self._peak_prefetch = 0
+        if isinstance(store := self._queue.store, PrefetchingStore):
+            store.requeue_prefetched(self._declared)
+
+    # The workers
+
+    def _worker_loop(self) -> None:
+        caller_tenants = tenants.current()
         try:
-            close_old_connections()
-            self._settle(delivery, self._run_handler(delivery))
+            while (delivery := self._buffer.wait_for_message()) is not None:
+                self._close_old_connections()
+                while delivery is not None:
+                    # A tenant that one handler selects must not apply to the next message.
+                    with tenants.activated(caller_tenants):
+                        delivery = self._process(delivery)
+                self._send_acks()
+                self._buffer.mark_idle()
+        finally:
+            connections.close_all()
+
+    def _process(self, delivery: M) -> M | None:
+        """Handle a message, and return the next one that this worker should handle, if any."""
+        is_last, started = is_last_attempt(self._declared, delivery.attempts), clock.monotonic()
+        try:
+            needs_ack = self._run_handler(delivery)
         except Exception:
             logger.exception(
                 "%r could not be acked or nacked and will be delivered again", delivery
             )
-        finally:
-            self._renewer.remove(delivery)
-            try:
-                close_old_connections()
-            except Exception:
-                logger.exception(
-                    "Could not close old database connections after processing %r.", delivery
-                )
-            with self._changed:
-                self._active -= 1
-                self._changed.notify_all()
+            needs_ack = False
+        self._close_old_connections()
+        if not needs_ack:
+            self._renewer.remove([delivery])
+        elif is_last:
+            self._settler.ack([delivery])
+        return self._buffer.finish(
+            to_ack=delivery if needs_ack and not is_last else None,
+            # Last attempts are never prefetched, so a run of them must not raise the prefetch.
+            handler_s=None if is_last else clock.monotonic() - started,
+        )
 
-    def _run_handler(self, delivery: M) -> Settlement | None:
-        """Run the handler on a message, and return the ack or nack to send to the store.
+    def _run_handler(self, delivery: M) -> bool:
+        """Run the handler on a message, and return whether the message still has to be acked.
 
-        The result is an ack if the handler returned, a nack if the handler raised, and None if the
-        handler itself already acked, nacked or rejected the message.
+        If the handler raises, the message is nacked, unless the handler has settled it.
         """
         hit("queue.body.before")
         try:
@@ -226,135 +305,17 @@ class QueueConsumer(Generic[M]):
             # Catch SystemExit too: in a thread it would not end the process, and would go
             # unreported.
             logger.warning("%r failed", delivery, exc_info=encryption.for_logging(error))
-            if delivery.settled:
-                return None
-            queue = self._queue.declared
-            (failure,) = acknowledgements.for_nack(
-                queue, [delivery.receipt], delay=None, error=error
-            )
-            return failure
-        hit("queue.body.after")
-        return None if delivery.settled else Settlement(delivery.receipt, SettleAction.ACK)
-
-    def _settle(self, delivery: M, settlement: Settlement | None) -> None:
-        """Send a message's ack or nack to the store, retrying through outages.
-
-        The store accepts a late ack or nack as long as no other consumer has reserved the message.
-        During shutdown, retries stop when the lease expires.
-        """
-        if settlement is None:
-            return
-        queue, op = self._queue, op_ids.new()
-        lease_ends = delivery.trusted_until  # read it now, as renewals will move it
-        for failures in itertools.count():
-            try:
-                acknowledgements.settle(queue.store, queue.declared, [settlement], op=op)
-            except StaleReceipt as error:
-                logger.warning(
-                    "%r was processed after its lease was lost; it may be delivered again: %s",
-                    delivery,
-                    error,
+            if not delivery.settled:
+                nack = acknowledgements.for_nack(
+                    self._queue.declared, [delivery.receipt], delay=None, error=error
                 )
-                return
-            except (StoreUnavailable, OutcomeUnknown) as error:
-                if self._stop.is_set() and clock.monotonic() > lease_ends:
-                    raise
-                if failures == 0:  # log once: an outage may be long and affect many messages
-                    logger.warning(
-                        "%r could not be acked or nacked; will retry: %s", delivery, error
-                    )
-                threading.Event().wait(SETTLE_RETRY_S)
-            else:
-                hit("queue.settle.after")
-                return
+                self._settler.settle([delivery], nack)
+            return False
+        hit("queue.body.after")
+        return not delivery.settled
 
-    def _idle_workers(self) -> int:
-        """Return the number of idle workers, waiting briefly if there are none."""
-        with self._changed:
-            if self._active >= self._concurrency:
-                self._changed.wait(STOP_CHECK_S)
-            return self._concurrency - self._active
-
-    def _wait_until_idle(self) -> None:
-        """Wait until no handler is running."""
-        with self._changed:
-            self._changed.wait_for(lambda: self._active == 0)
-
-    def _release(self, deliveries: Sequence[M]) -> None:
-        releases = [Settlement(each.receipt, SettleAction.RELEASE) for each in deliveries]
-        for each in deliveries:
-            self._renewer.remove(each)
+    def _close_old_connections(self) -> None:
         try:
-            acknowledgements.try_settle(self._queue.store, self._queue.declared, releases)
-        except CoordinationError as error:
-            logger.warning(
-                "%s: could not release %s messages; they will be redelivered when their leases "
-                "expire: %s",
-                self._queue,
-                len(deliveries),
-                error,
-            )
-
-
-def consume(
-    queue: QueueHandle,
-    *,
-    to_deliveries: Callable[[ReservedBatch], list[M]],
-    count: int,
-    wait_s: float | None,
-) -> Iterator[M]:
-    """Yield messages until none arrives for `wait_s` (None: forever). Store errors propagate."""
-    require_no_event_loop("consume()", "areserve()")
-    store = queue.store
-    pending: deque[M] = deque()
-    idle_until = _deadline_after(wait_s)
-    try:
-        while True:
-            op, left_s = op_ids.new(), max(0.0, idle_until - clock.monotonic())
-            # Wait in short intervals, because another process may change the queue's options
-            # meanwhile.
-            batch = reserve(
-                store,
-                queue.declared,
-                op=op,
-                count=count,
-                wait_s=min(left_s, declaration_cache.MAX_AGE_S),
-            )
-            if batch.is_empty:
-                if left_s <= declaration_cache.MAX_AGE_S:
-                    return
-                continue
-            until = batch.trusted_until
-            pending.extend(to_deliveries(batch))
-            # Once the lease has expired, the remaining messages may belong to another consumer.
-            while pending and clock.monotonic() < until:
-                yield pending.popleft()
-            # The caller never received these messages, so release them without counting an attempt.
-            release(queue, pending)
-            pending.clear()
-            idle_until = _deadline_after(wait_s)
-    finally:
-        release(queue, pending)
-
-
-def _deadline_after(wait_s: float | None) -> float:
-    return math.inf if wait_s is None else clock.monotonic() + wait_s
-
-
-def release(queue: QueueHandle, deliveries: Iterable[LeasedMessage]) -> None:
-    """Return reserved but unprocessed messages to the queue, without counting an attempt. If that
-    fails, they are redelivered when their leases expire.
-    """
-    releases = [Settlement(each.receipt, SettleAction.RELEASE) for each in deliveries]
-    if not releases:
-        return
-    try:
-        acknowledgements.try_settle(queue.store, queue.declared, releases)
-    except CoordinationError as error:
-        logger.warning(
-            "%s: could not release %s messages; they will be redelivered when their leases "
-            "expire: %s",
-            queue,
-            len(releases),
-            error,
-        )
+            close_old_connections()
+        except Exception:
+            logger.exception("%s: could not close old database connections.", self._queue)

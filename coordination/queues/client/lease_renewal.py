@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import TypeVar
 
@@ -31,7 +31,7 @@ class MessageLeaseRenewer:
     def __init__(self, queue: QueueHandle) -> None:
         self._queue = queue
         self._mutex = threading.Lock()
-        self._deliveries: dict[str, LeasedMessage] = {}
+        self._deliveries: set[LeasedMessage] = set()
         self._stop = threading.Event()
 
     @contextmanager
@@ -43,15 +43,15 @@ class MessageLeaseRenewer:
         with background_thread(self._run, name="concord-leases", stop=self._stop):
             yield
 
-    def add(self, delivery: LeasedMessage) -> None:
-        """Start renewing the lease of `delivery`."""
+    def add(self, deliveries: Iterable[LeasedMessage]) -> None:
+        """Start renewing the leases of `deliveries`."""
         with self._mutex:
-            self._deliveries[delivery.receipt] = delivery
+            self._deliveries.update(deliveries)
 
-    def remove(self, delivery: LeasedMessage) -> None:
-        """Stop renewing the lease of `delivery`."""
+    def remove(self, deliveries: Iterable[LeasedMessage]) -> None:
+        """Stop renewing the leases of `deliveries`."""
         with self._mutex:
-            self._deliveries.pop(delivery.receipt, None)
+            self._deliveries.difference_update(deliveries)
 
     def _run(self) -> None:
         while not self._stop.wait(self._interval_s()):
@@ -72,13 +72,11 @@ class MessageLeaseRenewer:
 
     def _renew_all(self) -> None:
         with self._mutex:
-            deliveries = list(self._deliveries.values())
+            deliveries = list(self._deliveries)
         for start in range(0, len(deliveries), BATCH_MAX):
             batch = deliveries[start : start + BATCH_MAX]
             renew(self._queue, batch)
-            for delivery in batch:
-                if delivery.lost:
-                    self.remove(delivery)
+            self.remove(each for each in batch if each.lost)
 
 
 def renew(queue: QueueHandle, deliveries: Sequence[LeasedMessage]) -> None:

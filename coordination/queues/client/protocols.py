@@ -3,6 +3,7 @@ imports them.
 """
 
 from collections.abc import Mapping
+from datetime import datetime
 from typing import Any, Protocol
 
 from coordination.queues.core.types import Declaration
@@ -42,6 +43,10 @@ class LeasedMessage(Protocol):
     @property
     def headers(self) -> Mapping[str, Any]:
         """The message's headers."""
+
+    @property
+    def expires_at(self) -> datetime | None:
+        """When the message expires, or None if it does not."""
 
     @property
     def suspect(self) -> bool:

@@ -87,6 +87,9 @@ def reserve_once(
 
     Return the batch and, in case it is empty, the seconds until the caller should poll again. With
     `keep_waiting`, the store also registers the caller to be notified of the next message.
+
+    A store deletes expired messages in steps. If they are still in the way after the store's
+    deadline, the batch is empty and the caller should poll again at once.
     """
 
     def call_store(deadline_ms: int) -> ReserveResult:
@@ -100,15 +103,14 @@ def reserve_once(
         )
 
     until = clock.monotonic() + store.deadline_ms / 1000
-    left_ms = store.deadline_ms
     while True:
         # If the call is retried, the lease may have started with the first try.
         trusted_until = clock.monotonic() + declared.visibility_ms / 1000
-        result = retry_if_unknown(call_store, deadline_ms=left_ms)
-        left_ms = int((until - clock.monotonic()) * 1000)
+        # Each step gets the whole deadline: a healthy store could miss what is left of it.
+        result = retry_if_unknown(call_store, deadline_ms=store.deadline_ms)
         if result.messages:
             return _decrypted(store, declared, result.messages, trusted_until), 0
-        if result.poll_after_ms or left_ms <= 0:
+        if result.poll_after_ms or clock.monotonic() >= until:
             return ReservedBatch([], trusted_until), result.poll_after_ms / 1000
 
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, runtime_checkable
 
 from coordination.exceptions import NotSupportedByStore
 from coordination.kernel.capacity_holds import ActiveHold, HoldState
@@ -245,6 +245,17 @@ class QueueStore(PermitStore, Protocol):
 
     def permit_targets(self) -> list[str]:
         """Return the names of the queues that may have permits."""
+
+
+@runtime_checkable
+class PrefetchingStore(Protocol):
+    """A store whose server sends messages to this process before `reserve` asks for them."""
+
+    def requeue_prefetched(self, queue: Declaration) -> None:
+        """Return those messages to the server, and receive no more until the next `reserve` call.
+
+        If the server is unreachable, do nothing: it takes them back when the connection ends.
+        """
 
 
 class QueueHolds(Protocol):

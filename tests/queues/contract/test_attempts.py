@@ -9,7 +9,7 @@ import pytest
 
 from coordination import queue
 from coordination.queues.api import Queue
-from coordination.queues.client.consumer import release
+from coordination.queues.client.message_iterator import release
 from coordination.queues.core import retry_rules
 from coordination.queues.core.types import Capability, MessageState
 from tests.support.queues.consumption import balanced, drained, one

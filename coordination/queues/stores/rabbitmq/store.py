@@ -15,7 +15,7 @@ from __future__ import annotations
 import threading
 import weakref
 from collections.abc import Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from datetime import UTC, datetime
 from types import MappingProxyType
 from typing import Any
@@ -24,6 +24,7 @@ from coordination import runtime
 from coordination.connections import per_test_namespace
 from coordination.connections.rabbitmq.store import RabbitMQConnection, RabbitMQStore, Steps
 from coordination.exceptions import (
+    CoordinationError,
     OutcomeUnknown,
     StoreUnavailable,
 )
@@ -203,7 +204,7 @@ class RabbitMQQueues(UnsupportedOperations):
             )
         )
         inbox, results, seen = self._inbox(queue), [], set[str]()
-        acked, to_requeue = [], []
+        acked, released, to_requeue = [], [], []
         for settlement, outcome in zip(batch, outcomes, strict=True):
             results.append(accepted[outcome.id] and outcome.id not in seen)
             seen.add(outcome.id)
@@ -220,10 +221,16 @@ class RabbitMQQueues(UnsupportedOperations):
                 )
             elif outcome.delay_ms:
                 self._redelivery.delay(queue, inbox, unacked, settlement, deadline_ms=left_ms)
+            elif settlement.action is SettleAction.RELEASE and inbox.has_prefetched():
+                released.append(unacked)
             else:
                 to_requeue.append(unacked)
         inbox.ack(acked)
         inbox.give_back(to_requeue)
+        if released:
+            # Requeued alone, they would return to this process behind the later messages.
+            inbox.put_back(released)
+            self.requeue_prefetched(queue)
         return results
 
     def extend(
@@ -245,6 +252,11 @@ class RabbitMQQueues(UnsupportedOperations):
                 inbox.extend(receipt, until)
         inbox.schedule_expiry()
         return extended
+
+    def requeue_prefetched(self, queue: Declaration) -> None:
+        """Return the messages that RabbitMQ has sent ahead, and reset the prefetch limit."""
+        with suppress(CoordinationError):
+            self._requeue_prefetched(queue, None)
 
     def wakeup(self, queue: Declaration, op: str) -> AbstractContextManager[Wakeup]:
         """Return a context manager for the `Wakeup` on which a consumer sleeps until messages

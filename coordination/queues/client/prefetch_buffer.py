@@ -1,0 +1,175 @@
+"""The state that the threads of `Queue.run()` share. This module makes no call to a store."""
+
+import threading
+from collections import deque
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Generic, TypeVar
+
+from coordination.queues.core.prefetch_rules import PREFETCH_MAX
+from coordination.runtime import clock
+
+M = TypeVar("M")
+
+STOP_CHECK_S = 1.0
+"""The longest that the reserving thread waits before it checks for shutdown."""
+
+
+class PrefetchBuffer(Generic[M]):
+    """Holds one batch of messages until workers start them, and their acks until those are sent.
+
+    A batch has a deadline. Until then, a worker goes from one message to the next and leaves its
+    acks here. Afterwards no prefetched message starts, and each worker sends its ack at once.
+    """
+
+    def __init__(self, *, workers: int, stop: threading.Event) -> None:
+        self._workers, self._stop = workers, stop
+        self._mutex = threading.Lock()
+        self._filled = threading.Condition(self._mutex)
+        """Idle workers wait on this condition."""
+        self._changed = threading.Condition(self._mutex)
+        """The reserving thread waits on this condition."""
+        self._assigned: deque[M] = deque()
+        """The messages for which a worker was idle. They start even after the deadline."""
+        self._prefetched: deque[M] = deque()
+        self._deadline = 0.0
+        self._unacked: list[M] = []
+        self._acks_in_transit = 0
+        self._busy = 0
+        """The number of workers that are running a handler or sending acks."""
+        self._handling = 0
+        self._handled, self._handler_s = 0, 0.0
+        self._closed = False
+
+    def is_closed(self) -> bool:
+        """Return whether the consumer is shutting down, in which case no more messages start."""
+        if self._stop.is_set():
+            self._closed = True
+        return self._closed
+
+    @contextmanager
+    def sending_acks(self) -> Iterator[list[M]]:
+        """Remove and yield the messages that wait for their ack, for the block to send."""
+        with self._mutex:
+            finished, self._unacked = self._unacked, []
+            self._acks_in_transit += len(finished)
+        try:
+            yield finished
+        finally:
+            with self._mutex:
+                self._acks_in_transit -= len(finished)
+
+    # For the workers
+
+    def wait_for_message(self) -> M | None:
+        """Wait for a message and count this worker as busy. Return None on shutdown."""
+        with self._mutex:
+            while not self.is_closed():
+                if self._assigned or (self._prefetched and clock.monotonic() < self._deadline):
+                    self._busy += 1
+                    return self._start_next()
+                self._filled.wait()
+            self._changed.notify()
+            return None
+
+    def finish(self, *, to_ack: M | None, handler_s: float | None) -> M | None:
+        """Record the end of a handler call, and return the worker's next message.
+
+        If the result is None, the worker must send the waiting acks and then call `mark_idle`.
+
+        Args:
+            to_ack: the message, unless it is already settled.
+            handler_s: the call's duration, or None if it should not influence the prefetch.
+        """
+        with self._mutex:
+            self._handling -= 1
+            if to_ack is not None:
+                self._unacked.append(to_ack)
+            if handler_s is not None:
+                self._handled += 1
+                self._handler_s += handler_s
+            if self._is_empty() or self.is_closed() or clock.monotonic() >= self._deadline:
+                return None
+            return self._start_next()
+
+    def mark_idle(self) -> None:
+        """Count this worker as idle."""
+        with self._mutex:
+            self._busy -= 1
+            self._changed.notify()
+
+    # For the reserving thread
+
+    def fill(self, assigned: Sequence[M], prefetched: Sequence[M], *, deadline: float) -> None:
+        """Hand a batch to the workers. `deadline` is on the monotonic clock."""
+        with self._mutex:
+            self._assigned.extend(assigned)
+            self._prefetched.extend(prefetched)
+            self._deadline = deadline
+            self._filled.notify(len(assigned) + len(prefetched))
+
+    def demand(self) -> int:
+        """Return the number of idle workers, or 0 if no batch should be reserved yet."""
+        with self._mutex:
+            return self._demand()
+
+    def wait_for_demand(self) -> None:
+        """Wait until there is demand, the batch reaches its deadline, or the consumer stops."""
+        with self._mutex:
+            timeout_s = self._deadline - clock.monotonic()
+            if timeout_s <= 0 and not (self._prefetched or self._unacked):
+                timeout_s = STOP_CHECK_S
+            self._changed.wait_for(lambda: self._demand() or self.is_closed(), timeout_s)
+
+    def wait_until_idle(self) -> None:
+        """Wait until every message is handled and settled, or the consumer stops."""
+        with self._mutex:
+            while (self._busy or not self._is_empty()) and not self.is_closed():
+                self._changed.wait(STOP_CHECK_S)
+
+    def is_stalled(self) -> bool:
+        """Return whether the handlers were too slow to get through the batch by its deadline."""
+        with self._mutex:
+            is_backed_up = bool(self._prefetched) or self._handling == self._workers
+            return is_backed_up and clock.monotonic() >= self._deadline
+
+    def take_prefetched(self) -> list[M]:
+        """Remove and return the prefetched messages that have not started."""
+        with self._mutex:
+            unstarted, self._prefetched = self._prefetched, deque()
+        return list(unstarted)
+
+    def take_timings(self) -> tuple[int, float]:
+        """Return the number and the total seconds of the handler calls since the last call."""
+        with self._mutex:
+            timings = self._handled, self._handler_s
+            self._handled, self._handler_s = 0, 0.0
+        return timings
+
+    def close(self) -> list[M]:
+        """Make the workers exit once they are idle. Return the messages that have not started."""
+        with self._mutex:
+            self._closed = True
+            unstarted = [*self._assigned, *self._prefetched]
+            self._assigned.clear()
+            self._prefetched.clear()
+            self._filled.notify_all()
+        return unstarted
+
+    # The caller of these methods holds the mutex.
+
+    def _is_empty(self) -> bool:
+        return not (self._assigned or self._prefetched)
+
+    def _start_next(self) -> M:
+        message = (self._assigned or self._prefetched).popleft()
+        self._handling += 1
+        if self._is_empty():
+            self._changed.notify()
+        return message
+
+    def _demand(self) -> int:
+        # Slow acks hold back the next batch, which limits what a crash leaves unacked.
+        if not self._is_empty() or self._acks_in_transit + len(self._unacked) > PREFETCH_MAX:
+            return 0
+        return self._workers - self._busy

@@ -1,0 +1,94 @@
+"""Sends the acks, nacks and releases of `Queue.run()`, and retries them through outages."""
+
+import itertools
+import logging
+import threading
+from collections.abc import Sequence
+
+from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
+from coordination.failpoints import hit
+from coordination.queues.client import acknowledgements, op_ids
+from coordination.queues.client.lease_renewal import MessageLeaseRenewer
+from coordination.queues.client.protocols import LeasedMessage, QueueHandle
+from coordination.queues.core.types import BATCH_MAX, SettleAction, Settlement
+from coordination.runtime import clock
+
+logger = logging.getLogger(__name__)
+
+SETTLE_RETRY_S = 0.25
+"""Seconds between retries of a call that did not reach the store."""
+
+
+class MessageSettler:
+    """Settles a consumer's messages and then stops renewing their leases. Failures are logged.
+
+    The store accepts a late settlement as long as no other consumer has reserved the message. Once
+    `stop` is set, an ack or nack is retried only until the lease expires, and a release not at all.
+    """
+
+    def __init__(
+        self, queue: QueueHandle, renewer: MessageLeaseRenewer, stop: threading.Event
+    ) -> None:
+        self._queue, self._renewer, self._stop = queue, renewer, stop
+
+    def ack(self, deliveries: Sequence[LeasedMessage]) -> None:
+        """Ack messages whose handlers returned."""
+        for start in range(0, len(deliveries), BATCH_MAX):
+            batch = deliveries[start : start + BATCH_MAX]
+            self.settle(batch, acknowledgements.for_ack([each.receipt for each in batch]))
+
+    def settle(self, deliveries: Sequence[LeasedMessage], outcomes: Sequence[Settlement]) -> None:
+        """Send the ack or nack of each message."""
+        # Read the leases now, as renewals will move them.
+        lease_ends = max(each.trusted_until for each in deliveries)
+        try:
+            stale = self._send(outcomes, retry_until=lease_ends)
+            for each in deliveries if stale else ():
+                if each.receipt in stale:
+                    logger.warning(
+                        "%r was processed after its lease was lost; it may be delivered again", each
+                    )
+            hit("queue.settle.after")
+        except Exception:
+            logger.exception(
+                "%r could not be acked or nacked and will be delivered again", deliveries
+            )
+        finally:
+            self._renewer.remove(deliveries)
+
+    def release(self, deliveries: Sequence[LeasedMessage]) -> None:
+        """Return messages that have not started to the queue, without counting an attempt."""
+        if not deliveries:
+            return
+        try:
+            releases = [Settlement(each.receipt, SettleAction.RELEASE) for each in deliveries]
+            self._send(releases, retry_until=0)
+        except Exception as error:
+            logger.warning(
+                "%s: could not release %s messages; they will be redelivered when their leases "
+                "expire: %s",
+                self._queue,
+                len(deliveries),
+                error,
+                exc_info=not isinstance(error, CoordinationError),
+            )
+        finally:
+            self._renewer.remove(deliveries)
+
+    def _send(self, settlements: Sequence[Settlement], *, retry_until: float) -> list[str]:
+        """Return the stale receipts. `retry_until` limits the retries during shutdown."""
+        queue, op, failures = self._queue, op_ids.new(), itertools.count()
+        while True:
+            try:
+                return acknowledgements.try_settle(queue.store, queue.declared, settlements, op=op)
+            except (StoreUnavailable, OutcomeUnknown) as error:
+                if self._stop.is_set() and clock.monotonic() > retry_until:
+                    raise
+                if next(failures) == 0:  # log once, because an outage may be long
+                    logger.warning(
+                        "%s: %s messages could not be acked, nacked or released; will retry: %s",
+                        queue,
+                        len(settlements),
+                        error,
+                    )
+                threading.Event().wait(SETTLE_RETRY_S)

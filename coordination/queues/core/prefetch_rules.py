@@ -1,0 +1,53 @@
+"""The rules for how many messages `Queue.run()` reserves at once.
+
+The *prefetch* is the number of messages that a consumer reserves beyond one for each idle thread.
+"""
+
+from coordination.queues.core.retry_rules import is_last_attempt
+from coordination.queues.core.types import BATCH_BYTES_MAX, Declaration
+
+PREFETCH_MAX = 64
+"""The largest prefetch. It equals the size of a block in Redis, which is cheapest to take whole."""
+PREFETCH_WORK_S = 0.025
+"""The seconds that one thread should need for all prefetched messages."""
+HOLD_S = 0.1
+"""The seconds for which a message may wait in the consumer for its handler, or for its ack."""
+
+
+def prefetch_limit(declared: Declaration, *, body_bytes_max: int) -> int:
+    """Return the largest prefetch that is safe on this queue.
+
+    It is 0 if every attempt is the last, because a crash would dead-letter all prefetched messages.
+    """
+    if is_last_attempt(declared, 1):
+        return 0
+    return min(PREFETCH_MAX, BATCH_BYTES_MAX // body_bytes_max)
+
+
+def next_prefetch(previous: int, *, handled: int, handler_s: float, limit: int) -> int:
+    """Return the prefetch for the next batch. It at most doubles, and shrinks at once.
+
+    Args:
+        previous: the prefetch of the last batch.
+        handled: the number of handler calls that have finished since then.
+        handler_s: the total duration of those calls.
+        limit: the result of `prefetch_limit`.
+    """
+    if handled == 0:
+        return min(previous, limit)
+    grown = min(max(1, 2 * previous), limit)
+    if grown * handler_s <= PREFETCH_WORK_S * handled:
+        return grown
+    return int(PREFETCH_WORK_S * handled / handler_s)
+
+
+def batch_size(*, idle_threads: int, prefetch: int) -> int:
+    """Return how many messages to reserve. Only idle threads take it beyond `PREFETCH_MAX`."""
+    return max(idle_threads, min(idle_threads + prefetch, PREFETCH_MAX))
+
+
+def has_collapsed(prefetch: int, *, peak: int) -> bool:
+    """Return whether the prefetch is so far below its `peak` that a broker which still delivers at
+    the peak's rate would leave messages waiting in this process.
+    """
+    return peak > 4 * (prefetch + 1)

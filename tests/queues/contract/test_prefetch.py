@@ -1,0 +1,222 @@
+"""`Queue.run` reserves and acks in batches, without changing what happens to each message."""
+
+import os
+import signal
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from coordination import Message, queue
+from coordination.exceptions import StoreUnavailable
+from coordination.queues.api import Delivery, Queue
+from coordination.queues.client import consumer
+from coordination.queues.core import prefetch_rules
+from coordination.queues.core.types import Capability, SettleAction, Settlement
+from tests.support.queues import agents
+from tests.support.queues.consumer_thread import running
+from tests.support.queues.consumption import DEADLINE_S, balanced, drained, one, until
+from tests.support.queues.store_calls import QueueCallLog
+
+HOLD_S = consumer.HOLD_S
+
+
+@pytest.fixture(autouse=True)
+def _every_handler_is_fast(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make the batch sizes independent of the machine's load."""
+    monkeypatch.setattr(prefetch_rules, "PREFETCH_WORK_S", 1000)
+    monkeypatch.setattr(consumer, "HOLD_S", DEADLINE_S)
+
+
+@pytest.fixture
+def calls(q: Queue, monkeypatch: pytest.MonkeyPatch) -> QueueCallLog:
+    return QueueCallLog(q, monkeypatch)
+
+
+def run_until(q: Queue, handler: Callable[[Delivery], object], *, calls: int) -> None:
+    """Run one handler at a time, and stop the consumer from inside the last call."""
+    seen, stop = list[str](), threading.Event()
+
+    def counting(message: Delivery) -> None:
+        seen.append(message.id)
+        if len(seen) == calls:
+            stop.set()
+        handler(message)
+
+    q.run(counting, concurrency=1, stop=stop)
+    assert len(seen) == calls
+
+
+def test_fast_handler_gets_batches_in_order(q: Queue, calls: QueueCallLog) -> None:
+    done: list[int] = []
+    q.publish_many(range(300))
+    run_until(q, lambda message: done.append(message.body), calls=300)
+    assert done == list(range(300))
+    assert len(calls.settled) == len(calls.reserved) < 60
+    assert max(map(len, calls.reserved)) <= 64
+    assert q.stats().held == 0
+    balanced(q)
+
+
+@pytest.mark.sample(2)
+def test_slow_handler_gets_one_message_at_a_time(
+    q: Queue, calls: QueueCallLog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(prefetch_rules, "PREFETCH_WORK_S", 0.005)
+    q.publish_many(range(5))
+    run_until(q, lambda _: threading.Event().wait(0.01), calls=5)
+    assert [len(each) for each in calls.reserved] == [1] * 5
+
+
+def test_slow_message_in_a_fast_stream_holds_back_no_other(
+    q: Queue, calls: QueueCallLog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(consumer, "HOLD_S", HOLD_S)
+    done, slow, go_on = list[int](), threading.Event(), threading.Event()
+
+    def handler(message: Delivery) -> None:
+        done.append(message.body)
+        if message.body > 10 and calls.is_inside_batch(message):
+            slow.set()
+            assert go_on.wait(2 * DEADLINE_S)
+
+    q.publish_many(range(100))
+    with running(q, handler, concurrency=1):
+        try:
+            assert slow.wait(DEADLINE_S)
+            until(lambda: len(calls.held()) == 1)
+            until(lambda: q.stats().ready == 100 - len(done))
+            rest = drained(q)
+        finally:
+            go_on.set()
+    assert done + [each.body for each in rest] == list(range(100))
+    assert {each.attempts for each in rest} == {1}
+    assert q.stats().held == 0
+    balanced(q)
+
+
+def test_stop_releases_prefetched_messages_without_an_attempt(q: Queue) -> None:
+    q.publish_many(range(40))
+    run_until(q, lambda _: None, calls=14)
+    assert q.stats().in_flight == 0
+    assert [(each.body, each.attempts) for each in drained(q)] == [(n, 1) for n in range(14, 40)]
+    balanced(q)
+
+
+@pytest.mark.sample(2)
+def test_failure_or_own_settlement_affects_only_its_message(q: Queue, using: str) -> None:
+    seen: list[tuple[int, int]] = []
+
+    def handler(message: Delivery) -> None:
+        seen.append((message.body, message.attempts))
+        if message.body == 13:
+            message.ack()
+        elif message.body == 14:
+            message.reject()
+        elif message.body == 15 and message.attempts == 1:
+            raise ValueError
+
+    q.publish_many(range(30))
+    run_until(q, handler, calls=31)
+    assert sorted(seen) == sorted([(15, 2), *((n, 1) for n in range(30))])
+    assert q.stats().held == 0
+    assert one(queue(f"{q.name}.dlq", using=using)).body == 14
+    balanced(q)
+
+
+@pytest.mark.sample(2)
+@pytest.mark.needs(Capability.GROUPS)
+def test_groups_stay_in_order(q: Queue) -> None:
+    done: list[int] = []
+    q.publish_many(Message(n, group=n % 12) for n in range(96))
+    with running(q, lambda message: done.append(message.body)):
+        until(lambda: q.stats().held == 0)
+    for group in range(12):
+        assert [n for n in done if n % 12 == group] == list(range(group, 96, 12))
+
+
+@pytest.mark.sample(1)
+@pytest.mark.needs(Capability.EXPIRY)
+def test_message_that_could_expire_while_waiting_is_not_prefetched(
+    q: Queue, calls: QueueCallLog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(consumer, "HOLD_S", 7200)
+    held: list[int] = []
+    q.publish_many(Message(n, expires=3600) for n in range(6))
+    run_until(q, lambda _: held.append(len(calls.held())), calls=6)
+    assert held == [1] * 6
+
+
+@pytest.mark.sample(3)
+def test_last_attempt_is_not_held_while_another_handler_runs(
+    made: Callable[..., Queue], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    q = made(max_attempts=2)
+    q.publish_many(range(24))
+    for message in [one(q) for _ in range(24)]:
+        failed = message.body in (8, 9, 20)
+        q.store.settle(
+            q.declared,
+            [Settlement(message.receipt, SettleAction.RETRY if failed else SettleAction.RELEASE)],
+            op=f"prepare{message.body}",
+            result_ttl_ms=1000,
+        )
+    calls, exposed, attempts = QueueCallLog(q, monkeypatch), list[str](), list[int]()
+
+    def handler(message: Delivery) -> None:
+        attempts.append(message.attempts)
+        exposed.extend(m.id for m in calls.held() if m.attempts == 2 and m.id != message.id)
+
+    run_until(q, handler, calls=24)
+    assert exposed == []
+    assert sorted(attempts) == [1] * 21 + [2] * 3
+
+
+@pytest.mark.sample(2)
+@pytest.mark.parametrize("max_attempts", [1, 2])
+def test_crash_dead_letters_only_the_message_that_caused_it(
+    made: Callable[..., Queue], using: str, tmp_path: Path, max_attempts: int
+) -> None:
+    q = made(max_attempts=max_attempts, visibility=1.5)
+    q.publish_many(range(20))
+
+    def work(log: agents.AgentLog) -> None:
+        def handler(message: Delivery) -> None:
+            if message.body == 14:
+                os.kill(os.getpid(), signal.SIGKILL)
+            log.line("done", str(message.body))
+
+        made().run(handler, concurrency=1)
+
+    for _ in range(max_attempts):
+        assert agents.start(tmp_path / "log", work).wait() == -signal.SIGKILL
+    survivor = agents.start(tmp_path / "log", work)
+    try:
+        dead = one(queue(f"{q.name}.dlq", using=using))
+        until(lambda: len(set(survivor.logged("done"))) == 19)
+    finally:
+        survivor.kill()
+    assert dead.body == 14
+    assert dead.queue.reserve() == []
+
+
+@pytest.mark.sample(1)
+def test_unsent_acks_hold_back_further_batches(
+    q: Queue, calls: QueueCallLog, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settle, held, failures = q.store.settle, list[int](), list[int]()
+
+    def unreliable(*args: Any, **options: Any) -> list[bool]:
+        if len(held) > 200 and len(failures) < 6:
+            failures.append(1)
+            raise StoreUnavailable("It does not answer.")
+        return settle(*args, **options)
+
+    monkeypatch.setattr(q.store, "settle", unreliable)
+    q.publish_many(range(600))
+    with running(q, lambda _: held.append(len(calls.held())), concurrency=8):
+        until(lambda: len(held) == 600)
+    assert max(held) <= 8 + 128
+    assert q.stats().held == 0

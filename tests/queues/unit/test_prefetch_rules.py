@@ -1,0 +1,73 @@
+"""The prefetch follows the speed of the handlers."""
+
+import pytest
+
+from coordination.queues.core.prefetch_rules import (
+    batch_size,
+    has_collapsed,
+    next_prefetch,
+    prefetch_limit,
+)
+from coordination.queues.core.types import Declaration
+
+KIB = 1024
+
+
+def test_prefetch_doubles_up_to_the_limit_while_handlers_are_fast() -> None:
+    sizes = [0]
+    for _ in range(8):
+        sizes.append(next_prefetch(sizes[-1], handled=1, handler_s=0.0, limit=64))
+    assert sizes == [0, 1, 2, 4, 8, 16, 32, 64, 64]
+
+
+@pytest.mark.parametrize(
+    ("each_s", "expected"), [(0.0001, 64), (0.002, 12), (0.02, 1), (0.026, 0), (3600, 0)]
+)
+def test_prefetch_shrinks_at_once_to_what_one_thread_handles_soon(
+    each_s: float, expected: int
+) -> None:
+    assert next_prefetch(64, handled=10, handler_s=10 * each_s, limit=64) == expected
+
+
+@pytest.mark.parametrize(("previous", "limit", "expected"), [(0, 64, 0), (8, 64, 8), (8, 0, 0)])
+def test_prefetch_does_not_grow_without_a_measurement(
+    previous: int, limit: int, expected: int
+) -> None:
+    assert next_prefetch(previous, handled=0, handler_s=0, limit=limit) == expected
+
+
+@pytest.mark.parametrize(
+    ("max_attempts", "dead_letter", "body_bytes_max", "expected"),
+    [
+        (2, "a.dlq", KIB, 64),
+        (2, "a.dlq", 256 * KIB, 64),
+        (2, "a.dlq", 4096 * KIB, 4),
+        (1, "a.dlq", KIB, 0),
+        (1, None, KIB, 64),
+    ],
+)
+def test_limit_keeps_last_attempts_and_large_replies_out_of_batches(
+    max_attempts: int, dead_letter: str | None, body_bytes_max: int, expected: int
+) -> None:
+    declared = Declaration(
+        name="a",
+        visibility_ms=30_000,
+        max_attempts=max_attempts,
+        dead_letter=dead_letter,
+        max_length=None,
+    )
+    assert prefetch_limit(declared, body_bytes_max=body_bytes_max) == expected
+
+
+@pytest.mark.parametrize(
+    ("idle", "prefetch", "expected"), [(3, 0, 3), (3, 8, 11), (4, 64, 64), (1000, 64, 1000)]
+)
+def test_batch_has_a_message_for_every_idle_thread(idle: int, prefetch: int, expected: int) -> None:
+    assert batch_size(idle_threads=idle, prefetch=prefetch) == expected
+
+
+@pytest.mark.parametrize(
+    ("prefetch", "peak", "expected"), [(0, 1, False), (32, 64, False), (8, 64, True), (0, 8, True)]
+)
+def test_only_a_large_drop_is_a_collapse(prefetch: int, peak: int, expected: bool) -> None:
+    assert has_collapsed(prefetch, peak=peak) is expected

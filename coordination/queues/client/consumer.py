@@ -281,7 +281,6 @@ class QueueConsumer(Generic[M]):
                 "%r could not be acked or nacked and will be delivered again", delivery
             )
             needs_ack = False
-        self._close_old_connections()
         if not needs_ack:
             self._renewer.remove([delivery])
         elif is_last:
@@ -300,7 +299,11 @@ class QueueConsumer(Generic[M]):
         hit("queue.body.before")
         try:
             with handler_span(self._queue.name, delivery):
-                call_handler(lambda: self._handler(delivery), what="handler")
+                call_handler(
+                    lambda: self._handler(delivery),
+                    what="handler",
+                    after_database_use=self._close_old_connections,
+                )
         except BaseException as error:
             # Catch SystemExit too: in a thread it would not end the process, and would go
             # unreported.

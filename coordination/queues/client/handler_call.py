@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TypeVar
 
 from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination.connections.django_db import atomic_blocks
 from coordination.connections.django_db.deadlines import close_if_streaming
@@ -16,12 +17,15 @@ from coordination.kernel.callables import require_eager_result
 T = TypeVar("T")
 
 
-def call_handler(function: Callable[[], T], *, what: str) -> T:
+def call_handler(
+    function: Callable[[], T], *, what: str, after_database_use: Callable[[], None] | None = None
+) -> T:
     """Call the message handler `function`, clean up after it, and return its result.
 
     Raises whatever the handler raises, and InvalidArgument if the handler left work unfinished,
     such as an open transaction. If the handler forks, the child process exits as soon as it leaves
-    the handler. `what` names the handler in error messages.
+    the handler. `what` names the handler in error messages. `after_database_use` is called last,
+    if this thread has any database connections.
     """
     parent_pid = os.getpid()
     try:
@@ -32,20 +36,23 @@ def call_handler(function: Callable[[], T], *, what: str) -> T:
     else:
         _exit_if_forked_child(parent_pid, code=0)
     finally:
-        problem = _clean_up_connections()
+        # Listing the connections costs more than a fast handler, so it is done only once.
+        used = connections.all(initialized_only=True)
+        problem = _clean_up_connections(used) if used else None
+        if used and after_database_use is not None:
+            after_database_use()
     if problem is not None:
         raise InvalidArgument(f"{what} {problem}")
     return result
 
 
-def _clean_up_connections() -> str | None:
+def _clean_up_connections(used: Sequence[BaseDatabaseWrapper]) -> str | None:
     """Clean up what a message handler left open on this thread's database connections.
 
     Open transactions are rolled back, and unfinished psycopg `copy()` or `stream()` calls are
     ended. Otherwise the thread's later writes would never be committed, or would block. Return a
     description of the handler's mistake, or None if there was none.
     """
-    used = connections.all(initialized_only=True)
     open_cursors = [each.alias for each in used if close_if_streaming(each)]
     open_blocks = [each.alias for each in used if atomic_blocks.roll_back_to_depth(each, 0)]
     uncommitted = [each.alias for each in used if atomic_blocks.drop_uncommitted(each)]

@@ -135,10 +135,6 @@ class Inbox:
         with self._mutex:
             self._claimed[op] = (clock.monotonic() + IDLE_S, self._on_current_channel(unacked))
 
-    def has_prefetched(self) -> bool:
-        """Return whether any message is waiting in the local prefetch buffer."""
-        return bool(self._ready)
-
     def put_back(self, unacked: Sequence[UnackedMessage]) -> None:
         """Return messages to the front of the local prefetch buffer."""
         with self._mutex:

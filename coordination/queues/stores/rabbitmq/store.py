@@ -221,7 +221,7 @@ class RabbitMQQueues(UnsupportedOperations):
                 )
             elif outcome.delay_ms:
                 self._redelivery.delay(queue, inbox, unacked, settlement, deadline_ms=left_ms)
-            elif settlement.action is SettleAction.RELEASE and inbox.has_prefetched():
+            elif settlement.action is SettleAction.RELEASE:
                 released.append(unacked)
             else:
                 to_requeue.append(unacked)

@@ -344,6 +344,8 @@ class LockGrantRow:
     ended: str
     actor: str
     reason: str
+    omitted: int
+    """How many grants shortly before this one are not listed."""
 
     @classmethod
     def from_record(cls, row: LockGrant) -> LockGrantRow:
@@ -361,6 +363,7 @@ class LockGrantRow:
             ended=row.ended,
             actor=row.actor,
             reason=row.reason,
+            omitted=row.omitted,
         )
 
     def end_at(self, now_ms: int) -> int | None:
@@ -401,6 +404,7 @@ class LockGrantRow:
             "waited": self.waited_ms,
             "actor": self.actor,
             "reason": self.reason,
+            "omitted": self.omitted,
         }
 
 

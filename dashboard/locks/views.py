@@ -158,6 +158,7 @@ def lock_detail(request: HttpRequest, store: str, kind: str, name: str = "") -> 
         mode=row.first.mode_label if row.first else _("not in use"),
         queue=[(each, now - (each.since_ms or now)) for each in row.waiters[:WAITER_ROWS]],
         past=[(grant, grant.status_at(now), grant.held_ms(now)) for grant in grants],
+        omitted=sum(grant.omitted for grant in grants),
         refusals=history.refusals,
         verdict=verdict,
         verdict_state=verdict_state,

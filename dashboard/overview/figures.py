@@ -103,7 +103,8 @@ def _lock_figures(as_of_ms: int) -> tuple[Figure, ...]:
             return ()
         held = records.filter(until__gt=time_at(ms=as_of_ms), holding__gt=0).count()
         waiters = records.filter(waiting__gt=0).aggregate(sum=Sum("waiting", default=0))["sum"]
-        grants = LockGrant.objects.using(using).filter(_rate_window("granted_at", as_of_ms)).count()
+        recent = LockGrant.objects.using(using).filter(_rate_window("granted_at", as_of_ms))
+        grants = recent.aggregate(sum=Count("id") + Sum("omitted", default=0))["sum"]
         rejected = LockRefusal.objects.using(using).filter(at__gte=time_at(ms=as_of_ms - _HOUR_MS))
         stale_writes = rejected.exclude(what="release").count()
     return (

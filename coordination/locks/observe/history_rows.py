@@ -6,6 +6,7 @@ lock's record, it is the record before the event.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Mapping
 from typing import Any
 
@@ -15,6 +16,7 @@ from coordination.locks.observe import projection
 from coordination.locks.observe.projection import GrantChange, GrantChanges
 from coordination.locks.observe.record_state import LockRecordState, optional_iso
 from coordination.observing.interventions import intervention
+from coordination.observing.projections import sample_size
 
 VICTIM_EVENTS = ("lock.gave_up", "lock.released")
 """The types of event that can report a request that was aborted to break a deadlock.
@@ -25,14 +27,38 @@ it releases the lock instead (`lock.released`).
 YOUNGEST = "youngest"
 ACTIONS = {"lock.forced": "force_release", "lock.revoke_asked": "request_revoke"}
 REFUSED = "lock.release_refused"
+SAMPLE_PERIOD_US = 10_000_000
+"""A grant without a row is counted in the row of a grant from the same period of this length.
+
+The dashboard's rate of grants is averaged over whole periods, so it stays exact.
+"""
 
 
 def grant_rows(grants: GrantChanges) -> list[dict[str, Any]]:
-    """Return the `LockGrant` rows of the grants that a batch changed, sorted by lock and token."""
-    return [_grant_row(key, grants[key, token]) for key, token in sorted(grants)]
+    """Return the `LockGrant` rows of the grants that a batch changed, sorted by lock and token.
+
+    If many grants were routine, only each lock's latest ones get a row, and the first of these
+    counts the others. A grant is routine if the batch has both its start and its release, and no
+    renewal or revoke request.
+    """
+    omitted: dict[tuple[str, int], int] = {}
+    routine: dict[tuple[str, int], list[int]] = defaultdict(list)
+    for (key, token), grant in grants.items():
+        if grant.is_new and grant.end_reason == projection.RELEASED:
+            routine[key, grant.holder.since_us // SAMPLE_PERIOD_US].append(token)
+        else:
+            omitted[key, token] = 0
+    size = sample_size(routine.values())
+    for (key, _period), tokens in routine.items():
+        sample = tokens[-size:]
+        omitted.update({(key, token): 0 for token in sample})
+        omitted[key, sample[0]] = len(tokens) - len(sample)
+    return [
+        _grant_row(key, grants[key, token], omitted[key, token]) for key, token in sorted(omitted)
+    ]
 
 
-def _grant_row(key: str, grant: GrantChange) -> dict[str, Any]:
+def _grant_row(key: str, grant: GrantChange, omitted: int) -> dict[str, Any]:
     holder, ending, how = grant.holder, grant.ending, grant.end_reason
     details = _details(ending) if ending is not None and how == projection.FORCED else {}
     return {
@@ -50,6 +76,7 @@ def _grant_row(key: str, grant: GrantChange) -> dict[str, Any]:
         "ended": how,
         "actor": details.get("actor") or "",
         "reason": details.get("reason") or "",
+        "omitted": omitted,
     }
 
 

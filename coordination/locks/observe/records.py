@@ -95,7 +95,10 @@ class LockRecord(models.Model):
 
 
 class LockGrant(models.Model):
-    """One acquisition of a lock (a grant): who held the lock, from when, and how the hold ended."""
+    """One acquisition of a lock (a grant): who held the lock, from when, and how the hold ended.
+
+    Under heavy load, only a sample of the grants that were released at once have a row.
+    """
 
     key = models.TextField()
     """The key of the resource's LockRecord."""
@@ -116,6 +119,8 @@ class LockGrant(models.Model):
     """
     actor = models.TextField(default="")
     reason = models.TextField(default="")
+    omitted = models.IntegerField(default=0, db_default=0)
+    """How many grants of the same lock, shortly before this one, have no row of their own."""
 
     class Meta:
         db_table = "concord_lock_grant"

@@ -92,6 +92,7 @@ _GRANT: Mapping[str, str] = {
     "ended": "text",
     "actor": "text",
     "reason": "text",
+    "omitted": "int",
 }
 SAVE_GRANTS = (
     f"INSERT INTO concord_lock_grant {_recordset(_GRANT)}"

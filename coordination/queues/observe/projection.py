@@ -8,7 +8,8 @@ message's events are missing.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import lru_cache
@@ -18,6 +19,7 @@ from coordination.kernel import text_sanitizer
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import us_to_iso
 from coordination.observing.interventions import intervention
+from coordination.observing.projections import sample_size
 from coordination.queues.core.encrypted_formats import without_ciphertext
 from coordination.queues.core.events import queue_key_of_event
 
@@ -29,6 +31,10 @@ In a larger batch, only this many messages, the first ones, get a new row.
 HISTORY_LENGTH: Final = 40
 """The number of most recent events kept in a message's history."""
 _BATCH_EVENTS: Final = frozenset({"message.taken", "message.acked"})
+_ROUTINE: Final = (
+    ["message.published", "message.taken", "message.acked"],
+    ["message.taken", "message.acked"],
+)
 # All messages of an event share its times.
 _iso = lru_cache(maxsize=16)(us_to_iso)
 
@@ -88,8 +94,38 @@ def summarize(event: StoreEvent) -> dict[str, Any]:
     }
 
 
-def fold(events: Sequence[StoreEvent]) -> list[MessageHistory]:
-    """Return the changes that one queue's events make to its messages, in order of arrival."""
+def fold(queues: Collection[Sequence[StoreEvent]]) -> list[MessageHistory]:
+    """Return the changes that a batch makes to messages, given the batch's events of each queue.
+
+    If many messages were routine, only each queue's first ones get a new record. A message is
+    routine if the batch has its delivery, its ack, and nothing else but perhaps its publication.
+    """
+    routine = [_routine_messages(events) for events in queues]
+    size = sample_size([messages for messages in routine if messages])
+    return [
+        history
+        for events, messages in zip(queues, routine, strict=True)
+        for history in _fold_queue(events, omitted=dict(messages[size:]))
+    ]
+
+
+def _routine_messages(events: Sequence[StoreEvent]) -> list[tuple[str, bool]]:
+    """Return the id of each routine message, and whether `events` include its publication."""
+    kinds: dict[str, list[str]] = defaultdict(list)
+    for event in events:
+        for message in message_ids_of(event):
+            kinds[message].append(event.kind)
+    return [
+        (id_, each[0] == "message.published") for id_, each in kinds.items() if each in _ROUTINE
+    ]
+
+
+def _fold_queue(events: Sequence[StoreEvent], omitted: Mapping[str, bool]) -> list[MessageHistory]:
+    """Return the changes to one queue's messages, in order of arrival.
+
+    `omitted` has the messages that get no new record, and says whether each was just published.
+    Such a message has no record to update either.
+    """
     histories: dict[str, MessageHistory] = {}
     for event in events:
         if event.kind not in _CHANGES:
@@ -98,9 +134,13 @@ def fold(events: Sequence[StoreEvent]) -> list[MessageHistory]:
         if event.kind == "message.published":
             ids = ids[:HISTORIES_PER_CALL]
         for index, message in enumerate(ids):
+            if omitted.get(message):
+                continue
             if message not in histories:
                 histories[message] = MessageHistory(queue_key_of_event(event.name), message)
             _apply(histories[message], event, index)
+    for message in omitted.keys() & histories.keys():
+        histories[message].update_only = True
     return list(histories.values())
 
 

@@ -220,7 +220,7 @@ class QueueBatch:
         queues = sorted(self._events.items())
         actions = (projection.intervention_row(event) for _, events in queues for event in events)
         # Messages keep their order of arrival, so that row ids reflect it.
-        histories = [each for _, events in queues for each in projection.fold(events)]
+        histories = projection.fold([events for _, events in queues])
         tables = (
             (SAVE_QUEUES, [_queue_row(key, events) for key, events in queues]),
             (SAVE_HISTORIES, [history.as_row() for history in histories]),

@@ -3,6 +3,7 @@
 import pytest
 from playwright.sync_api import expect
 
+from coordination.locks.observe.records import LockGrant
 from tests.support.dashboard.browser.lock_scenes import (
     a_story,
     entangled,
@@ -40,12 +41,15 @@ def test_the_list_of_locks(web: Web, open_tab: OpenTab, moment: Teller) -> None:
 
 def test_one_lock(web: Web, open_tab: OpenTab, moment: Teller) -> None:
     made = a_story(moment)
+    LockGrant.objects.filter(key=made.key, ended="released").update(omitted=2)
     with open_tab(web, lock_operator()) as page:
         live(page, "/locks/redis/lock/order:88197")
         expect(page.locator("#lanes .dg .bar").first).to_be_visible()
         expect(page.locator("#lanes .lanes b")).to_have_text(
             ["orders-web-3", "orders-web-1", "orders-web-5", "batch-2", "orders-web-2"]
         )
+        for card in ("#lanes", "#grants"):
+            expect(page.locator(card)).to_contain_text("6 more grants were released")
         take(page, "lock")
         examine_dialogs(page, "ask")
         page.locator("#force-open").click()

@@ -196,6 +196,7 @@ def test_the_page_of_a_lock_shows_holder_queue_grants_and_refusals() -> None:
     made = record("order:7", holders=[held("web-3", 1795435263112207)], waiters=[queued("web-1")])
     save(made)
     grant(made, 1795435261808870, "web-5", ago_s=9, ended_at=now(), ended="forced", actor="otto")
+    grant(made, 1795435261808001, "web-6", ago_s=12, ended_at=now(), ended="released", omitted=41)
     LockRefusal.objects.create(
         key=made.key,
         at=now(),
@@ -214,6 +215,7 @@ def test_the_page_of_a_lock_shows_holder_queue_grants_and_refusals() -> None:
         'wrote <span class="mono">shop.Order 7</span> with token …',
         "The operation was rejected, because token …3112207 had been used.",
         "1, first in",
+        "41 more grants were released",
     ):
         assert said in text
 

@@ -31,7 +31,7 @@ def event(kind: str, *ids: str, number: int = 1, **data: Any) -> StoreEvent:
 
 def lives(*events: StoreEvent) -> dict[str, dict[str, Any]]:
     numbered = [replace(each, id=number) for number, each in enumerate(events, 1)]
-    return {history.message: history.as_row() for history in fold(numbered)}
+    return {history.message: history.as_row() for history in fold([numbered])}
 
 
 def test_history_lists_events_in_order() -> None:

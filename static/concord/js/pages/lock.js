@@ -50,6 +50,12 @@ const Window = () => html`<span class="seg">${WINDOWS.map(([text, ms]) => html`<
 
 const Legend = () => html`<span class="lg hide">${[["busy", t("held")], ["wait", t("waiting or lost")], ["idle", t("released")]].map(([hue, text]) => html`<span><svg viewBox="0 0 18 10" class="sw grants"><rect class=${`bar ${hue}`} width="18" height="9" rx="2" /></svg>${text}</span>`)}</span>`;
 
+// Under heavy load, the observer records only a sample of the grants that were released at once.
+function Omitted() {
+  const count = past.value.reduce((sum, grant) => sum + grant.omitted, 0);
+  return count > 0 && html`<p class="pad dim">${tn("This is a sample: {count} more grant was released in this period and is not shown.", "This is a sample: {count} more grants were released in this period and are not shown.", count)}</p>`;
+}
+
 function LanesCard() {
   const head = html`<header><h2>${t("Holders by token")}</h2><div class="r"><${Legend} /><${Window} /></div></header>`;
   if (width.value === 0) return html`${head}<div class="timeline-space"></div>`;
@@ -60,7 +66,7 @@ function LanesCard() {
   });
   const more = picture.more > 0 && html`<footer><span>${tn("{count} more is listed in the table", "{count} more are listed in the table", picture.more)}</span></footer>`;
   if (picture.lanes.length === 0) return html`${head}<p class="pad dim">${t("The lock had no holders or waiters in this period.")}</p>`;
-  return html`${head}<${Lanes} picture=${picture} name=${row.value.name} />${more}`;
+  return html`${head}<${Lanes} picture=${picture} name=${row.value.name} /><${Omitted} />${more}`;
 }
 
 function Grant({ grant }) {
@@ -76,7 +82,7 @@ function Grant({ grant }) {
 
 const Grants = () => html`<table class="t ph2"><caption class="vh">${t("Grants, newest first")}</caption><thead><tr><th scope="col">${t("Token")}</th><th scope="col" class="cut">${t("Owner")}</th><th scope="col">${t("Granted")}</th><th scope="col">${t("Ended")}</th><th scope="col" class="r">${t("Hold time")}</th><th scope="col" class="r">${t("Wait time")}</th><th scope="col">${t("Status")}</th></tr></thead>
   <tbody>${grants.value.length === 0 ? html`<tr><td class="pm dim">${t("none yet")}</td><td></td><td></td><td></td><td></td><td></td><td></td></tr>`
-    : grants.value.slice(0, data.grant_rows).map((grant) => html`<${Grant} key=${grant.token} grant=${grant} />`)}</tbody></table>`;
+    : grants.value.slice(0, data.grant_rows).map((grant) => html`<${Grant} key=${grant.token} grant=${grant} />`)}</tbody></table><${Omitted} />`;
 
 function Remaining({ left, lease }) {
   if (left <= 0) return html`<b class="num">0</b><span>${t("s left: the lease expired {duration} ago", { duration: duration(-left) })}</span>`;

@@ -60,6 +60,16 @@ def test_only_primitives_in_use_have_figures():
     assert figures_of("locks")["Waiters"] == 2
 
 
+def test_the_rate_of_grants_includes_grants_without_a_row():
+    lock = locks.record("a")
+    locks.save(lock)
+    assert figures_of("locks")["Grants"] == 0
+    locks.grant(lock, 1, "web-1", ago_s=12)
+    locks.grant(lock, 60, "web-1", ago_s=11, omitted=58)
+
+    assert figures_of("locks")["Grants"] == 2
+
+
 def test_dead_letters_are_counted_once_and_not_as_ready():
     queues.record("mails", ready=4, dead=2)
     queues.record("mails.dlq", ready=2)

@@ -69,7 +69,7 @@ def test_two_thousand_events_are_imported_and_applied_once(own: OwnRedis) -> Non
 
     assert Event.objects.filter(object="lock").count() == 2_000
     assert Counter(records_ends()) == {"released": 20}
-    assert LockGrant.objects.filter(ended="released").count() == 1_000
+    assert released_grants() == 1_000
     assert sorted(positions()) == recorded(own)
     assert all(len(kinds(f"n{number}")) == 100 for number in range(20))
     assert not LockRecord.objects.filter(gap=True).exists()
@@ -87,6 +87,10 @@ def test_long_history_is_imported_in_bounded_steps(
     assert Event.objects.count() == 20
 
 
+def released_grants() -> int:
+    return sum(1 + row.omitted for row in LockGrant.objects.filter(ended="released"))
+
+
 def records_ends() -> list[str]:
     return list(LockRecord.objects.values_list("last_end", flat=True))
 
@@ -100,7 +104,7 @@ def test_concurrent_importers_copy_each_event_once(own: OwnRedis) -> None:
 
     assert sorted(found) == sorted(set(found))
     assert sorted(found) == recorded(own)
-    assert LockGrant.objects.filter(ended="released").count() == 280
+    assert released_grants() == 280
     assert not LockRecord.objects.filter(gap=True).exists()
 
 

@@ -1,13 +1,15 @@
 """The lock jobs that `manage.py concord observe` runs.
 
-`LockProjection` updates the `LockRecord` rows from lock events. Three loops import those events
-from the stores, audit them for violations of mutual exclusion, and delete old ones.
+`LockProjection` updates the `LockRecord` rows from lock events. The loops import those events
+from the stores, audit them for violations of mutual exclusion, make up for lost ones, and delete
+old ones.
 """
 
 from __future__ import annotations
 
 from coordination.locks.observe.auditor import LockAuditor
 from coordination.locks.observe.importer import LockImporter
+from coordination.locks.observe.postgresql_resync import PostgresLockResync
 from coordination.locks.observe.pruner import LockPruner
 from coordination.locks.observe.reconciler import LockReconciler
 from coordination.locks.observe.writer import LockProjection
@@ -29,6 +31,7 @@ def _make_loops(using: str) -> list[ObserverLoop]:
     auditor = LockAuditor(using, stores=[source.alias for source in event_sources()])
     return [
         ObserverLoop("lock auditor", LoopRole.AUDITOR, auditor.step),
+        ObserverLoop("lock resync", LoopRole.AUDITOR, PostgresLockResync(using).step),
         ObserverLoop("lock pruner", LoopRole.PRUNER, LockPruner(using).step),
     ]
 

@@ -1,0 +1,83 @@
+"""Repairs `LockRecord` rows after PostgreSQL's event table was capped before it was observed.
+
+A record whose release was dropped would show its holder for good. So each lock that is active,
+according to its record or to the store, gets a `lock.resynced` event with its current state.
+"""
+
+from __future__ import annotations
+
+from coordination import conf
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement
+from coordination.kernel.settings.values import DATABASE
+from coordination.runtime import clock
+
+PAGE = 100
+PASS_INTERVAL_S = 60.0
+"""The minimum time between two passes. Snapshots add to the load of an observer that is behind."""
+
+DROPPED = "SELECT coalesce(sum(events), 0) FROM concord_event_gap WHERE object = 'lock'"
+ACTIVE = """
+SELECT store, kind, name FROM concord_lock_record
+WHERE store = ANY(%s::text[]) AND (gap OR holding > 0 OR waiting > 0)
+UNION SELECT %s, kind, name FROM concord_lock WHERE sole IS DISTINCT FROM ''
+"""
+# The lock's row is locked first, so that the next statement sees all of its claims.
+LOCK_ROW = "SELECT FROM concord_lock_open(%s, %s, %s)"
+EMIT_SNAPSHOT = """
+SELECT concord_lock_settle(concord_lock_tell(l, 'lock.resynced', %s, (
+    SELECT jsonb_build_object(
+        'holders', coalesce(jsonb_agg(claim || jsonb_build_object(
+            'state', c.state, 'token', c.token,
+            'until', to_timestamp(c.until_us / 1e6),
+            'revoked_at', to_timestamp(c.revoked_at_us / 1e6),
+            'renewed_at', NULL, 'renewals', 0, 'waited_ms', NULL, 'revoke_reason', ''
+        ) ORDER BY c.token) FILTER (WHERE c.state <> 'waiting'), '[]'),
+        'waiters',
+        coalesce(jsonb_agg(claim ORDER BY c.position) FILTER (WHERE c.state = 'waiting'), '[]'))
+    FROM concord_lock_claim c, jsonb_build_object(
+        'id', c.call, 'mode', c.mode, 'limit', c.capacity, 'owner', c.owner, 'context', c.context,
+        'node', '', 'metadata', c.metadata::jsonb, 'since', to_timestamp(c.since_us / 1e6)) claim
+    WHERE c.lock_id = l.id)), concord_now_us())
+FROM concord_lock l WHERE l.kind = %s AND l.name = %s
+"""
+
+
+class PostgresLockResync:
+    """Emits snapshots of the locks in the database `using` after some of their events were lost."""
+
+    def __init__(self, using: str) -> None:
+        self._using = using
+        self._aliases = [
+            store.alias
+            for store in conf.current().stores.values()
+            if (store.backend, store.using) == (DATABASE, using)
+        ]
+        self._dropped = 0
+        self._next_pass_at = clock.monotonic()
+        self._pending: list[tuple[str, ...]] = []
+
+    def step(self) -> int:
+        """Emit the next batch of snapshots, and return how many there were.
+
+        Raises the errors of `database.run`.
+        """
+        if self._aliases and not self._pending and clock.monotonic() >= self._next_pass_at:
+            self._begin_pass()
+        count = min(PAGE, len(self._pending))
+        for _ in range(count):
+            alias, kind, name = self._pending[-1]
+            database.run(
+                self._using,
+                Statement(LOCK_ROW, (kind, name, alias)),
+                Statement(EMIT_SNAPSHOT, (alias, kind, name)),
+            )
+            self._pending.pop()
+        return count
+
+    def _begin_pass(self) -> None:
+        ((dropped,),) = database.run(self._using, Statement(DROPPED))[0].rows
+        if dropped != self._dropped:
+            active = Statement(ACTIVE, (self._aliases, self._aliases[0]))
+            self._pending = database.run(self._using, active)[0].rows
+            self._dropped, self._next_pass_at = dropped, clock.monotonic() + PASS_INTERVAL_S

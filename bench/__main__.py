@@ -6,6 +6,7 @@ import subprocess
 import sys
 
 from bench import caches, counters, dashboard, locks, queues, scaling, security, transactions
+from bench.system import runner as system
 from config.servers import ServerError
 
 PARTS = {
@@ -17,6 +18,7 @@ PARTS = {
     "caches": caches.measure,
     "security": security.measure,
     "dashboard": dashboard.measure,
+    "system": system.measure,
 }
 SECONDS, SECURITY_SECONDS = 80, 25
 """The default time for each table."""

@@ -1,0 +1,131 @@
+"""The whole system under load and faults: no guarantee is violated, and its storage levels off."""
+
+import os
+import subprocess
+import sys
+import threading
+import time
+from itertools import cycle
+
+import pytest
+from django.db import connections
+
+from bench.system import readings
+from config.servers.ports import free_port
+from coordination.observing.records import Verdict, Violation
+from examples.bank.totals import settled_total
+from tests.support.dashboard.users import ROOT, Web, viewer
+from tests.support.dashboard.workers import forget_workers
+from tests.support.stack import COMMANDS, Stack, wait_until
+from tests.support.system import faults, usage
+
+SECONDS = 60 * float(os.environ.get("SYSTEM_SOAK_MINUTES", "30"))
+SAMPLE_EVERY_S, SAMPLES_PER_FAULT = 10, 4
+CLIENT = ("-m", "bench.system.load")
+KINDS = ("lock", "counter", "message")
+LOADS = {
+    "bank": ("manage.py", "demo", "--rate=5", "--clerks=4", "--letters=4", "--json"),
+    "redis client": (*CLIENT, "redis", *KINDS, "--rate=300"),
+    "database client": (*CLIENT, "database", *KINDS, "--rate=60"),
+    "second redis client": (*CLIENT, "redis", *KINDS, "--rate=20"),
+    "second database client": (*CLIENT, "database", *KINDS, "--rate=20"),
+}
+# These are never killed, because a restart would hide a memory leak.
+LONG_LIVED = ("observe", "sweep", "redis client", "database client")
+FAULTS = (
+    (faults.kill, "second observe"),
+    (faults.kill, "prepare"),
+    (faults.freeze, "redis"),
+    (faults.kill, "second redis client"),
+    (faults.crash_server, "postgresql"),
+    (faults.freeze, "observe"),
+    (faults.kill, "finish"),
+    (faults.restart_server, "redis"),
+    (faults.kill, "second sweep"),
+    (faults.kill, "second database client"),
+    (faults.freeze, "postgresql"),
+    (faults.kill, "bank"),
+)
+VERDICTS = {"atomicity", "mutual_exclusion", "counter_history", "queue_balance"}
+
+
+@pytest.fixture
+def stack(servers, process_environment):
+    settings = {"DJANGO_SETTINGS_MODULE": "tests.support.system.soak_settings"}
+    environment = process_environment | settings | {"LOG_LEVEL": "ERROR", "PORT": str(free_port())}
+    forget_workers()
+    running = Stack(servers, environment)
+    yield running
+    running.stop()
+    forget_workers()
+
+
+@pytest.fixture
+def web(stack, client, tmp_path):
+    """Run a web process with one open dashboard."""
+    port = int(stack.environment["PORT"])
+    running = Web(port=port, environment=stack.environment, log=tmp_path / "web.log")
+    running.start()
+    client.force_login(viewer())
+    login = {"VIEWER_ORIGIN": running.origin, "VIEWER_SESSION": client.cookies["sessionid"].value}
+    stack.run("viewer", ("-m", "bench.system.viewer"), login)
+    yield running
+    stack.halt("viewer")
+    running.stop()
+
+
+def sample_between_faults(servers, pids):
+    samples, planned, end = [], cycle(FAULTS), time.monotonic() + SECONDS
+    while time.monotonic() < end:
+        for _ in range(SAMPLES_PER_FAULT):
+            threading.Event().wait(SAMPLE_EVERY_S)
+            samples.append(usage.sample(pids))
+        connections.close_all()
+        fault, target = next(planned)
+        fault(servers, target)
+    return samples
+
+
+def holding_verdicts():
+    return set(Verdict.objects.filter(state="HOLDS").values_list("name", flat=True))
+
+
+@pytest.mark.soak
+@pytest.mark.alone
+@pytest.mark.django_db(transaction=True, databases=usage.DATABASES)
+@pytest.mark.timeout(SECONDS + 900)
+def test_the_system_stays_correct_and_bounded_under_load_and_faults(servers, stack, web, capsys):
+    stack.start(*COMMANDS)
+    for name in ("observe", "sweep"):
+        stack.run(f"second {name}", COMMANDS[name])
+    for name, command in LOADS.items():
+        stack.run(name, command)
+    pids = {name: stack.pid(name) for name in LONG_LIVED} | {"web": web.process.pid}
+
+    samples = sample_between_faults(servers, pids)
+    with capsys.disabled():
+        print(f"\npeak MiB in each third of the run\n{usage.describe(samples)}")
+        print(list(Verdict.objects.values_list("name", "state", "checked", "reason")))
+    grants = readings.checked_grants()
+    wait_until("the load continues", lambda: readings.checked_grants() > grants, within_s=60)
+    stack.halt(*LOADS)
+    total = settled_total(wait=120)
+    wait_until("every verdict holds", lambda: holding_verdicts() >= VERDICTS, within_s=180)
+    command = [sys.executable, "manage.py", "concord", "verify"]
+    verify = subprocess.run(
+        command, cwd=ROOT, env=stack.environment, capture_output=True, text=True, check=False
+    )
+
+    assert not list(Violation.objects.values_list("verdict", "sentence"))
+    assert verify.returncode == 0, verify.stdout + verify.stderr
+    assert total.conserved
+    assert not usage.still_growing(samples)
+
+
+def test_steady_growth_is_told_from_storage_that_levels_off():
+    samples = [
+        {"leak": minute * usage.MIB, "pruned": (min(minute, 5) + minute % 4) * usage.MIB}
+        for minute in range(30)
+    ]
+
+    assert list(usage.still_growing(samples)) == ["leak"]

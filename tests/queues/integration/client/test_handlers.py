@@ -118,3 +118,20 @@ def test_handler_disabling_autocommit_without_commit_fails(q: Queue, commits: bo
     errors = [each.error for each in queue(f"{q.name}.dlq").reserve()]
     assert len(errors) == (not commits)
     assert all("autocommit" in each for each in errors)
+
+
+@pytest.mark.django_db(transaction=True, databases=ALIASES)
+def test_obsolete_connection_is_closed_between_the_messages_of_a_batch(q: Queue) -> None:
+    q.redeclare(max_attempts=2)  # last attempts are not batched
+    was_closed: list[bool] = []
+
+    def handler(message: Delivery) -> None:
+        was_closed.append(connection.connection is None)
+        if message.body % 10 == 0:
+            Group.objects.exists()
+            connection.close_at = 0
+
+    q.publish_many(range(40))
+    with running(q, handler, concurrency=1):
+        until(lambda: q.stats().held == 0)
+    assert was_closed == [True] * 40

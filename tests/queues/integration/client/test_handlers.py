@@ -22,6 +22,11 @@ def q() -> Queue:
     return queue(f"test:{secrets.token_hex(4)}", max_attempts=1)
 
 
+def group_names() -> list[str]:
+    """Return the groups that handlers created. Concord's own exist until the first flush."""
+    return sorted(each.name for each in Group.objects.exclude(name__startswith="concord_"))
+
+
 def test_run_in_event_loop_is_rejected(q: Queue) -> None:
     async def begin() -> None:
         q.run(print)
@@ -78,7 +83,7 @@ def test_handler_leaving_atomic_open_fails_only_its_own_message(
     q.publish_many(["forgetful", "next"])
     with running(q, handler, concurrency=1):
         until(lambda: q.stats().held == 0)
-    assert [each.name for each in Group.objects.all()] == ["next"]
+    assert group_names() == ["next"]
     assert "atomic()" in one(queue(f"{q.name}.dlq")).error
 
 
@@ -95,7 +100,7 @@ def test_handler_leaving_copy_open_fails_only_its_own_message(q: Queue) -> None:
     q.publish_many(["forgetful", "next"])
     with running(q, handler, concurrency=1):
         until(lambda: q.stats().held == 0)
-    assert sorted(each.name for each in Group.objects.all()) == ["forgetful", "next"]
+    assert group_names() == ["forgetful", "next"]
     assert "copy()" in one(queue(f"{q.name}.dlq")).error
 
 
@@ -114,7 +119,7 @@ def test_handler_disabling_autocommit_without_commit_fails(q: Queue, commits: bo
     with running(q, handler, concurrency=1):
         until(lambda: q.stats().held == 0)
     written = ["by hand", "next"] if commits else ["next"]
-    assert sorted(each.name for each in Group.objects.all()) == written
+    assert group_names() == written
     errors = [each.error for each in queue(f"{q.name}.dlq").reserve()]
     assert len(errors) == (not commits)
     assert all("autocommit" in each for each in errors)

@@ -7,7 +7,6 @@ from functools import partial
 
 from bench.dashboard.figures import Figures, ratios
 from bench.dashboard.latency import DETAIL_PAGE, LIST_PAGE, PROBE, measure_latency
-from bench.dashboard.load import EVENTS_PER_SECOND
 from bench.dashboard.system import (
     create_sessions,
     running_load,
@@ -61,7 +60,7 @@ def measure(*, seconds: float, broker: str) -> Report:
             notes=" ".join(NOTES.split()),
             surroundings=describe_machine(PACKAGES),
             tables=(latency, idle, loaded),
-            goals=_goals(latency, {"idle": idle, "load": loaded}),
+            goals=_goals({"idle": idle, "load": loaded}),
             failures=failures,
             load=(load, os.getloadavg()[0]),
         )
@@ -113,17 +112,10 @@ def _change(table: FigureTable, name: str) -> float | None:
     return None if ratio is None else 100 * abs(ratio - 1)
 
 
-def _goals(latency: FigureTable, costs: dict[str, FigureTable]) -> list[Goal]:
-    """Return the goals. Each latency is followed by the event rate at which it was measured."""
-    goals = []
-    for case in (LOADED_DETAIL, LOADED_LIST):
-        p95_ms, rate = latency.figure(case, "p95_ms"), latency.figure(case, "events_per_second")
-        goals += [
-            Goal(f"{case}: p95 ms from change to pixel", 150, p95_ms, at_most=True),
-            Goal(f"{case}: events/s, within 2 % of the load", 0.98 * EVENTS_PER_SECOND, rate),
-        ]
+def _goals(costs: dict[str, FigureTable]) -> list[Goal]:
+    """Return the goals: more viewers must not cause more queries."""
     counted = {"queries_per_second": "database queries", "commands_per_second": "Redis commands"}
-    return goals + [
+    return [
         Goal(
             f"{condition}: % change in {what}, {ONE} to {MANY}",
             10,

@@ -38,8 +38,8 @@ class LoopRole(Enum):
 
 
 INTERVALS = {
-    LoopRole.IMPORTER: PollIntervals(busy_s=0.1, idle_s=0.4),
-    LoopRole.OBSERVER: PollIntervals(busy_s=0.08, idle_s=0.25),
+    LoopRole.IMPORTER: PollIntervals(busy_s=0.25, idle_s=0.5),
+    LoopRole.OBSERVER: PollIntervals(busy_s=0.15, idle_s=0.25),
     LoopRole.SAMPLER: PollIntervals(busy_s=0.5, idle_s=0.5),
     # The step of an auditor or a pruner returns 0 as soon as it has caught up.
     LoopRole.AUDITOR: PollIntervals(busy_s=0.0, idle_s=1.0),

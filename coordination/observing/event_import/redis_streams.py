@@ -13,6 +13,8 @@ from coordination.observing.event_import.streams import StreamEntry, StreamPage,
 
 EventT = TypeVar("EventT", bound=TimestampedEvent)
 
+START = "0-0"
+
 
 def read_streams(
     store: RedisStore,
@@ -22,7 +24,7 @@ def read_streams(
     limit: int,
     kept: int,
 ) -> dict[int, StreamPage[EventT]]:
-    """Read one page per shard in one round trip. Raises StoreUnavailable or OutcomeUnknown.
+    """Read one page per shard. Raises StoreUnavailable or OutcomeUnknown.
 
     Args:
         store: the Redis that holds the streams.
@@ -32,18 +34,21 @@ def read_streams(
         limit: the most entries to read after the first one.
         kept: the length below which a stream is never trimmed.
     """
-    commands: list[tuple[str | int, ...]] = []
-    for key, first in streams.values():
-        commands.append(("XLEN", key))
-        commands.append(("XRANGE", key, first, "+", "COUNT", limit + 1))
-    replies = store.pipeline(commands)
+    commands = [("XRANGE", key, first, "+", "COUNT", limit + 1) for key, first in streams.values()]
+    replies = dict(zip(streams, store.pipeline(commands), strict=True))
+    # For any later page, the entry at the cursor shows whether the stream was trimmed.
+    starting = [shard for shard, (_, first) in streams.items() if first == START and replies[shard]]
+    lengths = (
+        store.pipeline([("XLEN", streams[shard][0]) for shard in starting]) if starting else []
+    )
+    trimmed = {shard for shard, length in zip(starting, lengths, strict=True) if length >= kept}
     return {
         shard: StreamPage(
             entries=[
                 parse_entry(id_, fields[1] if len(fields) == 2 else b"") for id_, fields in entries
             ],
-            untrimmed=length < kept,
+            untrimmed=shard not in trimmed,
             has_more=len(entries) > limit,
         )
-        for shard, length, entries in zip(streams, replies[::2], replies[1::2], strict=True)
+        for shard, entries in replies.items()
     }

@@ -53,7 +53,10 @@ class StreamPage(Generic[EventT]):
 
     entries: Sequence[StreamEntry[EventT]]
     untrimmed: bool
-    """Whether the stream still starts with its very first event, so that none has been trimmed."""
+    """Whether the stream still starts with its very first event, so that none has been trimmed.
+
+    It matters only for a page that was read from position 0.
+    """
     has_more: bool
     """Whether more entries follow this page."""
 

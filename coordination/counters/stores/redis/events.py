@@ -41,7 +41,7 @@ class RedisCounterEvents:
         return shard_of(name)
 
     def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, CounterStreamPage]:
-        """Read a page of events from each Redis stream in `after`, in one round trip.
+        """Read a page of events from each Redis stream in `after`.
 
         `after` maps a stream's number (shard) to the position at which its page starts.
         """

@@ -47,7 +47,7 @@ class RedisLockEvents:
         return shard_of(resource.name)
 
     def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, LockEventPage]:
-        """Return a page of lock events from each shard's Redis stream, in one round trip.
+        """Return a page of lock events from each shard's Redis stream.
 
         `after` maps each shard to the stream position at which its page starts.
         """

@@ -34,7 +34,7 @@ class RedisQueueEvents:
         self._store = store
 
     def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, QueueEventPage]:
-        """Read the next queue events from each shard's Redis stream, in one round trip.
+        """Read the next queue events from each shard's Redis stream.
 
         `after` maps each shard to the position of the last event already read.
         """

@@ -54,6 +54,11 @@ PASS_EVENTS_MAX = 20_000
 FINDINGS_MAX = 50
 """The most violations that one audit pass saves. A corrupt store can produce far more."""
 LAG_MAX = timedelta(seconds=2 * PERIOD_S)
+IMPORT_FRESH_S = 8.0
+"""An auditor counts as caught up only if every shard was read within this many seconds.
+
+It is shorter than the time after which a write without an event is reported as a violation.
+"""
 GAP_REPORTED_FOR = timedelta(seconds=60)
 EVIDENCE_AGE_MAX = timedelta(hours=1)
 
@@ -114,7 +119,8 @@ class AuditPass:
     def is_caught_up(self) -> bool:
         """Whether every recorded event will have been checked after this pass."""
         waiting = self.oldest_unsequenced_at is not None or self.imports.remaining
-        return not (waiting or self.until < self.feed_seq or self.imports.problems)
+        stalled = self.imports.problems or self.imports.age_s > IMPORT_FRESH_S
+        return not (waiting or stalled or self.until < self.feed_seq)
 
 
 @dataclass(slots=True, kw_only=True)

@@ -68,6 +68,8 @@ class ImportStatus:
     """For each store whose events are not being imported, the reason, by store alias."""
     lost: bool
     """Whether a store has lost events, and the read models have not been repaired yet."""
+    age_s: float
+    """The seconds since the least recently read shard of any store was read."""
 
 
 def import_status_query(object_type: str) -> Statement:
@@ -84,17 +86,17 @@ def parse_import_status(
     """Return the import status of `stores`, given the reply to `import_status_query`."""
     rows = {name: (seq, epoch, age_s) for name, seq, epoch, age_s in reply.rows}
     lost = {name.split(":")[1] for name, row in rows.items() if ":missing:" in row[1]}
-    remaining, problems = 0, dict[str, str]()
+    remaining, oldest_s, problems = 0, 0.0, dict[str, str]()
     for alias in stores:
         store_remaining, _, age_s = rows.get(cursor_name(object_type, alias), (0, "", None))
-        remaining += store_remaining
+        remaining, oldest_s = remaining + store_remaining, max(oldest_s, age_s or 0.0)
         if age_s is None:
             problems[alias] = f"the events of store {alias} have never been imported"
         elif age_s > IMPORT_OVERDUE_S:
             problems[alias] = f"the events of store {alias} were last imported {age_s:.0f} s ago"
         elif alias in lost:
             problems[alias] = f"store {alias} lost events and is being resynced"
-    return ImportStatus(remaining=remaining, problems=problems, lost=bool(lost))
+    return ImportStatus(remaining=remaining, problems=problems, lost=bool(lost), age_s=oldest_s)
 
 
 def oldest_unsequenced_query(object_type: str) -> Statement:

@@ -125,6 +125,19 @@ def test_verdict_is_checking_while_events_are_pending(own: OwnRedis) -> None:
     assert judged().state == "HOLDS"
 
 
+def test_a_change_that_a_stalled_observer_has_not_imported_is_no_violation(
+    own: OwnRedis, sure_at_once: None
+) -> None:
+    count("a", 1)
+    judged()
+    count("a", 1)
+    run_sql("UPDATE concord_cursor SET updated_at = updated_at - interval '9 s'")
+    asking = comparing()
+    audit(asking)
+
+    assert audit(asking).violations == 0
+
+
 def test_verdict_is_unproven_after_a_gap(own: OwnRedis) -> None:
     count("a", 1)
     judged()

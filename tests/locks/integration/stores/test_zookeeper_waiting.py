@@ -139,3 +139,11 @@ def test_heartbeat_drops_a_stalled_waiter_whose_turn_has_come(store: ZooKeeperLo
     until(lambda: store.heartbeat({waiter.resource: [waiter.id]}, waiter_ttl_ms=TTL_MS)[0].to_wake)
 
     expect_granted(store.acquire(waiter, waiter_ttl_ms=TTL_MS))
+
+
+def test_party_joins_a_barrier_without_reading_the_other_parties(store: ZooKeeperLocks) -> None:
+    party = {"mode": LockMode.PARTY, "limit": 60, "resource": Resource(ResourceKind.BARRIER, "a")}
+    queued(store, 20, **party)
+
+    with sending(store, 6):
+        queued(store, 1, **party)

@@ -8,7 +8,7 @@ from coordination import Message
 from coordination.queues.api import Queue
 from coordination.queues.core.types import BATCH_MAX, Capability, ReserveResult
 from tests.support.locks.store_requests import pass_time
-from tests.support.queues.consumption import balanced, one
+from tests.support.queues.consumption import balanced, one, until
 
 pytestmark = pytest.mark.needs(Capability.EXPIRY, Capability.GROUPS, Capability.PRIORITY)
 
@@ -42,6 +42,21 @@ def test_live_message_near_the_front_does_not_wait_for_the_backlog(q: Queue) -> 
     pass_time(0.01)
 
     assert [each.id for each in step(q).messages] == [live]
+
+
+def test_every_step_gets_the_whole_deadline(q: Queue, monkeypatch: pytest.MonkeyPatch) -> None:
+    fill(q, 3_000)
+    reserve, deadlines = q.store.reserve, []
+
+    def recording(*args: Any, **kwargs: Any) -> ReserveResult:
+        deadlines.append(kwargs["deadline_ms"])
+        return reserve(*args, **kwargs)
+
+    monkeypatch.setattr(q.store, "reserve", recording)
+    until(lambda: not q.reserve() and q.stats().held == 0)
+
+    assert len(deadlines) >= 3
+    assert set(deadlines) == {q.store.deadline_ms}
 
 
 @pytest.mark.soak

@@ -45,7 +45,7 @@ translations: setup ## Update the message catalogs from the source, and compile 
 bench: setup servers $(VENV)/.bench ## Measure side by side (ONLY=locks,queues)
 	@exec $(PYTHON) -m bench $(ONLY)
 
-soak: setup servers ## Run the full simulations, model checks and crash grids (MINUTES=60)
+soak: setup servers ## Run the full simulations, model checks, crash grids, partitions and system soak (MINUTES=60)
 	SIMULATE_SCHEDULES=$$(( $(MINUTES) * 100000 )) SIMULATE_SEED=$$(date +%s) \
 		$(BIN)/pytest tests/verification/unit/simulation/test_invariants.py --timeout 0 -s
 	SOAK_MINUTES=$(MINUTES) $(BIN)/pytest --soak --timeout 0

@@ -11,7 +11,6 @@ from config.servers import ServerError
 
 PARTS = {
     "transactions": transactions.measure,
-    "scaling": scaling.measure,
     "locks": locks.measure,
     "counters": counters.measure,
     "queues": queues.measure,
@@ -19,6 +18,7 @@ PARTS = {
     "security": security.measure,
     "dashboard": dashboard.measure,
     "system": system.measure,
+    "scaling": scaling.measure,
 }
 SECONDS, SECURITY_SECONDS = 80, 25
 """The default time for each table."""

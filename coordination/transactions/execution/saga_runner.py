@@ -7,6 +7,7 @@ has unblocked, so a step is normally requested once. The sweeper resends lost re
 import logging
 import math
 from collections.abc import Collection, Mapping, Sequence
+from copy import deepcopy
 from dataclasses import dataclass, field, replace
 
 from coordination import conf
@@ -150,6 +151,7 @@ class SagaRunner:
         return [
             replace(
                 work,
+                args=deepcopy(work.args),  # the action may change what the compensation needs
                 remaining_ms=work.remaining_ms - elapsed_ms,
                 outcome=snapshot.outcome,
                 after_commit=snapshot.branches[work.seq - 1].after_commit,

@@ -8,7 +8,7 @@ import pytest
 from celery import signature
 from django.db import connections
 
-from coordination import distributed_transaction
+from coordination import Saga, distributed_transaction
 from coordination.connections.django_db import database
 from coordination.exceptions import StoreUnavailable
 from coordination.transactions.core import saga_progress
@@ -31,6 +31,21 @@ def _journals(transactional_db: None) -> Iterator[None]:
     with saga_steps.journals():
         yield
     broker.clear()
+
+
+class Picks(Saga):
+    """A step whose action empties the list that it is given."""
+
+    name = "test.saga.picks"
+    using = "bank_a"
+
+    def action(self, ctx, items):
+        while items:
+            saga_steps.write(self.using, items.pop(), "action", 0)
+
+    def compensate(self, ctx, items):
+        for item in items:
+            saga_steps.write(self.using, item, "compensate", 0)
 
 
 def in_other_thread(call):
@@ -101,6 +116,15 @@ def test_abort_during_a_step_stops_the_next_step():
 
     assert journal() == ["action 1", "compensate 1"]
     assert tx.result(until="applied") == "aborted"
+
+
+def test_action_that_changes_its_arguments_does_not_affect_the_compensation():
+    tx = saga()
+    tx.enlist("test.saga.picks", items=["1"])
+    tx.enlist("test.saga.b", step="2", cents=10, refuse=True)
+    tx.submit()
+
+    assert journal() == ["action 1", "compensate 1"]
 
 
 @pytest.mark.parametrize("first", ["test.saga.a", "test.saga.xa_a"])

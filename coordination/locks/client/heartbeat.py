@@ -148,7 +148,13 @@ class Heartbeat:
 
     def _run(self) -> None:
         while (due := self._await_due()) is not None:
-            self._send(due)
+            try:
+                self._send(due)
+            except Exception:  # without this thread, the waiters would sleep until they time out
+                logger.exception("The heartbeat of lock waiters failed; they will poll instead.")
+                for _, waiters in due:
+                    for waiter in waiters:
+                        waiter.wakeup.notify()
 
     def _await_due(self) -> list[_DueWaiters] | None:
         """Block until a heartbeat is due and return its waiters, or None if the thread must end."""
@@ -182,13 +188,10 @@ class Heartbeat:
     def _send(self, due: list[_DueWaiters]) -> None:
         ids = {group.resource: [each.request.id for each in waiters] for group, waiters in due}
         sent_at = clock.monotonic()
-        replies: Sequence[WaitersReply | Exception]
+        replies: Sequence[WaitersReply | CoordinationError]
         try:
             replies = self._store.heartbeat(ids, waiter_ttl_ms=self._waiter_ttl_ms)
         except CoordinationError as error:
-            replies = [error] * len(due)
-        except Exception as error:
-            logger.exception("The heartbeat of lock waiters failed; they will poll instead.")
             replies = [error] * len(due)
         for (group, waiters), reply in zip(due, replies, strict=True):
             if isinstance(reply, WaitersReply):
@@ -215,7 +218,9 @@ def _last_poll(now_us: int, sent_at: float) -> LastPoll:
     return LastPoll(Blocked(position=1, retry_after_ms=0, now_us=now_us), sent_at)
 
 
-def _handle_error(waiters: list[HeartbeatWaiter], error: Exception, outage: OutageTracker) -> int:
+def _handle_error(
+    waiters: list[HeartbeatWaiter], error: CoordinationError, outage: OutageTracker
+) -> int:
     """Let the waiters sleep through a short outage. Return the milliseconds until the retry."""
     retry_ms = int(INTERVAL_S * 1000)
     if not isinstance(error, StoreUnavailable | OutcomeUnknown):

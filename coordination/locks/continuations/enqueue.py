@@ -32,7 +32,7 @@ logger = logging.getLogger(__name__)
 WAITER_TTL_MS = 15_000
 """How long a task that waits for a lock (a continuation) keeps its place in the wait queue.
 
-The time restarts whenever `concord sweep` polls the lock store for the task.
+The time restarts with each heartbeat that `concord sweep` sends for the task.
 """
 
 

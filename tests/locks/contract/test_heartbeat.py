@@ -1,6 +1,7 @@
 """One heartbeat serves all waiters of a process, and crowds of waiters take turns."""
 
 import asyncio
+import threading
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
@@ -128,6 +129,29 @@ def test_heartbeat_finds_a_lost_notification_and_wakes_only_its_waiter(
             assert wait.result(20) is not None
 
     assert calls.finished.count("acquire") == 1 + 2 * len(requests)
+
+
+def test_heartbeat_survives_an_unexpected_error(
+    store: LockStore, name: str, calls: CountedCalls
+) -> None:
+    failed = threading.Event()
+
+    def fail_once_in_heartbeat() -> bool:
+        if threading.current_thread().name == "concord-heartbeat" and not failed.is_set():
+            failed.set()
+            raise RuntimeError("unexpected")
+        return False
+
+    holder, request = make_request(name, ttl_ms=60_000), make_request(name)
+    store.acquire(holder, waiter_ttl_ms=0)
+    with crowd() as threads:
+        wait = threads.submit(
+            acquisition.acquire, store, request, wait_s=30, is_cancelled=fail_once_in_heartbeat
+        )
+        assert failed.wait(20)
+        calls.during_heartbeats(2)
+        store.release(holder)
+        assert wait.result(20) is not None
 
 
 def test_heartbeat_reports_the_requests_that_no_longer_wait(store: Any, name: str) -> None:

@@ -226,6 +226,10 @@ class QueueConsumer(Generic[M]):
         if len(prefetched) < len(surplus):
             # Release before any handler starts, because one of them may crash the process.
             self._stop_prefetching(surplus[len(prefetched) :])
+            if clock.monotonic() >= deliveries[0].trusted_until:
+                # The release waited out an outage, so another consumer may have the rest by now.
+                self._settler.release([*assigned, *prefetched])
+                return
         deadline = min(clock.monotonic() + HOLD_S, deliveries[0].trusted_until)
         self._buffer.fill(assigned, prefetched, deadline=deadline)
 

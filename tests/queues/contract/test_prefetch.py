@@ -149,6 +149,32 @@ def test_message_that_could_expire_while_waiting_is_not_prefetched(
     assert held == [1] * 6
 
 
+@pytest.mark.sample(1)
+@pytest.mark.needs(Capability.EXPIRY)
+def test_message_does_not_start_if_its_lease_expired_during_a_release(
+    made: Callable[..., Queue], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(consumer, "HOLD_S", 7200)
+    q = made(visibility=0.5)
+    settle, here, elsewhere = q.store.settle, list[int](), list[int]()
+
+    def unreachable(*_args: Any, **_options: Any) -> None:
+        raise StoreUnavailable("It does not answer.")
+
+    def slow_release(declared: Any, batch: list[Settlement], **options: Any) -> list[bool]:
+        if batch[0].action is SettleAction.RELEASE and not elsewhere:
+            redelivered = one(q)
+            elsewhere.append(redelivered.body)
+            redelivered.ack()
+        return settle(declared, batch, **options)
+
+    monkeypatch.setattr(q.store, "extend", unreachable)
+    monkeypatch.setattr(q.store, "settle", slow_release)
+    q.publish_many(Message(n, expires=3600) for n in range(3))
+    run_until(q, lambda message: here.append(message.body), calls=2)
+    assert sorted(here + elsewhere) == [0, 1, 2]
+
+
 @pytest.mark.sample(3)
 def test_last_attempt_is_not_held_while_another_handler_runs(
     made: Callable[..., Queue], monkeypatch: pytest.MonkeyPatch

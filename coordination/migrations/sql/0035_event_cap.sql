@@ -70,7 +70,16 @@ END $$;
 
 CREATE OR REPLACE FUNCTION concord_event_cap_trigger() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
+    -- These commands also run deferred triggers, but do not end the transaction. While it was in
+    -- doubt, its locks on the dropped rows would stall the observer.
+    IF current_query() ~* '(^|;)\s*(PREPARE\s+TRANSACTION|SET\s+CONSTRAINTS)' THEN
+        RETURN NULL;
+    END IF;
     PERFORM concord_event_cap(NEW.id);
+    RETURN NULL;
+EXCEPTION WHEN undefined_function OR insufficient_privilege THEN
+    -- The caller may have changed its search path or role since it wrote the event.
+    RAISE WARNING 'Concord could not delete old events: %', SQLERRM;
     RETURN NULL;
 END $$;
 

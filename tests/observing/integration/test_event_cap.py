@@ -10,6 +10,7 @@ from django.db import connection, transaction
 
 from coordination import counter
 from coordination.counters.stores.postgresql import store as counter_store
+from coordination.transactions.branches import session_state
 from tests.support.observing.event_cap import EVENTS_KEPT, dropped, event_cap, skip_ids
 from tests.support.transactions.ledger import execute
 
@@ -127,6 +128,34 @@ def test_prepared_transaction_blocks_no_writer(others: list[psycopg.Connection[A
         prepared.tpc_commit()
 
     assert (old_rows(), dropped()) == (0, {"lock": 10})
+
+
+@pytest.mark.parametrize("as_branch", [False, True])
+def test_prepared_transaction_locks_no_old_rows(
+    others: list[psycopg.Connection[Any]], as_branch: bool
+) -> None:
+    prepared = others[0]
+    insert(1, 10)
+    prepared.tpc_begin("test-event-cap")
+    trigger(prepared)
+    if as_branch:
+        check_deferred, _ = session_state.restore([])
+        prepared.execute(check_deferred.sql.encode())
+    prepared.tpc_prepare()
+    try:
+        assert len(execute("default", "SELECT 1 FROM concord_event_row FOR UPDATE NOWAIT")) == 10
+    finally:
+        prepared.tpc_commit()
+
+
+def test_writer_commits_after_changing_its_search_path(
+    others: list[psycopg.Connection[Any]],
+) -> None:
+    trigger(others[0])
+    others[0].execute("SET LOCAL search_path = elsewhere")
+    others[0].commit()
+
+    assert execute("default", "SELECT id FROM concord_event_row") == [(TRIGGER_ID,)]
 
 
 def test_locked_gap_table_blocks_no_writer(others: list[psycopg.Connection[Any]]) -> None:

@@ -39,8 +39,9 @@ class Wakeup:
             self._payload = payload
         with suppress(RuntimeError):  # already notified
             self._thread_gate.release()
-        if self.loop is not None and not self.loop.is_closed():
-            self.loop.call_soon_threadsafe(self._loop_event.set)
+        if self.loop is not None:
+            with suppress(RuntimeError):  # the loop is closed, so its task no longer waits
+                self.loop.call_soon_threadsafe(self._loop_event.set)
 
     @property
     def is_notified(self) -> bool:

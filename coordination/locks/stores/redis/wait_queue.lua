@@ -64,7 +64,8 @@ local function leave_queue(id)
     redis.call('HDEL', WAITING, id)
 end
 
--- Return the first `wanted` live waiters in order, and remove the expired ones ahead of them.
+-- Return the first `wanted` live waiters in order, and remove the expired ones ahead of them. Also
+-- return whether it stopped at SERVED_MAX of those.
 local function first_live_waiters(wanted)
     local live, dropped = {}, 0
     while #live < wanted and dropped < SERVED_MAX do
@@ -80,7 +81,7 @@ local function first_live_waiters(wanted)
             if record then emit('lock.gave_up', id, '0', '{}') end
         end
     end
-    return live
+    return live, dropped == SERVED_MAX
 end
 
 -- Hand the lock to a waiter, which must confirm within HANDOVER_TTL_MS. A barrier party blocks no
@@ -98,13 +99,14 @@ end
 -- stopped at SERVED_MAX, so that more of them may be left.
 local function serve_queue(current, count)
     for _ = 1, SERVED_MAX do
-        local head = first_live_waiters(1)[1]
-        if not head then return end
+        local first, stopped = first_live_waiters(1)
+        local head = first[1]
+        if not head then return stopped end
         if head.record.mode == 'party' then
             local wanted = tonumber(head.record.limit)
             if redis.call('ZCARD', QUEUE) < wanted then return end
-            local parties = first_live_waiters(wanted)
-            if #parties < wanted then return end
+            local parties, parties_stopped = first_live_waiters(wanted)
+            if #parties < wanted then return parties_stopped end
             for index, each in ipairs(parties) do
                 each.record.index = tostring(index - 1)
                 hand_over(each, current)

@@ -149,6 +149,22 @@ def test_party_passes_a_barrier_without_reading_the_other_parties(own: OwnRedis)
     assert "cmdstat_hgetall" not in own.client().info("commandstats")
 
 
+def test_heartbeat_is_due_at_once_while_dead_waiters_block_a_free_lock(own: OwnRedis) -> None:
+    """One script removes only 64 of them, and a killed process may have left a thousand."""
+    store, holder = lock_store("redis"), make_request("a", ttl_ms=60_000)
+    *dead, live = (make_request("a") for _ in range(200))
+    for each in (holder, *dead, live):
+        store.acquire(each, waiter_ttl_ms=60_000)
+    store.heartbeat({live.resource: [each.id for each in dead]}, waiter_ttl_ms=1)
+    pass_time(0.01)
+    store.release(holder)
+
+    replies = [store.heartbeat({live.resource: [live.id]}, waiter_ttl_ms=60_000) for _ in range(3)]
+
+    assert [reply.retry_after_ms for (reply,) in replies[:2]] == [0, 0]
+    assert [each.id for each in lock("a").info().holders] == [live.id]
+
+
 def test_formerly_contended_names_leave_no_keys(own: OwnRedis) -> None:
     store = lock_store("redis")
     for name in ("a", "b", "c"):

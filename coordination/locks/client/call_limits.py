@@ -9,6 +9,7 @@ therefore fails a call only if the store is unresponsive, or if the caller's own
 
 import asyncio
 import math
+import threading
 from collections.abc import Callable
 from typing import NamedTuple, TypeVar
 from weakref import WeakKeyDictionary, WeakValueDictionary
@@ -47,7 +48,8 @@ class CallLimit:
         turn within `deadline_ms` after the monotonic time `until`.
         """
         turns, left_ms = self._threads, deadline_ms
-        if turns is None:
+        # The main thread takes no turn, because an exception from a signal handler could leak it.
+        if turns is None or threading.get_ident() == threading.main_thread().ident:
             return call(left_ms)
         since = clock.monotonic()
         has_turn = turns.acquire()

@@ -1,14 +1,22 @@
 """How long a call waits for its turn."""
 
+import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 import pytest
 
 from coordination.exceptions import StoreUnavailable
 from coordination.locks.client.call_limits import CallLimit
 from coordination.runtime import clock
+
+
+def run_in_thread(limit: CallLimit, call: Callable[[int], object], **options: float) -> object:
+    """Run the call outside the main thread, which takes no turn."""
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(limit.run, call, deadline_ms=50, **options).result(20)
 
 
 @pytest.fixture
@@ -29,7 +37,7 @@ def busy() -> Iterator[CallLimit]:
 
 def test_call_fails_unsent_if_the_store_answers_none_ahead(busy: CallLimit) -> None:
     with pytest.raises(StoreUnavailable) as raised:
-        busy.run(lambda _: pytest.fail("sent"), deadline_ms=50)
+        run_in_thread(busy, lambda _: pytest.fail("sent"))
     assert raised.value.applied is False
 
 
@@ -38,12 +46,31 @@ def test_answers_restart_the_deadline_only_until_the_wait_ends(busy: CallLimit) 
     busy._answered_at = began + 60  # as if the store kept answering other calls
 
     with pytest.raises(StoreUnavailable):
-        busy.run(lambda _: pytest.fail("sent"), deadline_ms=50, until=began + 0.2)
+        run_in_thread(busy, lambda _: pytest.fail("sent"), until=began + 0.2)
     assert 0.2 < clock.monotonic() - began < 60
 
 
 def test_failed_call_frees_its_turn() -> None:
     limit = CallLimit("a", threads=1, tasks=1)
     with pytest.raises(ZeroDivisionError):
-        limit.run(lambda _: 1 / 0, deadline_ms=50)
-    assert limit.run(lambda left_ms: left_ms, deadline_ms=50) == 50
+        run_in_thread(limit, lambda _: 1 / 0)
+    assert run_in_thread(limit, lambda left_ms: left_ms) == 50
+
+
+def test_signal_handler_that_raises_at_any_point_loses_no_turn() -> None:
+    """SQLite has only two turns for new requests, so a process could soon acquire no lock."""
+    limit, events_left = CallLimit("a", threads=1, tasks=1), 0
+
+    def interrupt(*_: object) -> None:
+        nonlocal events_left
+        events_left -= 1
+        if events_left == 0:
+            raise InterruptedError
+
+    for events in range(1, 30):  # a signal handler can run at each call and return
+        events_left = events
+        with suppress(InterruptedError):
+            sys.setprofile(interrupt)
+            limit.run(lambda _: None, deadline_ms=50)
+            sys.setprofile(None)
+        assert run_in_thread(limit, lambda _: "sent") == "sent"

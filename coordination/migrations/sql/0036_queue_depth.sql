@@ -81,7 +81,9 @@ END $$;
 
 
 -- concord_queue_tidy: delete expired results, dedup ids and waiters, and merge totals and counts.
-CREATE OR REPLACE FUNCTION concord_queue_tidy() RETURNS void LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION concord_queue_tidy() RETURNS void LANGUAGE plpgsql
+-- A sequential scan would compare every row with each of the thousands of row ids.
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
     v_now bigint := concord_now_us();
 BEGIN

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 MIGRATION = import_module("coordination.migrations.0036_queue_depth")
 ROWS_READ = """
 SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables
-WHERE relname = 'concord_queue_message'"""
+WHERE relname = '{}'"""
 OF_ALL_KINDS = [
     *range(5),
     *(Message(n, delay=3600) for n in range(2)),
@@ -64,12 +64,12 @@ def check_stats(q: Queue) -> None:
     assert stats.dead == count("a.dlq", *MessageStage)
 
 
-def rows_read(q: Queue, sql: str) -> int:
-    """Return how many message rows PostgreSQL reads for a statement."""
+def rows_read(q: Queue, sql: str, table: str = "concord_queue_message") -> int:
+    """Return how many rows of a table PostgreSQL reads for a statement."""
     with transaction.atomic():
-        ((before,),) = run(q, ROWS_READ)
+        ((before,),) = run(q, ROWS_READ.format(table))
         run(q, sql)
-        return int(run(q, ROWS_READ)[0][0] - before)
+        return int(run(q, ROWS_READ.format(table))[0][0] - before)
 
 
 def test_counts_follow_every_change(q: Queue) -> None:
@@ -186,6 +186,15 @@ def test_large_batches_leave_few_rows_to_sum(q: Queue) -> None:
 
     q.nack(taken, delay=0)
     assert run(q, rows) == [(200,)]
+
+
+@only_postgresql
+def test_cleanup_does_not_read_the_totals_of_all_queues(q: Queue) -> None:
+    run(q, "VACUUM (FULL, ANALYZE) concord_queue_tally")
+    run(q, "SELECT concord_queue_tidy()")  # the connection keeps this plan for an empty table
+    run(q, "INSERT INTO concord_queue_tally (queue_id) SELECT -generate_series(1, 2500)")
+
+    assert rows_read(q, "SELECT concord_queue_tidy()", "concord_queue_tally") <= 2_100
 
 
 @only_postgresql

@@ -6,13 +6,17 @@ from coordination.kernel.events import StoreEvent
 
 
 class RecentOpIds:
-    """Remembers the op ids of at least the last `capacity` events, and at most twice as many."""
+    """Remembers the unexpired op ids of at least the last `capacity` events.
+
+    It holds at most twice as many, and those of about two TTLs. Each takes about 250 bytes.
+    """
 
     def __init__(self, *, ttl_ms: int, capacity: int) -> None:
         self._ttl_us, self._capacity = ttl_ms * 1_000, capacity
         # Each maps the hash of an op id to the version and time of the event that first had it.
         self._newer: dict[int, tuple[int, int]] = {}
         self._older: dict[int, tuple[int, int]] = {}
+        self._latest_us = self._older_expires_us = 0
 
     def check(self, event: StoreEvent) -> str:
         """Remember the event's op id. Return a text that names its earlier event, or else "".
@@ -27,7 +31,10 @@ class RecentOpIds:
         first = self._newer.get(key) or self._older.get(key)
         if first is not None and event.at_us - first[1] < self._ttl_us:
             return f"recorded as event {first[0]} before" if first[0] < event.version else ""
-        if len(self._newer) >= self._capacity:
+        # The events of different stores are not in time order.
+        self._latest_us = max(self._latest_us, event.at_us)
+        if len(self._newer) >= self._capacity or self._latest_us >= self._older_expires_us:
             self._older, self._newer = self._newer, {}
+            self._older_expires_us = self._latest_us + self._ttl_us
         self._newer[key] = event.version, event.at_us
         return ""

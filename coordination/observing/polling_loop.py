@@ -93,7 +93,7 @@ def run_loop(
 
 
 class JobSequence:
-    """Runs several jobs in one loop, each until its step returns 0."""
+    """Runs several jobs in one loop, each until its step returns 0 or raises."""
 
     def __init__(self, *jobs: Callable[[], int]) -> None:
         self._jobs, self._current = jobs, 0
@@ -101,9 +101,11 @@ class JobSequence:
     def step(self) -> int:
         """Run one step of the current job. Return 0 when the last job is done, and start over."""
         while self._current < len(self._jobs):
-            if done := self._jobs[self._current]():
+            index = self._current
+            self._current += 1  # A job that keeps failing must not block the later ones.
+            if done := self._jobs[index]():
+                self._current = index
                 return done
-            self._current += 1
         self._current = 0
         return 0
 

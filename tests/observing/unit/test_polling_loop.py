@@ -2,6 +2,8 @@
 
 import threading
 
+import pytest
+
 from coordination.observing.cursors import CursorMoved
 from coordination.observing.polling_loop import JobSequence, PollIntervals, run_loop
 
@@ -44,3 +46,15 @@ def test_each_job_runs_until_it_is_done_and_then_the_sequence_starts_over() -> N
     jobs = JobSequence(iter([1, 2, 0, 4]).__next__, iter([3, 0]).__next__)
 
     assert [jobs.step() for _ in range(5)] == [1, 2, 3, 0, 4]
+
+
+def test_a_job_that_keeps_failing_does_not_block_the_later_jobs() -> None:
+    def fail() -> int:
+        raise TimeoutError
+
+    jobs = JobSequence(fail, iter([3, 0, 4, 0]).__next__)
+
+    for done in (3, 4):
+        with pytest.raises(TimeoutError):
+            jobs.step()
+        assert [jobs.step(), jobs.step()] == [done, 0]

@@ -51,13 +51,6 @@ class Projection(Protocol):
     def object(self) -> str:
         """The object type of the events that this projection handles."""
 
-    @property
-    def pruned(self) -> bool:
-        """Whether old events of this object type are deleted.
-
-        If so, an object's oldest stored event can have any version instead of 1.
-        """
-
     def load(self, using: str, names: Sequence[str]) -> Mapping[str, Any]:
         """Return the read model rows (records) that exist for the objects `names`, by name."""
 
@@ -117,16 +110,16 @@ class ProjectionDispatcher:
     def versions(self, events: Iterable[StoreEvent], records: Records) -> dict[ObjectKey, int]:
         """Return the version of the last event that was applied to each object of `events`.
 
-        An object without a read model row is normally left out. But if its type has no projection
-        or deletes old events, its history need not start at version 1. Such an object gets the
-        version just before the oldest of its `events`, so that this event can be applied next.
+        An object without a read model row is normally left out. But if its type has no projection,
+        the object gets the version just before the oldest of its `events`, so that this event can
+        be applied next.
         """
         versions: dict[ObjectKey, int] = {}
         for event in events:
             key, projection = (event.object, event.name), self.projections.get(event.object)
             if projection is not None and event.name in records[event.object]:
                 versions[key] = projection.version(records[event.object][event.name])
-            elif projection is None or projection.pruned:
+            elif projection is None:
                 # There is no record, so treat the oldest visible event as the next one.
                 previous = event.version - 1
                 versions[key] = min(versions.get(key, previous), previous)

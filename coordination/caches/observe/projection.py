@@ -58,7 +58,6 @@ class CacheProjection:
     """
 
     object = OBJECT
-    pruned = False
 
     def load(self, using: str, names: Sequence[str]) -> Mapping[str, int]:
         """Return, for each of these cache aliases, the version of its latest processed event.

@@ -110,7 +110,6 @@ class CounterProjection:
     """
 
     object = projection.OBJECT
-    pruned = True
 
     def load(self, using: str, names: Sequence[str]) -> Mapping[str, CounterRecordState]:
         """Load the dashboard's `CounterRecord` rows that have the keys `names`, indexed by key."""

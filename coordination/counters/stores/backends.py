@@ -37,7 +37,7 @@ class CounterBackend:
     events: CounterEventSource | None = None
     """The source from which the observer imports the store's counter events.
 
-    None if the store writes its events directly to the `concord_event` table.
+    None if the store writes its events directly to `concord_event_row`.
     """
     make_holds: Callable[[], CounterHolds] | None = None
     """Creates the object that reserves amounts on counters for distributed transactions.
@@ -141,7 +141,7 @@ def window_store(alias: str) -> RedisWindows:
 def event_sources() -> list[CounterEventSource]:
     """Return an event source for each store whose counter events the observer must import.
 
-    Stores that write their events directly to the `concord_event` table are left out.
+    Stores that write their events directly to `concord_event_row` are left out.
     """
     return [backend.events for backend in _configured() if backend.events is not None]
 

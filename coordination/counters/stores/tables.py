@@ -68,7 +68,7 @@ class CounterHold(models.Model):
 
 
 class CounterEvent(models.Model):
-    """One change of a counter in SQLite. PostgreSQL writes its events to `concord_event`."""
+    """One change of a counter in SQLite. PostgreSQL uses `concord_event_row` instead."""
 
     position = models.BigAutoField(primary_key=True)
     kind = models.TextField()

@@ -138,7 +138,6 @@ class LockProjection:
     """
 
     object = projection.OBJECT
-    pruned = True
 
     def load(self, using: str, names: Sequence[str]) -> Mapping[str, LockRecordState]:
         """Load the existing `LockRecord` rows whose keys are in `names`, and return them by key."""

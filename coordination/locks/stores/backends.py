@@ -30,7 +30,7 @@ class LockBackend(NamedTuple):
     """
     make_event_source: Callable[[StoreSettings], LockEventSource | None] | None
     """Creates the reader of the store's lock events. None if the store needs no reader, because it
-    writes its events directly to the `concord_event` table.
+    writes its events directly to `concord_event_row`.
     """
 
 
@@ -116,7 +116,7 @@ def lock_store(alias: str) -> LockStore:
 def event_sources() -> list[LockEventSource]:
     """Return an event reader for each store whose lock events must be imported.
 
-    These stores keep their events in a stream of their own instead of the `concord_event` table. No
+    These stores keep their events in a stream of their own instead of `concord_event_row`. No
     connection is opened.
     """
     sources = []

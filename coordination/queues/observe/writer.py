@@ -163,7 +163,6 @@ class QueueProjection:
     """
 
     object = OBJECT
-    pruned = True
 
     def load(self, _using: str, _names: Sequence[str]) -> Mapping[str, None]:
         """Return an empty mapping, because applying a queue event needs no previously saved

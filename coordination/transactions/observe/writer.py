@@ -77,7 +77,6 @@ class TransactionProjection:
     """Tells the observer how to build and store dashboard records from transaction events."""
 
     object = "transaction"
-    pruned = False
 
     def load(self, using: str, names: Sequence[str]) -> Mapping[str, ProjectedTransaction]:
         """Load the dashboard records of the transactions whose gids are in `names`, keyed by

@@ -25,7 +25,8 @@ CLIENT = ("-m", "bench.system.load")
 KINDS = ("lock", "counter", "message")
 LOADS = {
     "bank": ("manage.py", "demo", "--rate=5", "--clerks=4", "--letters=4", "--json"),
-    "redis client": (*CLIENT, "redis", *KINDS, "--rate=300"),
+    # Fast enough to fill the event streams and the auditor's op id window in the first third.
+    "redis client": (*CLIENT, "redis", *KINDS, "--rate=1500"),
     "database client": (*CLIENT, "database", *KINDS, "--rate=60"),
     "second redis client": (*CLIENT, "redis", *KINDS, "--rate=20"),
     "second database client": (*CLIENT, "database", *KINDS, "--rate=20"),
@@ -124,8 +125,12 @@ def test_the_system_stays_correct_and_bounded_under_load_and_faults(servers, sta
 
 def test_steady_growth_is_told_from_storage_that_levels_off():
     samples = [
-        {"leak": minute * usage.MIB, "pruned": (min(minute, 5) + minute % 4) * usage.MIB}
+        {
+            "table that grows": minute * usage.MIB,
+            "table that is pruned": (min(minute, 5) + minute % 4) * usage.MIB,
+            "memory that leaks": (150 + minute) * usage.MIB,
+        }
         for minute in range(30)
     ]
 
-    assert list(usage.still_growing(samples)) == ["leak"]
+    assert list(usage.still_growing(samples)) == ["table that grows", "memory that leaks"]

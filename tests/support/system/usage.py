@@ -6,21 +6,24 @@ from bench.system import readings
 
 MIB = 2**20
 DATABASES = ("default", "bank_a", "bank_b")
-RISE_MAX = 0.1
+# A table's peak depends on when autovacuum happens to run.
+RISE_MAX = {"table": 0.2, "memory": 0.04}
 SLACK_BYTES = MIB
 
 
 def sample(pids):
     """Return the bytes of each table, of Redis's memory, and of each process in `pids`."""
     tables = {
-        f"{using} {table}": size
+        f"table {using}.{table}": size
         for using in DATABASES
         for table, size in readings.table_bytes(using).items()
     }
     return {
-        "all tables": sum(tables.values()),
-        "Redis": readings.redis_bytes(),
-        **{name: psutil.Process(pid).memory_info().rss for name, pid in pids.items()},
+        "table total": sum(tables.values()),
+        "memory of Redis": readings.redis_bytes(),
+        **{
+            f"memory of {name}": psutil.Process(pid).memory_info().rss for name, pid in pids.items()
+        },
         **tables,
     }
 
@@ -37,7 +40,7 @@ def still_growing(samples):
     return {
         name: (first, middle, last)
         for name, (first, middle, last) in peaks(samples).items()
-        if last - middle > RISE_MAX * middle + SLACK_BYTES
+        if last - middle > RISE_MAX[name.split()[0]] * middle + SLACK_BYTES
     }
 
 

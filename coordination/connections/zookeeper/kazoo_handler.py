@@ -2,11 +2,11 @@
 
 import logging
 import select
+import socket
 import threading
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
-from socket import socket
 from typing import Any
 
 from kazoo.handlers.threading import SequentialThreadingHandler
@@ -41,11 +41,11 @@ class KazooHandler(SequentialThreadingHandler):
 
     def select(
         self,
-        readers: Sequence[socket],
-        writers: Sequence[socket],
-        _errors: Sequence[socket],
+        readers: Sequence[socket.socket],
+        writers: Sequence[socket.socket],
+        _errors: Sequence[socket.socket],
         timeout: float | None = None,
-    ) -> tuple[list[socket], list[socket], list[socket]]:
+    ) -> tuple[list[socket.socket], list[socket.socket], list[socket.socket]]:
         """Wait until a socket is ready, like `select.select`. A broken socket counts as ready.
 
         kazoo calls this five times for each request, and its own version creates an epoll instance

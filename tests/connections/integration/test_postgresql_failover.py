@@ -10,7 +10,9 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
+from django.apps import apps
 from django.conf import settings
+from django.contrib import admin
 from django.core.management import call_command
 from django.db import DatabaseError, connections, transaction
 from django.db.models import Model
@@ -279,8 +281,16 @@ class BeatRouter:
     db_for_write = db_for_read
 
 
-def test_beat_scheduler_reconnects_from_a_standby(both: Pair, settings: Settings) -> None:
+@pytest.fixture
+def beat_app(settings: Settings) -> None:
+    """Install django-celery-beat, without leaving its models in the admin of later tests."""
     settings.INSTALLED_APPS = [*settings.INSTALLED_APPS, "django_celery_beat"]
+    models = apps.get_app_config("django_celery_beat").get_models()
+    admin.site.unregister([model for model in models if admin.site.is_registered(model)])
+
+
+@pytest.mark.usefixtures("beat_app")
+def test_beat_scheduler_reconnects_from_a_standby(both: Pair, settings: Settings) -> None:
     settings.DATABASE_ROUTERS = [BeatRouter()]
     from django_celery_beat.models import IntervalSchedule, PeriodicTask
 

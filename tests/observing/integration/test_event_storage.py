@@ -149,7 +149,7 @@ def test_dump_flush_and_load_keep_each_event_once(on_postgresql: None, tmp_path:
     before, dump = [(row["id"], row["data"]) for row in all_events()], tmp_path / "events.json"
     models = [f"coordination.{name}" for name in ("Event", "EventRowTable", "EventBatchTable")]
     call_command("dumpdata", *models, all=True, output=dump)
-    call_command("flush", interactive=False, inhibit_post_migrate=True)
+    call_command("flush", interactive=False)
     assert stored() == (0, 0)
     call_command("loaddata", dump, stdout=StringIO())
     use("b")

@@ -9,20 +9,24 @@ from typing import Any
 import pytest
 from celery import signature
 from django.conf import settings as django_settings
-from django.db import connections, models
+from django.db import connections
 from django.test import override_settings
 
 import coordination
 from coordination import Saga, distributed_transaction, participant
 from coordination.observing.records import Violation
-from coordination.observing.tables import Event
+from coordination.observing.tables import Cursor, Event
 from coordination.transactions import tasks
 from coordination.transactions.observe.records import TransactionRecord
 from coordination.transactions.participants.context import Context
 from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.transactions import broker, ledger
 
-MODELS: tuple[type[models.Model], ...] = (Transaction, Branch, Event, TransactionRecord, Violation)
+MODELS = (Transaction, Branch, Event, Cursor, TransactionRecord, Violation)
+EVENT_MIGRATIONS = [
+    import_module(f"coordination.migrations.{name}")
+    for name in ("0033_event_batches", "0035_event_cap")
+]
 FUNCTIONS = Path(coordination.__file__).parent / "migrations/sql/0002_transactions.sql"
 KEYS = {"2026": "s" * 32}
 NO_FUNCTIONS: str = import_module(
@@ -75,9 +79,15 @@ def far_tables(transactional_db: None) -> Iterator[None]:
             for model in MODELS:
                 editor.create_model(model)
         ledger.execute("bank_b", FUNCTIONS.read_text())
+        with connections["bank_b"].schema_editor() as editor:
+            for migration in EVENT_MIGRATIONS:
+                migration.create(None, editor)
         try:
             yield
         finally:
+            with connections["bank_b"].schema_editor() as editor:
+                for migration in reversed(EVENT_MIGRATIONS):
+                    migration.drop(None, editor)
             ledger.execute("bank_b", NO_FUNCTIONS)
             with connections["bank_b"].schema_editor() as editor:
                 for model in reversed(MODELS):

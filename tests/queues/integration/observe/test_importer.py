@@ -66,7 +66,10 @@ def test_thousand_events_are_imported_once_and_projected(own: OwnRedis) -> None:
     observe()
 
     assert copied() == recorded()
-    assert MessageRecord.objects.filter(state="acked").count() == 400
+    assert Event.objects.filter(kind="message.acked").count() == 400
+    # A batch this large writes histories for a sample of each queue's routine messages.
+    sampled = MessageRecord.objects.values_list("key", "state")
+    assert set(sampled) == {(f"redis n{number}", "acked") for number in range(20)}
     assert kinds("n3")[-3:] == ["message.published", "message.taken", "message.acked"]
     assert QueueRecord.objects.filter(name="n3").get().events == 61
 

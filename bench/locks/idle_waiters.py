@@ -5,11 +5,9 @@ import secrets
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
-
-import psutil
 
 from bench.harness.chunks import Case, CaseFailed, Chunk
+from bench.system.readings import cpu_s
 
 WAITERS = 1_000
 WAIT_S = 120
@@ -60,13 +58,8 @@ class IdleWaiters:
         return self.run(SETTLE_S).operations
 
     def _cpu_s(self) -> float:
-        total = time.process_time()
-        if self._server_pid is not None:
-            server = psutil.Process(self._server_pid)
-            for process in (server, *server.children()):
-                with suppress(psutil.NoSuchProcess):
-                    total += sum(process.cpu_times()[:4])  # with the children that have ended
-        return total
+        server_s = 0.0 if self._server_pid is None else cpu_s(self._server_pid)
+        return time.process_time() + server_s
 
 
 def cases(redis_pid: str, postgresql_pid: str) -> list[Case]:

@@ -11,7 +11,8 @@ from websockets.exceptions import WebSocketException
 from websockets.sync.client import connect
 from websockets.typing import Origin
 
-TOPICS = ("overview", "history:1h all")
+from bench.dashboard.viewer_cost import TOPICS
+
 SILENCE_MAX_S = 30
 
 

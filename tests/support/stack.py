@@ -4,7 +4,10 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+
+import psutil
 
 from config.servers import Servers
 
@@ -35,6 +38,25 @@ def wait_until(
         assert time.monotonic() - started < within_s, f"{what}: not within {within_s:g} s"
         pause.wait(pause_s)
     return time.monotonic() - started
+
+
+@contextmanager
+def frozen_process(pid):
+    """Suspend a process and its children for the duration of the block."""
+    parent = psutil.Process(pid)
+    parent.suspend()
+    family = [parent, *parent.children(recursive=True)]
+    try:
+        _signal_all(family, psutil.Process.suspend)
+        yield
+    finally:
+        _signal_all(family, psutil.Process.resume)
+
+
+def _signal_all(processes, send):
+    for process in processes:
+        with suppress(psutil.NoSuchProcess):
+            send(process)
 
 
 @dataclass

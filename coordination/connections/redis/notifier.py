@@ -1,7 +1,7 @@
 """Wakes this process's waiting callers through one Pub/Sub connection per Redis store.
 
 A Lua script publishes a request id, and optionally a payload, on the channel of the waiter's
-process. Messages can be lost, so every waiter is told whenever the connection is reopened.
+process. Messages can be lost, so every waiter is notified when the connection is reopened.
 
 One of the waiting threads reads the connection itself and notifies the others, so its own
 notification needs no thread switch. A background thread reads when no waiting thread does, or when

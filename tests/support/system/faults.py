@@ -3,11 +3,8 @@
 import os
 import signal
 import threading
-from contextlib import suppress
 
-import psutil
-
-from bench.system.readings import family
+from tests.support.stack import frozen_process
 
 
 def kill(servers, name):
@@ -24,15 +21,5 @@ def restart_server(servers, name):
 
 
 def freeze(servers, name, seconds=8):
-    processes = list(family(servers.pid(name)))
-    try:
-        _signal_all(processes, signal.SIGSTOP)
+    with frozen_process(servers.pid(name)):
         threading.Event().wait(seconds)
-    finally:
-        _signal_all(processes, signal.SIGCONT)
-
-
-def _signal_all(processes, number):
-    for process in processes:
-        with suppress(psutil.NoSuchProcess):
-            process.send_signal(number)

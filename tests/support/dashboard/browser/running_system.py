@@ -2,7 +2,7 @@
 
 import subprocess
 import sys
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
 import psutil
@@ -12,7 +12,7 @@ from tests.support.connections.own_redis import OwnRedis
 from tests.support.connections.postgresql_pair import pair
 from tests.support.dashboard.users import ROOT, Web
 from tests.support.dashboard.workers import forget_workers
-from tests.support.stack import COMMANDS, Stack
+from tests.support.stack import COMMANDS, Stack, frozen_process
 
 
 @dataclass
@@ -23,27 +23,13 @@ class RunningSystem:
     stack: Stack
     server_pids: dict[str, int]
 
-    @contextmanager
     def frozen(self, name):
         """Suspend a background process or a server, with its children."""
-        parent = psutil.Process(self.server_pids.get(name) or self.stack.pid(name))
-        parent.suspend()
-        family = [parent, *parent.children(recursive=True)]
-        try:
-            _signal_all(family, psutil.Process.suspend)
-            yield
-        finally:
-            _signal_all(family, psutil.Process.resume)
+        return frozen_process(self.server_pids.get(name) or self.stack.pid(name))
 
     def start_load(self, *options):
         """Run the bank's transactions until the system stops."""
         self.stack.run("load", ("manage.py", "demo", *options))
-
-
-def _signal_all(processes, send):
-    for process in processes:
-        with suppress(psutil.NoSuchProcess):
-            send(process)
 
 
 @contextmanager

@@ -232,8 +232,9 @@ class Channel:
             self._resolve_request(method, values)
 
     def collect(self) -> None:
-        """Fail the channel's pending requests. py-amqp calls this when the connection closes."""
-        self.fail(RabbitMQLost("the connection was lost"))
+        """Do nothing. py-amqp calls this before it raises the server's reason for closing the
+        connection, and `RabbitMQConnection.close` then fails the requests with that reason.
+        """
 
     def fail(self, error: Exception) -> None:
         """Mark the channel as closed, and fail its pending requests and confirms with `error`."""

@@ -64,7 +64,8 @@ class Inbox:
         """By receipt, each leased message and the time its lease expires."""
         self._waiters: dict[str, float] = {}
         self._channel: Channel | None = None
-        self._consumers: list[str] = []
+        self._consumers: dict[str, bool] = {}
+        """By consumer tag, whether the broker has confirmed the consumer."""
         self._credit = 0
         self._arrivals = 0
         self._reserved_at = 0.0
@@ -271,7 +272,7 @@ class Inbox:
             channel.send_close()
             return self._channel
         with self._mutex:
-            self._channel, self._credit, self._consumers = channel, 0, []
+            self._channel, self._credit, self._consumers = channel, 0, {}
         self._store.call_at((self, "idle"), clock.monotonic() + IDLE_S, self._check_idle)
         channel.on_delivery = self._on_delivery
         channel.on_closed = lambda: self._on_channel_closed(channel)
@@ -351,9 +352,15 @@ class Inbox:
             more = max(lacking, self._credit)
             tag = f"concord-{secrets.token_hex(6)}"
             self._credit += more
-            self._consumers.append(tag)
-        yield channel.set_prefetch(more)
+            self._consumers[tag] = False
+        # Send both requests together, so that another call cannot change the limit in between.
+        channel.set_prefetch(more)
         yield channel.consume(topology.queue_name(self.queue.name), tag)
+        with self._mutex:
+            if tag in self._consumers:
+                self._consumers[tag] = True
+                return
+        yield channel.cancel(tag)  # `_cancel_consumers` ran in the meantime.
 
     def _on_delivery(self, message: AmqpDelivery) -> None:
         channel = self._channel
@@ -390,7 +397,7 @@ class Inbox:
         with self._mutex:
             if self._channel is not channel:
                 return
-            self._channel, self._credit, self._consumers = None, 0, []
+            self._channel, self._credit, self._consumers = None, 0, {}
             self._ready.clear()
             self._claimed.clear()
             self._leased.clear()
@@ -437,11 +444,15 @@ class Inbox:
     def _cancel_consumers(self) -> Steps[None]:
         """Cancel this process's AMQP subscriptions to the queue, and requeue the prefetched
         messages.
+
+        RabbitMQ 3.10 closes the connection if a consumer is cancelled before it is confirmed, so
+        `_raise_prefetch` cancels such a consumer when the confirmation arrives.
         """
         channel = self._channel
         with self._mutex:
             to_requeue, self._ready = list(self._ready), deque()
-            tags, self._consumers, self._credit = self._consumers, [], 0
+            tags = [tag for tag, is_confirmed in self._consumers.items() if is_confirmed]
+            self._consumers, self._credit = {}, 0
         if channel is None or not channel.open:
             return
         replies: list[AmqpReply] = [channel.cancel(tag) for tag in tags]

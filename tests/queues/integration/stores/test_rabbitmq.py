@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any
 
 import pytest
@@ -102,6 +103,33 @@ def test_concurrent_stats_does_not_steal_deliveries(q: Queue) -> None:
         caller.join()
     (message,) = taken
     message.ack()
+
+
+def test_requeueing_while_a_consumer_starts_cancels_it(q, monkeypatch):
+    """RabbitMQ 3.10 closes the connection if a consumer is cancelled before it is confirmed."""
+    # Closing the idle channel would also end a forgotten consumer.
+    monkeypatch.setattr("coordination.queues.stores.rabbitmq.delivered_messages.IDLE_S", 120)
+    requeue = partial(q.store.requeue_prefetched, q.declared)
+
+    def count_consumers(wire: RabbitMQConnection) -> Steps[int]:
+        channel = yield from wire.channel()
+        _, _, consumers = yield channel.declare_passive(f"{QUEUE}{q.name}")
+        yield channel.send_close()
+        return consumers
+
+    q.publish("first")
+    one(q).ack()
+    requeue()
+    store = registry.rabbitmq_store("rabbitmq")
+    with ThreadPoolExecutor(2) as pool:
+        with io_thread_blocked(q) as asked:
+            reserving = pool.submit(one, q)
+            asked(1)
+            pool.submit(requeue)
+            asked(2)
+        reserving.result().ack()
+    requeue()
+    until(lambda: store.run(count_consumers, role=ConnectionRole.CONSUME) == 0)
 
 
 @pytest.mark.sample(1)

@@ -52,7 +52,7 @@ class ConsoleMonitor:
         self.problems: list[str] = []
         self._origin = web.origin
         page.on("console", lambda message: self._console(message.type, message.text))
-        page.on("pageerror", lambda error: self.problems.append(f"error: {error.stack}"))
+        page.on("pageerror", lambda error: self.problems.append(f"error: {error.stack or error}"))
         page.on("request", lambda request: self._request(request.url))
         page.on("dialog", self._dialog)
 

@@ -9,6 +9,7 @@ import { zoomTo } from "./range.js";
 const HEIGHT = 150;
 const MARKER_REACH_PX = 5;
 const TIP_MARKERS = 4;
+const LOAD_RETRY_MS = 2_500;
 const DAY_MS = 86_400_000;
 const WHOLE_STEPS = Array.from({ length: 12 }, (_, power) => [1, 2, 5].map((step) => step * 10 ** power)).flat();
 
@@ -20,7 +21,15 @@ matchMedia("(prefers-color-scheme: dark)").addEventListener("change", onThemeCha
 
 // Load the library separately, so that the rest of the page does not wait for it.
 const library = signal(null);
-import("uplot").then((module) => { library.value = module.default; });
+async function loadLibrary(attempt = 0) {
+  try {
+    // The browser remembers a failed import by its URL, so each retry has a new fragment.
+    library.value = (await import(attempt ? `${import.meta.resolve("uplot")}#${attempt}` : "uplot")).default;
+  } catch {
+    setTimeout(loadLibrary, LOAD_RETRY_MS, attempt + 1);
+  }
+}
+loadLibrary();
 
 // Use a new element each time. On an existing one, a transition would report the previous colour.
 function resolveColour(element, token) {

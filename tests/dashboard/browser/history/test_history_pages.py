@@ -72,6 +72,14 @@ def test_an_incident_of_an_hour_ago_is_found_from_the_overview(web, open_tab):
         expect(page.locator("#rows tr")).to_have_count(2)
 
 
+def test_the_charts_appear_after_their_library_failed_to_load(web, open_tab):
+    record_an_outage()
+    with open_tab(web, viewer()) as page:
+        page.route("**/uPlot*.js", lambda route: route.abort("connectionrefused"), times=2)
+        live(page, "/history/")
+        expect(page.locator('[data-chart="doubt"] canvas')).to_be_visible()
+
+
 def test_the_charts_follow_the_range_the_pointer_and_the_theme(web, open_tab):
     incident = record_an_outage()
     with open_tab(web, viewer()) as page:

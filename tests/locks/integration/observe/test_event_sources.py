@@ -21,6 +21,7 @@ from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
 from coordination.observing.polling_loop import drain
 from coordination.observing.records import Intervention, Verdict
 from coordination.observing.tables import Cursor, Event
+from tests.support.connections.own_redis import OwnRedis, as_only_store, own_redis
 from tests.support.locks.lock_stores import SQLITE, sqlite_locks
 from tests.support.locks.observers import an_importer, observe, record, use
 from tests.support.locks.sqlite_locks import look, sidecar
@@ -29,7 +30,7 @@ from tests.support.locks.zookeeper_store import client_of, other_process
 from tests.support.observing.observer_steps import run_sql
 from tests.support.unusual_arguments import unusual_names
 
-__all__ = ["sqlite_locks"]
+__all__ = ["own_redis", "sqlite_locks"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -63,9 +64,9 @@ def zookeeper(location: str, settings: Settings) -> Iterator[str]:
 
 
 @pytest.fixture
-def redis(settings: Settings) -> str:
-    """Use the shared Redis. Other tests' events there have different names."""
-    only(settings, {"redis": django_settings.COORDINATION["STORES"]["redis"]})
+def redis(own_redis: OwnRedis, settings: Settings) -> str:
+    """Use a private Redis. Other tests' events would enlarge the batch, which samples grants."""
+    as_only_store(own_redis, settings, deadline_s=10)
     return "redis"
 
 

@@ -16,6 +16,7 @@ from coordination.caches.observe.checker import check_cache_reports as replay_ca
 from coordination.counters.observe.replay import replay as replay_counters
 from coordination.locks.observe.replay import replay_lock_history as replay_locks
 from coordination.observing.audit.replay import ReplayResult
+from coordination.observing.dropped_events import recently_dropped
 from coordination.queues.observe.replay import replay as replay_queues
 from coordination.queues.stores import backends
 from coordination.transactions.observe import audit_queries
@@ -82,6 +83,8 @@ def handle(options: Mapping[str, Any]) -> int:
             report[name] = result.as_json()
             violated |= bool(result.findings)
             unproven |= result.unproven
+        report["dropped_events"] = recently_dropped(conf.current().transactions.using)
+        unproven |= bool(report["dropped_events"])
     sys.stdout.write(json.dumps(report, indent=2) + "\n" if options["json"] else _text(report))
     if violated:
         return VIOLATED
@@ -142,4 +145,9 @@ def _text(report: Mapping[str, Any]) -> str:
             lines.append(summary.format_map(found | {"findings": len(found["findings"])}))
             lines += [f"cannot count {why}" for why in found.get("uncounted", ())]
             lines += [f"cannot read cache {why}" for why in found.get("unread", ())]
+    lines += [
+        f"cannot check all {object_type} events: PostgreSQL dropped some before an observer had "
+        "read them. Keep `concord observe` running."
+        for object_type in report.get("dropped_events", ())
+    ]
     return "\n".join(lines) + "\n"

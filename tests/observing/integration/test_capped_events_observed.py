@@ -1,6 +1,7 @@
 """An observer that starts after PostgreSQL capped its events reports a gap and repairs records."""
 
 import pytest
+from django.core.management import call_command
 from pytest_django import Settings
 
 from coordination import counter, lock, queue
@@ -8,7 +9,7 @@ from coordination.counters.observe.records import CounterRecord
 from coordination.locks.observe.records import LockRecord
 from coordination.observing.records import Verdict, Violation
 from tests.support.observing.event_cap import dropped, event_cap, skip_ids
-from tests.support.observing.observer_steps import observe_once
+from tests.support.observing.observer_steps import observe_once, run_sql
 
 __all__ = ["event_cap"]
 
@@ -64,3 +65,21 @@ def test_gap_is_unproven_and_records_are_repaired() -> None:
     observe_once()
     assert not LockRecord.objects.exclude(holding=0, gap=False).exists()
     assert not Violation.objects.exists()
+
+
+def test_verify_is_unproven_while_its_history_lacks_dropped_events(capsys):
+    """A lock whose events were all dropped leaves no gap in any sequence of versions."""
+    with lock("unseen"):
+        pass
+    skip_ids()
+    counter("busy").add_many([1] * 251)
+    observe_once()
+
+    with pytest.raises(SystemExit) as exited:
+        call_command("concord", "verify")
+    assert exited.value.code == 2
+    assert "cannot check all lock events" in capsys.readouterr().out
+
+    run_sql("UPDATE concord_event_gap SET dropped_at = now() - interval '1 year'")
+    call_command("concord", "verify")
+    assert "cannot check" not in capsys.readouterr().out

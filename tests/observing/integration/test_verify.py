@@ -44,6 +44,7 @@ def test_verify_checks_audited_transactions_again() -> None:
         "judged": 2,
         "not_judged": 0,
         "unseen_branches": 0,
+        "dropped_events": [],
         "unreachable": {},
         "findings": [],
     }

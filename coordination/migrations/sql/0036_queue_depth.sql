@@ -86,6 +86,12 @@ CREATE OR REPLACE FUNCTION concord_queue_tidy() RETURNS void LANGUAGE plpgsql
 SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
 DECLARE
     v_now bigint := concord_now_us();
+    -- The recently used queues that have several rows of totals. A queue that is missed here is
+    -- merged after a later use.
+    v_queues bigint[] := ARRAY(SELECT r.queue_id FROM (
+            SELECT DISTINCT n.queue_id FROM (
+                SELECT t.queue_id FROM concord_queue_tally t ORDER BY t.id DESC LIMIT 300) n) r
+        WHERE EXISTS (SELECT FROM concord_queue_tally t WHERE t.queue_id = r.queue_id OFFSET 1));
 BEGIN
     PERFORM set_config('synchronous_commit', 'off', true);
     DELETE FROM concord_queue_answer a WHERE a.ctid = ANY (ARRAY(
@@ -99,8 +105,8 @@ BEGIN
         LIMIT 1000 FOR UPDATE SKIP LOCKED));
     WITH gone AS (
         DELETE FROM concord_queue_tally a WHERE a.ctid = ANY (ARRAY(
-            SELECT b.ctid FROM concord_queue_tally b ORDER BY b.id LIMIT 2000
-            FOR UPDATE SKIP LOCKED))
+            SELECT b.ctid FROM concord_queue_tally b WHERE b.queue_id = ANY (v_queues)
+            LIMIT 2000 FOR UPDATE SKIP LOCKED))
         RETURNING a.*)
     INSERT INTO concord_queue_tally (queue_id, published, acked, dead, expired, purged, moved_in,
         moved_out, redriven, delivered, lapsed)

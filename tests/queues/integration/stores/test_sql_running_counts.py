@@ -194,7 +194,21 @@ def test_cleanup_does_not_read_the_totals_of_all_queues(q: Queue) -> None:
     run(q, "SELECT concord_queue_tidy()")  # the connection keeps this plan for an empty table
     run(q, "INSERT INTO concord_queue_tally (queue_id) SELECT -generate_series(1, 2500)")
 
-    assert rows_read(q, "SELECT concord_queue_tidy()", "concord_queue_tally") <= 2_100
+    assert rows_read(q, "SELECT concord_queue_tidy()", "concord_queue_tally") <= 1_000
+
+
+@only_postgresql
+def test_cleanup_merges_new_totals_and_leaves_merged_ones_alone(q: Queue) -> None:
+    others = "SELECT id FROM concord_queue_tally WHERE queue_id < 0 ORDER BY id"
+    q.publish("old")
+    run(q, "INSERT INTO concord_queue_tally (queue_id) SELECT -generate_series(1, 2500)")
+    before = run(q, others)
+    q.publish("new")
+
+    run(q, "SELECT concord_queue_tidy()")
+
+    assert run(q, others) == before
+    assert run(q, "SELECT published FROM concord_queue_tally WHERE queue_id > 0") == [(2,)]
 
 
 @only_postgresql

@@ -17,7 +17,7 @@ from examples.bank.totals import settled_total
 from tests.support.dashboard.users import ROOT, Web, viewer
 from tests.support.dashboard.workers import forget_workers
 from tests.support.stack import COMMANDS, Stack, wait_until
-from tests.support.system import faults, usage
+from tests.support.system import faults, live_objects, usage
 
 SECONDS = 60 * float(os.environ.get("SYSTEM_SOAK_MINUTES", "30"))
 SAMPLE_EVERY_S, SAMPLES_PER_FAULT = 10, 4
@@ -51,8 +51,11 @@ VERDICTS = {"atomicity", "mutual_exclusion", "counter_history", "queue_balance"}
 
 
 @pytest.fixture
-def stack(servers, process_environment):
-    settings = {"DJANGO_SETTINGS_MODULE": "tests.support.system.soak_settings"}
+def stack(servers, process_environment, tmp_path):
+    settings = {
+        "DJANGO_SETTINGS_MODULE": "tests.support.system.soak_settings",
+        live_objects.FOLDER_VARIABLE: str(tmp_path),
+    }
     environment = process_environment | settings | {"LOG_LEVEL": "ERROR", "PORT": str(free_port())}
     forget_workers()
     running = Stack(servers, environment)
@@ -75,12 +78,12 @@ def web(stack, client, tmp_path):
     running.stop()
 
 
-def sample_between_faults(servers, pids):
+def sample_between_faults(servers, pids, objects_folder):
     samples, planned, end = [], cycle(FAULTS), time.monotonic() + SECONDS
     while time.monotonic() < end:
         for _ in range(SAMPLES_PER_FAULT):
             threading.Event().wait(SAMPLE_EVERY_S)
-            samples.append(usage.sample(pids))
+            samples.append(usage.sample(pids, objects_folder))
         connections.close_all()
         fault, target = next(planned)
         fault(servers, target)
@@ -95,7 +98,9 @@ def holding_verdicts():
 @pytest.mark.alone
 @pytest.mark.django_db(transaction=True, databases=usage.DATABASES)
 @pytest.mark.timeout(SECONDS + 900)
-def test_the_system_stays_correct_and_bounded_under_load_and_faults(servers, stack, web, capsys):
+def test_the_system_stays_correct_and_bounded_under_load_and_faults(
+    servers, stack, web, capsys, tmp_path
+):
     stack.start(*COMMANDS)
     for name in ("observe", "sweep"):
         stack.run(f"second {name}", COMMANDS[name])
@@ -103,9 +108,9 @@ def test_the_system_stays_correct_and_bounded_under_load_and_faults(servers, sta
         stack.run(name, command)
     pids = {name: stack.pid(name) for name in LONG_LIVED} | {"web": web.process.pid}
 
-    samples = sample_between_faults(servers, pids)
+    samples = sample_between_faults(servers, pids, tmp_path)
     with capsys.disabled():
-        print(f"\npeak MiB in each third of the run\n{usage.describe(samples)}")
+        print(f"\nMiB, or thousands of objects, in each third\n{usage.describe(samples)}")
         print(list(Verdict.objects.values_list("name", "state", "checked", "reason")))
     grants = readings.checked_grants()
     wait_until("the load continues", lambda: readings.checked_grants() > grants, within_s=60)
@@ -126,11 +131,14 @@ def test_the_system_stays_correct_and_bounded_under_load_and_faults(servers, sta
 def test_steady_growth_is_told_from_storage_that_levels_off():
     samples = [
         {
-            "table that grows": minute * usage.MIB,
-            "table that is pruned": (min(minute, 5) + minute % 4) * usage.MIB,
-            "memory that leaks": (150 + minute) * usage.MIB,
+            "table that grows": minute,
+            "table that is pruned": min(minute, 5) + minute % 4,
+            "memory that leaks": 150 + minute,
+            "objects that leak": 800 + 5 * minute,
+            "objects of a late backlog": 1200 if minute == 25 else 800,
         }
         for minute in range(30)
     ]
 
-    assert list(usage.still_growing(samples)) == ["table that grows", "memory that leaks"]
+    growing = list(usage.still_growing(samples))
+    assert growing == ["table that grows", "memory that leaks", "objects that leak"]

@@ -2,6 +2,9 @@
 
 from config.settings import *  # noqa: F403
 from config.settings import COORDINATION, SILENCED_SYSTEM_CHECKS
+from tests.support.system import live_objects
+
+live_objects.start_reporting()
 
 COORDINATION = COORDINATION | {
     "HISTORY": 60,

@@ -3,51 +3,64 @@
 import psutil
 
 from bench.system import readings
+from tests.support.system import live_objects
 
 MIB = 2**20
 DATABASES = ("default", "bank_a", "bank_b")
-# A table's peak depends on when autovacuum happens to run.
-RISE_MAX = {"table": 0.2, "memory": 0.04}
-SLACK_BYTES = MIB
+RISE_MAX = {
+    "table": 0.2,  # The peak depends on when autovacuum happens to run.
+    "resident": 0.15,  # The peak depends on the largest backlog that a fault has caused.
+    "memory": 0.04,
+    "objects": 0.04,
+}
 
 
-def sample(pids):
-    """Return the bytes of each table, of Redis's memory, and of each process in `pids`."""
+def sample(pids, objects_folder):
+    """Return the MiB of each table, of Redis and of each process in `pids`, and the thousands of
+    Python objects in each of those processes.
+    """
     tables = {
-        f"table {using}.{table}": size
+        f"table {using}.{table}": size / MIB
         for using in DATABASES
         for table, size in readings.table_bytes(using).items()
     }
+    figures = {"table total": sum(tables.values()), "memory of Redis": readings.redis_bytes() / MIB}
+    for name, pid in pids.items():
+        figures[f"resident memory of {name}"] = psutil.Process(pid).memory_info().rss / MIB
+        figures[f"objects in {name}"] = live_objects.read(objects_folder, pid) / 1000
+    return figures | tables
+
+
+def levels(samples):
+    """Return each figure's level in each third of the run.
+
+    That is the peak for space, which pruning makes oscillate. For objects it is the minimum, which
+    leaves out the work in progress.
+    """
+    third = len(samples) // 3
+    parts = samples[:third], samples[third:-third], samples[-third:]
     return {
-        "table total": sum(tables.values()),
-        "memory of Redis": readings.redis_bytes(),
-        **{
-            f"memory of {name}": psutil.Process(pid).memory_info().rss for name, pid in pids.items()
-        },
-        **tables,
+        name: [
+            (min if name.startswith("objects") else max)(each[name] for each in part)
+            for part in parts
+        ]
+        for name in samples[0]
     }
 
 
-def peaks(samples):
-    """Return each figure's peak in each third of the run. Pruning makes the figures oscillate."""
-    third = len(samples) // 3
-    parts = samples[:third], samples[third:-third], samples[-third:]
-    return {name: [max(each[name] for each in part) for part in parts] for name in samples[0]}
-
-
 def still_growing(samples):
-    """Return the peaks of the figures that rose from the second third of the run to the last."""
+    """Return the levels of the figures that rose from the second third of the run to the last."""
     return {
         name: (first, middle, last)
-        for name, (first, middle, last) in peaks(samples).items()
-        if last - middle > RISE_MAX[name.split()[0]] * middle + SLACK_BYTES
+        for name, (first, middle, last) in levels(samples).items()
+        if last - middle > RISE_MAX[name.split()[0]] * middle + 1
     }
 
 
 def describe(samples):
-    """Return a table of the peaks that exceed 1 MiB."""
+    """Return a table of the levels above 1."""
     return "\n".join(
-        f"{name:<44}" + "".join(f"{peak / MIB:>9.1f}" for peak in each)
-        for name, each in peaks(samples).items()
-        if max(each) > MIB
+        f"{name:<44}" + "".join(f"{level:>9.1f}" for level in each)
+        for name, each in levels(samples).items()
+        if max(each) > 1
     )

@@ -1,0 +1,30 @@
+"""Lets the soak read how many Python objects another process holds.
+
+Resident memory is a poor sign of a leak: the allocator keeps what a burst of work has freed.
+"""
+
+import os
+import sys
+import threading
+from pathlib import Path
+
+FOLDER_VARIABLE = "SOAK_LIVE_OBJECTS_FOLDER"
+REPORT_EVERY_S = 1
+
+
+def start_reporting():
+    """Keep this process's number of allocated blocks in a file that is named after its pid."""
+    path = Path(os.environ[FOLDER_VARIABLE], str(os.getpid()))
+    draft = path.with_suffix(".draft")
+
+    def report():
+        while True:
+            draft.write_text(str(sys.getallocatedblocks()))
+            draft.replace(path)
+            threading.Event().wait(REPORT_EVERY_S)
+
+    threading.Thread(target=report, name="live-objects", daemon=True).start()
+
+
+def read(folder, pid):
+    return int((folder / str(pid)).read_text())

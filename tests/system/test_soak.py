@@ -25,12 +25,14 @@ CLIENT = ("-m", "bench.system.load")
 KINDS = ("lock", "counter", "message")
 LOADS = {
     "bank": ("manage.py", "demo", "--rate=5", "--clerks=4", "--letters=4", "--json"),
-    # Fast enough to fill the event streams and the auditor's op id window in the first third.
-    "redis client": (*CLIENT, "redis", *KINDS, "--rate=1500"),
+    # Slow enough for a busy machine. Storage follows the rate, so the rate must not vary.
+    "redis client": (*CLIENT, "redis", *KINDS, "--rate=200"),
     "database client": (*CLIENT, "database", *KINDS, "--rate=60"),
     "second redis client": (*CLIENT, "redis", *KINDS, "--rate=20"),
     "second database client": (*CLIENT, "database", *KINDS, "--rate=20"),
 }
+# How many operations of each kind bring all of Redis's event streams to their cap.
+OPERATIONS_TO_FILL = {"lock": 150_000, "counter": 300_000, "message": 30_000}
 # These are never killed, because a restart would hide a memory leak.
 LONG_LIVED = ("observe", "sweep", "redis client", "database client")
 FAULTS = (
@@ -78,11 +80,34 @@ def web(stack, client, tmp_path):
     running.stop()
 
 
+def vacuum():
+    """Stand in for an autovacuum whose period is as much shortened as the retention.
+
+    Otherwise dead rows make up most of the tables, and hide their growth.
+    """
+    with connections["default"].cursor() as cursor:
+        cursor.execute(f"VACUUM (SKIP_LOCKED) {', '.join(readings.table_bytes())}")
+
+
+def fill_event_streams(environment):
+    """Write more events than Redis keeps. At the soak's rate, that would take an hour."""
+    commands = [
+        [sys.executable, *CLIENT, "redis", kind, f"--limit={count}", "--seconds=600"]
+        for kind, count in OPERATIONS_TO_FILL.items()
+    ]
+    clients = [
+        subprocess.Popen(each, cwd=ROOT, env=environment, stdout=subprocess.DEVNULL)
+        for each in commands
+    ]
+    assert [each.wait() for each in clients] == [0] * len(clients)
+
+
 def sample_between_faults(servers, pids, objects_folder):
     samples, planned, end = [], cycle(FAULTS), time.monotonic() + SECONDS
     while time.monotonic() < end:
         for _ in range(SAMPLES_PER_FAULT):
             threading.Event().wait(SAMPLE_EVERY_S)
+            vacuum()
             samples.append(usage.sample(pids, objects_folder))
         connections.close_all()
         fault, target = next(planned)
@@ -97,10 +122,11 @@ def holding_verdicts():
 @pytest.mark.soak
 @pytest.mark.alone
 @pytest.mark.django_db(transaction=True, databases=usage.DATABASES)
-@pytest.mark.timeout(SECONDS + 900)
+@pytest.mark.timeout(SECONDS + 1_500)
 def test_the_system_stays_correct_and_bounded_under_load_and_faults(
     servers, stack, web, capsys, tmp_path
 ):
+    fill_event_streams(stack.environment)
     stack.start(*COMMANDS)
     for name in ("observe", "sweep"):
         stack.run(f"second {name}", COMMANDS[name])

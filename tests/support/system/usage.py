@@ -8,7 +8,7 @@ from tests.support.system import live_objects
 MIB = 2**20
 DATABASES = ("default", "bank_a", "bank_b")
 RISE_MAX = {
-    "table": 0.2,  # The peak depends on when autovacuum happens to run.
+    "table": 0.2,  # The peak depends on how long a fault has delayed the pruning.
     "resident": 0.15,  # The peak depends on the largest backlog that a fault has caused.
     "memory": 0.04,
     "objects": 0.04,

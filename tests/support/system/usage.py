@@ -9,7 +9,6 @@ MIB = 2**20
 DATABASES = ("default", "bank_a", "bank_b")
 RISE_MAX = {
     "table": 0.2,  # The peak depends on how long a fault has delayed the pruning.
-    "resident": 0.15,  # The peak depends on the largest backlog that a fault has caused.
     "memory": 0.04,
     "objects": 0.04,
 }
@@ -26,7 +25,7 @@ def sample(pids, objects_folder):
     }
     figures = {"table total": sum(tables.values()), "memory of Redis": readings.redis_bytes() / MIB}
     for name, pid in pids.items():
-        figures[f"resident memory of {name}"] = psutil.Process(pid).memory_info().rss / MIB
+        figures[f"memory of {name}"] = psutil.Process(pid).memory_info().rss / MIB
         figures[f"objects in {name}"] = live_objects.read(objects_folder, pid) / 1000
     return figures | tables
 

@@ -64,15 +64,6 @@ class ObserverLoop:
     periodic: Callable[[], object] | None = None
     is_behind: Callable[[], bool] | None = None
 
-    def within(self, share: WorkShare) -> ObserverLoop:
-        """Return a copy that does nothing while another observer has this job."""
-        step, is_behind = self.step, self.is_behind
-        return replace(
-            self,
-            step=lambda: step() if share.has_job(self.name) else 0,
-            is_behind=lambda: is_behind is not None and share.has_job(self.name) and is_behind(),
-        )
-
     def make_thread(self, stop: threading.Event) -> threading.Thread:
         """Return an unstarted thread that runs this loop until `stop` is set."""
         intervals = INTERVALS[self.role]
@@ -91,6 +82,43 @@ class ObserverLoop:
             )
 
         return threading.Thread(target=run, name=self.name)
+
+
+class _SharedJob:
+    """Runs the loop called `name` while this observer has that job."""
+
+    def __init__(
+        self, name: str, make_loops: Callable[[], Sequence[ObserverLoop]], share: WorkShare
+    ) -> None:
+        self._name, self._make_loops, self._share = name, make_loops, share
+        self._loop: ObserverLoop | None = None
+
+    def step(self) -> int:
+        if not self._share.has_job(self._name):
+            # What the loop remembers would take memory and go stale while another observer works.
+            self._loop = None
+            return 0
+        if self._loop is None:
+            self._loop = next(each for each in self._make_loops() if each.name == self._name)
+        return self._loop.step()
+
+    def is_behind(self) -> bool:
+        loop = self._loop
+        return loop is not None and loop.is_behind is not None and loop.is_behind()
+
+
+def share_loops(
+    make_loops: Callable[[], Sequence[ObserverLoop]], share: WorkShare
+) -> list[ObserverLoop]:
+    """Return the loops of `make_loops`, changed to do nothing while another observer has the job.
+
+    `make_loops` is called again whenever this observer takes over a job, so it must do no I/O.
+    """
+    loops = []
+    for loop in make_loops():
+        job = _SharedJob(loop.name, make_loops, share)
+        loops.append(ObserverLoop(loop.name, loop.role, job.step, is_behind=job.is_behind))
+    return loops
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -23,7 +23,7 @@ from coordination.observing.cursors import FEED_CURSOR
 from coordination.observing.event_log import EventLog
 from coordination.observing.feed import Feed
 from coordination.observing.observer import Observer
-from coordination.observing.pipeline import LoopRole, ObserverLoop
+from coordination.observing.pipeline import LoopRole, ObserverLoop, share_loops
 from coordination.observing.polling_loop import OUTAGE_ERRORS, JobSequence, drain
 from coordination.observing.projections import Projection
 from coordination.observing.rebuild import rebuild
@@ -91,6 +91,15 @@ def _make_loops(share: WorkShare) -> list[ObserverLoop]:
         share.refresh()
         observer.maintain()
 
+    return [
+        *(each.make_import_loop(committer, share) for each in PIPELINES if each.make_import_loop),
+        *share_loops(partial(_make_jobs, using), share),
+        ObserverLoop("observer", LoopRole.OBSERVER, observer.step, maintain, observer.is_behind),
+    ]
+
+
+def _make_jobs(using: str) -> list[ObserverLoop]:
+    """Return the loops that only one observer needs to run."""
     jobs = [loop for pipeline in PIPELINES for loop in pipeline.make_loops(using)]
     # The pruners run rarely, so they share a thread and a database connection.
     optimistic = HistoryCompactor(using, "optimistic", audit_cursor=FEED_CURSOR)
@@ -100,12 +109,7 @@ def _make_loops(share: WorkShare) -> list[ObserverLoop]:
         *(partial(_prune_projection, projection) for projection in _projections()),
     )
     jobs = [loop for loop in jobs if loop.role is not LoopRole.PRUNER]
-    jobs += [*history.make_loops(using), ObserverLoop("pruner", LoopRole.PRUNER, pruner.step)]
-    return [
-        *(each.make_import_loop(committer, share) for each in PIPELINES if each.make_import_loop),
-        *(loop.within(share) for loop in jobs),
-        ObserverLoop("observer", LoopRole.OBSERVER, observer.step, maintain, observer.is_behind),
-    ]
+    return [*jobs, *history.make_loops(using), ObserverLoop("pruner", LoopRole.PRUNER, pruner.step)]
 
 
 def _run_once() -> None:

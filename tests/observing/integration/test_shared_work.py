@@ -1,16 +1,22 @@
 """Several observers divide the shards, and take over those of one that has stopped."""
 
+import gc
+import weakref
+
 import pytest
 
 from coordination import conf, registry
 from coordination.connections.django_db import database
+from coordination.counters.observe.recent_op_ids import RecentOpIds
 from coordination.locks.observe.importer import LockImporter
 from coordination.locks.observe.writer import LockProjection
 from coordination.locks.stores.backends import event_sources
+from coordination.management.subcommands.observe import _make_loops
 from coordination.observing.event_log import ROW_SHARDS, EventLog
 from coordination.observing.feed import Feed
 from coordination.observing.polling_loop import drain
 from coordination.observing.rebuild import rebuild
+from coordination.observing.records import Verdict
 from coordination.observing.tables import Event
 from coordination.observing.work_share import WorkShare
 from tests.support.connections.own_redis import OwnRedis, own_redis
@@ -60,6 +66,32 @@ def test_two_observers_divide_the_shards_and_the_jobs(own: OwnRedis) -> None:
     assert first + drain(importer_of(other).step) == 80
     assert (audit().state, audit().checked) == ("HOLDS", 40)
     assert one.has_job("lock auditor") != other.has_job("lock auditor")
+
+
+def test_an_observer_releases_the_memory_of_a_job_that_has_moved(own: OwnRedis) -> None:
+    def op_id_sets():
+        return weakref.WeakSet(each for each in gc.get_objects() if type(each) is RecentOpIds)
+
+    share, other = sorted(two_shares(), key=lambda each: each.has_job("counter auditor"))
+    unrelated = op_id_sets()
+    other.leave()
+    share.refresh()
+    (auditor,) = [loop for loop in _make_loops(share) if loop.name == "counter auditor"]
+    auditor.step()
+    in_use = op_id_sets() - unrelated
+    assert in_use
+
+    other.refresh()
+    share.refresh()
+    auditor.step()
+    gc.collect()
+    assert not in_use
+
+    other.leave()
+    share.refresh()
+    Verdict.objects.all().delete()
+    auditor.step()
+    assert Verdict.objects.filter(name="counter_history").exists()
 
 
 def test_the_verdict_is_unproven_while_one_observer_is_stuck(own: OwnRedis) -> None:

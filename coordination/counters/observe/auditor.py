@@ -17,6 +17,7 @@ from coordination.counters.observe.projection import OBJECT
 from coordination.counters.observe.recent_op_ids import RecentOpIds
 from coordination.counters.observe.store_comparison import StoreComparer, StoreComparisonResult
 from coordination.kernel.events import StoreEvent
+from coordination.kernel.timestamps import to_us
 from coordination.kernel.violations import Finding
 from coordination.observing.audit.auditor import (
     PASS_EVENTS_MAX,
@@ -91,6 +92,8 @@ class CounterAuditor(HistoryAuditor[CounterAuditState]):
             duplicate = self._op_ids.check(event)
             findings += check_event(states[event.name], event, counts, duplicate=duplicate)
         self._remembered_until = audit_pass.until
+        if audit_pass.is_caught_up:
+            self._op_ids.expire(now_us=to_us(audit_pass.now))
         comparison = StoreComparisonResult()
         if self._comparer is not None and audit_pass.is_caught_up:
             comparison = self._comparer.step(

@@ -8,7 +8,6 @@ snapshot, because every event describes the counter's whole state.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from itertools import islice
 from typing import Any
 
 from coordination import conf
@@ -17,6 +16,7 @@ from coordination.connections.django_db.database import Statement
 from coordination.counters.core.events import counter_key
 from coordination.counters.core.types import CounterReading
 from coordination.counters.observe.event_compaction import ChangeRun, compact
+from coordination.counters.observe.merged_op_ids import MergedOpIds
 from coordination.counters.observe.projection import OBJECT, RESYNCED
 from coordination.counters.stores.event_source import (
     CounterChangeEvent,
@@ -32,12 +32,7 @@ from coordination.observing.work_share import WorkShare
 from coordination.runtime import clock
 
 REMEMBERED_MAX = 200_000
-"""The maximum number of op ids that the importer keeps in memory for each store.
-
-The importer merges consecutive changes of a counter into one event, which keeps only the last
-change's op id. The auditor never sees the other op ids, so the importer itself has to detect their
-duplicates.
-"""
+"""The maximum number of op ids that the importer keeps in memory for each store."""
 
 RECORDED_NAMES = "SELECT name FROM concord_counter_record WHERE store = %s AND shard = 0"
 
@@ -57,39 +52,31 @@ class CounterImporter(EventImporter[CounterChangeEvent]):
         using = committer.event_log.using
         resyncs = {source.alias: CounterResync(using, source) for source in sources}
         super().__init__(committer, share, sources, resyncs)
-        self._op_ids: dict[str, dict[tuple[str, str], int]] = {alias: {} for alias in resyncs}
-        """The op ids (idempotency keys) of counter changes that were merged into one event.
+        self._op_ids = {alias: MergedOpIds(capacity=REMEMBERED_MAX) for alias in resyncs}
 
-        They are remembered to detect a change that was applied twice.
-
-        Maps a store alias, and then (counter name, op id), to the time when the store forgets the
-        op id.
-        """
+    def step(self) -> int:
+        """Import one batch from each store. Forget the op ids of other observers' shards."""
+        for store in self._stores:
+            self._op_ids[store.source.alias].keep_only(self._share.shards(store.source.shards))
+        return super().step()
 
     def convert(self, batch: ShardBatch[CounterChangeEvent]) -> list[StoreEvent]:
         """Return the events to store, with consecutive changes of a counter merged into one."""
-        op_ids = self._op_ids[batch.alias]
-        if batch.lost_events:
-            # The store may have lost op ids with the events, and may rightly count them again.
-            op_ids.clear()
-        return [_convert(batch.alias, run) for run in compact(batch.events, known=op_ids)]
+        known = self._op_ids[batch.alias].known(batch.shard, batch.end.generation)
+        return [_convert(batch.alias, run) for run in compact(batch.events, known=known)]
 
     def after_commit(
         self, batch: ShardBatch[CounterChangeEvent], events: Sequence[StoreEvent]
     ) -> None:
-        """Remember the op ids (idempotency keys) of a committed batch in which changes were merged.
-
-        A merged event does not list every op id, so the importer itself must detect a later change
-        that repeats one.
-        """
-        if len(events) == len(batch.events):
-            return
-        op_ids, ttl_us = self._op_ids[batch.alias], conf.current().op_id_ttl_ms * 1_000
-        for imported in batch.events:
-            op_ids[imported.event.name, imported.event.id] = imported.event.at_us + ttl_us
-        if len(op_ids) > REMEMBERED_MAX:
-            for key in list(islice(op_ids, len(op_ids) - REMEMBERED_MAX)):
-                del op_ids[key]
+        """Remember the op ids of a batch in which changes were merged, and forget expired ones."""
+        op_ids = self._op_ids[batch.alias]
+        if len(events) < len(batch.events):
+            ttl_us = conf.current().op_id_ttl_ms * 1_000
+            changes = (imported.event for imported in batch.events)
+            expiries_us = {(each.name, each.id): each.at_us + ttl_us for each in changes}
+            op_ids.add(batch.shard, batch.end.generation, expiries_us)
+        read_until_us = batch.end.newest_us if batch.has_more else clock.time_ns() // 1_000
+        op_ids.expire(batch.shard, now_us=read_until_us)
 
 
 class CounterResync(SnapshotResync[str, CounterReading]):

@@ -38,3 +38,8 @@ class RecentOpIds:
             self._older_expires_us = self._latest_us + self._ttl_us
         self._newer[key] = event.version, event.at_us
         return ""
+
+    def expire(self, *, now_us: int) -> None:
+        """Drop all op ids if even the latest has expired. Every event up to `now_us` is checked."""
+        if now_us - self._latest_us >= self._ttl_us:
+            self._older, self._newer = {}, {}

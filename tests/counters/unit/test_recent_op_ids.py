@@ -40,3 +40,13 @@ def test_an_event_from_a_lagging_store_does_not_expire_other_op_ids() -> None:
         op_ids.check(change(op_id, version, at_ms))
 
     assert op_ids.check(change("a", 9, at_ms=102))
+
+
+def test_op_ids_expire_without_further_events() -> None:
+    op_ids = RecentOpIds(ttl_ms=10, capacity=10)
+    op_ids.check(change("a", 1, at_ms=100))
+
+    op_ids.expire(now_us=109_000)
+    assert op_ids.check(change("a", 2, at_ms=101))
+    op_ids.expire(now_us=110_000)
+    assert not op_ids.check(change("a", 2, at_ms=101))

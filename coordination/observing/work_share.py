@@ -15,6 +15,7 @@ from zlib import crc32
 from coordination import conf
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
+from coordination.runtime import clock
 
 logger = logging.getLogger(__name__)
 
@@ -42,7 +43,8 @@ class WorkShare:
     """One observer's share of the shards and jobs. Before the first `refresh`, it has them all."""
 
     def __init__(self, using: str) -> None:
-        self._using, self._name = using, f"observer:{secrets.token_hex(6)}"
+        # The names sort by age, so that a restart does not move the share of an older observer.
+        self._using, self._name = using, f"observer:{clock.time_ns():020}:{secrets.token_hex(6)}"
         # One attribute, because other threads read it.
         self._rank_and_count = (0, 1)
 

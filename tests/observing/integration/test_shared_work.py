@@ -68,6 +68,16 @@ def test_two_observers_divide_the_shards_and_the_jobs(own: OwnRedis) -> None:
     assert one.has_job("lock auditor") != other.has_job("lock auditor")
 
 
+def test_an_observer_keeps_its_share_when_a_later_one_restarts() -> None:
+    oldest = WorkShare("default")
+    for _ in range(20):
+        restarted = WorkShare("default")
+        restarted.refresh()
+        oldest.refresh()
+        assert oldest.shards(4) == [0, 2]
+        restarted.leave()
+
+
 def test_an_observer_releases_the_memory_of_a_job_that_has_moved(own: OwnRedis) -> None:
     def op_id_sets():
         return weakref.WeakSet(each for each in gc.get_objects() if type(each) is RecentOpIds)

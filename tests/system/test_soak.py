@@ -5,7 +5,7 @@ import subprocess
 import sys
 import threading
 import time
-from itertools import cycle
+from itertools import chain, cycle
 
 import pytest
 from django.db import connections
@@ -33,10 +33,11 @@ LOADS = {
 }
 # How many operations of each kind bring all of Redis's event streams to their cap.
 OPERATIONS_TO_FILL = {"lock": 150_000, "counter": 300_000, "message": 30_000}
-# These are never killed, because a restart would hide a memory leak.
-LONG_LIVED = ("observe", "sweep", "redis client", "database client")
-FAULTS = (
-    (faults.kill, "second observe"),
+# A restart would hide a memory leak, so these are killed only in the first third of the run.
+LONG_LIVED = ("observe", "second observe", "sweep", "redis client", "database client")
+FIRST_FAULTS = ((faults.kill, "observe"), (faults.kill, "second observe"))
+REPEATED_FAULTS = (
+    (faults.freeze, "second observe"),
     (faults.kill, "prepare"),
     (faults.freeze, "redis"),
     (faults.kill, "second redis client"),
@@ -102,12 +103,14 @@ def fill_event_streams(environment):
     assert [each.wait() for each in clients] == [0] * len(clients)
 
 
-def sample_between_faults(servers, pids, objects_folder):
-    samples, planned, end = [], cycle(FAULTS), time.monotonic() + SECONDS
+def sample_between_faults(servers, stack, web, objects_folder):
+    samples, end = [], time.monotonic() + SECONDS
+    planned = chain(FIRST_FAULTS, cycle(REPEATED_FAULTS))
     while time.monotonic() < end:
         for _ in range(SAMPLES_PER_FAULT):
             threading.Event().wait(SAMPLE_EVERY_S)
             vacuum()
+            pids = {name: stack.pid(name) for name in LONG_LIVED} | {"web": web.process.pid}
             samples.append(usage.sample(pids, objects_folder))
         connections.close_all()
         fault, target = next(planned)
@@ -132,9 +135,8 @@ def test_the_system_stays_correct_and_bounded_under_load_and_faults(
         stack.run(f"second {name}", COMMANDS[name])
     for name, command in LOADS.items():
         stack.run(name, command)
-    pids = {name: stack.pid(name) for name in LONG_LIVED} | {"web": web.process.pid}
 
-    samples = sample_between_faults(servers, pids, tmp_path)
+    samples = sample_between_faults(servers, stack, web, tmp_path)
     with capsys.disabled():
         print(f"\nMiB, or thousands of objects, in each third\n{usage.describe(samples)}")
         print(list(Verdict.objects.values_list("name", "state", "checked", "reason")))

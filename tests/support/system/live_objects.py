@@ -3,13 +3,14 @@
 Resident memory is a poor sign of a leak: the allocator keeps what a burst of work has freed.
 """
 
+import gc
 import os
 import sys
 import threading
 from pathlib import Path
 
 FOLDER_VARIABLE = "SOAK_LIVE_OBJECTS_FOLDER"
-REPORT_EVERY_S = 1
+REPORT_EVERY_S = 30
 
 
 def start_reporting():
@@ -19,6 +20,7 @@ def start_reporting():
 
     def report():
         while True:
+            gc.collect()  # The observer rarely collects, so garbage would look like a leak.
             draft.write_text(str(sys.getallocatedblocks()))
             draft.replace(path)
             threading.Event().wait(REPORT_EVERY_S)

@@ -5,6 +5,7 @@ import importlib.util
 import logging
 import socket
 import ssl
+from collections.abc import Callable
 from typing import Any
 
 from kazoo.client import KazooClient
@@ -74,19 +75,25 @@ class ZooKeeperConnector:
     addition to the configured one, and cannot verify host names before kazoo 2.11.
     """
 
-    def __init__(self, client: KazooClient, security: ZooKeeperSecurity, connect_s: float) -> None:
-        """Patch the client, which must not have been started yet."""
+    def __init__(
+        self, client: KazooClient, security: ZooKeeperSecurity, timeout_s: Callable[[], float]
+    ) -> None:
+        """Patch the client, which must not have been started yet.
+
+        `timeout_s` returns how long opening a socket, or its TLS handshake, may take.
+        """
         self.is_logged_in = False
         """Whether the latest connection has logged in. kazoo reports CONNECTED before that."""
         self.login_failed = False
         """Whether the server rejected the login. kazoo does not reconnect after that."""
-        self._security, self._connect_s = security, connect_s
+        self._security, self._timeout_s = security, timeout_s
         self._host = ""
         self._failures: dict[tuple[str, int], str] = {}
         connection, handler = client._connection, client.handler
         self._kazoo_connect, connection._connect = connection._connect, self._connect
+        self._kazoo_open = handler.create_connection
+        handler.create_connection = self._open_tls if security.tls else self._open_plain
         if security.tls:
-            self._open_plain, handler.create_connection = handler.create_connection, self._open_tls
             self._kazoo_select, handler.select = handler.select, self._select
 
     @property
@@ -112,7 +119,11 @@ class ZooKeeperConnector:
         self.is_logged_in = True
         return timeouts
 
-    def _open_tls(self, *, address: tuple[str, int], timeout: float, **_: object) -> socket.socket:
+    def _open_plain(self, *, address: tuple[str, int], **_: object) -> socket.socket:
+        plain: socket.socket = self._kazoo_open(address=address, timeout=self._timeout_s())
+        return plain
+
+    def _open_tls(self, *, address: tuple[str, int], **_: object) -> socket.socket:
         # The files are read for each connection, so a renewed certificate needs no restart.
         security = self._security
         if problem := tls.file_problem(security.files):
@@ -120,9 +131,8 @@ class ZooKeeperConnector:
         context = ssl.create_default_context(cafile=security.ca or None)
         if security.certificate:
             context.load_cert_chain(security.certificate, security.key or None)
-        with contextlib.closing(self._open_plain(address=address, timeout=timeout)) as plain:
-            # Leave time to try another server before the session expires.
-            plain.settimeout(max(self._connect_s, timeout / 3))
+        with contextlib.closing(self._open_plain(address=address)) as plain:
+            plain.settimeout(self._timeout_s())
             return context.wrap_socket(plain, server_hostname=self._host)
 
     def _select(self, readers: list[Any], *arguments: Any) -> Any:

@@ -377,7 +377,8 @@ class _SessionClient:
             handler=KazooHandler(),
             **login_arguments(store.security),
         )
-        self.connector = ZooKeeperConnector(self.client, store.security, store._connect_ms / 1000)
+        self.connector = ZooKeeperConnector(self.client, store.security, self._attempt_timeout_s)
+        self._connect_s = store._connect_ms / 1000
         self._acl = node_acl(store.security)
         self._session_s = store.session_ms / 1000
         self._store = weakref.ref(store)
@@ -388,7 +389,7 @@ class _SessionClient:
         """When the most recent request that got a reply was sent."""
         self.last_unawaited: tuple[float, ReplySlot] | None = None
         """The send time and `ReplySlot` of the latest request whose caller did not wait for it."""
-        self._wrap_handshake(connect_s=store._connect_ms / 1000)
+        self._wrap_handshake()
         self.client.add_listener(self._on_state_change)
         # Not `start`, which blocks for up to a session timeout when it gives up.
         self.connected: threading.Event = self.client.start_async()
@@ -479,18 +480,23 @@ class _SessionClient:
                 with socket.socket(fileno=descriptor) as duplicate:
                     duplicate.shutdown(socket.SHUT_RDWR)
 
-    def _wrap_handshake(self, *, connect_s: float) -> None:
-        """Patch kazoo's handshake to time out sooner, and to record the granted session timeout.
+    def _attempt_timeout_s(self) -> float:
+        """Return how long each step of connecting to one server may take.
 
-        A server that is starting up can accept a connection and never reply. kazoo would wait for
-        up to a whole session timeout, and the session would expire before the next attempt.
+        An unreachable server never accepts a connection, and one that is starting up can accept it
+        and never reply. kazoo would wait for up to a whole session timeout, and the session would
+        expire before the next attempt. A long CONNECT option is capped for the same reason.
         """
+        return min(max(self._connect_s, self._session_s / 3), self._session_s / 2)
+
+    def _wrap_handshake(self) -> None:
+        """Patch kazoo's handshake to time out sooner, and to record the granted session timeout."""
         connection = self.client._connection
         invoke = connection._invoke
 
         def invoke_and_record(timeout: float, request: object, xid: int | None = None) -> Any:
             if isinstance(request, Connect):
-                timeout = min(timeout, max(connect_s, self._session_s / 3))
+                timeout = min(timeout, self._attempt_timeout_s())
             sent_at = clock.monotonic()
             reply = invoke(timeout, request, xid)
             if isinstance(request, Connect) and (granted_ms := reply[0].time_out) > 0:

@@ -180,6 +180,12 @@ def test_every_node_is_private_and_no_log_shows_the_password(
     assert "hunter2" not in f"{caplog.text} {store} {registry.settings_of('zookeeper')}"
 
 
+def drop_connection(store):
+    """Make the client treat its server as unresponsive."""
+    store._client._silent_since = store._client._contact_at = -1e9
+    store.check_silence()
+
+
 @pytest.mark.parametrize("login", [DIGEST, SASL], ids=["digest", "sasl"])
 def test_silent_server_leads_to_a_new_connection_with_the_same_session_and_login(
     server, tls_port, certificates, use, login
@@ -189,11 +195,34 @@ def test_silent_server_leads_to_a_new_connection_with_the_same_session_and_login
     session, states = store.session, []
     store.listen(states.append)
 
-    store._client._silent_since = store._client._contact_at = -1e9
-    store.check_silence()
+    drop_connection(store)
     wait_until("it has reconnected", lambda: "connected" in states)
 
     assert counter("stock").add() == 2
+    assert store.session == session
+
+
+@pytest.mark.parametrize("stalled_step", ["tcp", "tls", "handshake"])
+def test_session_outlives_an_attempt_to_connect_to_a_stalled_server(
+    server, tls_port, certificates, use, stalled_step
+):
+    """The server grants a session of 10 seconds, which is less than SESSION and CONNECT."""
+    port, tls = (
+        (tls_port, tls_options(certificates)) if stalled_step == "tls" else (server.port, {})
+    )
+    store = use(f"127.0.0.1:{port}", SESSION=60, CONNECT=30, **tls)
+    counter("stock").add()
+    session, states = store.session, []
+    store.listen(states.append)
+
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as stalled, socket.socket() as filler:
+        if stalled_step == "tcp":
+            filler.connect(stalled.getsockname())  # With a full backlog, Linux ignores new clients.
+        store._client.client.randomize_hosts = False
+        store._client.client.hosts.insert(0, stalled.getsockname())
+        drop_connection(store)
+        wait_until("it has reconnected", lambda: "connected" in states, within_s=15)
+
     assert store.session == session
 
 
@@ -233,7 +262,7 @@ def test_tls_mistake_is_named(server, tls_port, certificates, use, host, mistake
 
 def test_reply_that_tls_has_already_decrypted_counts_as_readable(certificates):
     client = KazooClient()  # never started
-    ZooKeeperConnector(client, ZooKeeperSecurity(tls=True), 1)
+    ZooKeeperConnector(client, ZooKeeperSecurity(tls=True), lambda: 1)
     serving = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     serving.load_cert_chain(certificates.server, certificates.server_key)
     trusting = ssl.create_default_context(cafile=certificates.ca)

@@ -44,7 +44,10 @@ class Samples:
 
 
 def test_load_conserves_the_total_and_some_transactions_abort():
-    answers = Samples(lambda seen: len(seen) >= 150)
+    # A slow machine skips transactions, so the seed does not determine which of them abort.
+    answers = Samples(
+        lambda seen: len(seen) >= 150 and any("insufficient" in (a.reason or "") for a in seen)
+    )
     load = Load(rate=100, threads=4, seed=3, accounts=ACCOUNTS, on_sample=answers)
     with load:
         answers.wait()

@@ -1,9 +1,9 @@
 """Transactions whose participants run in real Celery workers, on each broker."""
 
-import json
 import subprocess
 import sys
 import threading
+from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -36,23 +36,23 @@ def stack(
 
 @pytest.mark.sample(1)
 def test_workers_vote_commit_abort_and_finish(stack: Stack) -> None:
-    command = ["manage.py", "demo", "--rate", "20", "--seconds", "4", "--json", "--accounts", "20"]
-    done = subprocess.run(
-        [sys.executable, *command],
-        env=dict(stack.environment),
-        capture_output=True,
-        text=True,
-        timeout=90,
-        check=True,
+    def outcomes() -> Counter[str | None]:
+        finished = Transaction.objects.filter(ended_at__isnull=False)
+        return Counter(finished.values_list("outcome", flat=True))
+
+    stack.run("load", ("manage.py", "demo", "--rate", "20", "--accounts", "20"))
+    wait_until(
+        "20 transactions committed and one aborted",
+        lambda: outcomes() >= Counter(committed=20, aborted=1),
+        within_s=80,
     )
-    summary = json.loads(done.stdout.splitlines()[-1])
+    stack.halt("load")
     wait_until(
         "every transaction ended",
         lambda: not Transaction.objects.filter(ended_at__isnull=True).exists(),
     )
 
-    outcomes = set(Transaction.objects.values_list("outcome", flat=True))
-    assert outcomes == {"committed", "aborted"}, summary
+    assert set(outcomes()) == {"committed", "aborted"}
     assert settled_total().conserved
     assert not any(orphans.prepared(using) for using in orphans.aliases())
 

@@ -174,8 +174,9 @@ def has_sync_caller() -> bool:
 async def orm_thread_holds_pooled_connection() -> bool:
     """Return whether the request's ORM thread holds an idle connection from Django's pool.
 
-    A call that needs the database should then run in that thread. If each request kept one
-    connection and waited for another, a few concurrent requests would exhaust the pool and
+    The ORM thread is the one in which `sync_to_async` runs the request's queries. If it holds a
+    connection, a call that needs the database should run there too. In another thread the call
+    would wait for a second connection, so a few concurrent requests could exhaust the pool and
     deadlock.
     """
     if not has_pools() or blocks_orm_thread() or not (has_sync_caller() or is_in_request()):

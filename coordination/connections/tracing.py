@@ -21,7 +21,10 @@ Kind = Literal["INTERNAL", "CLIENT", "CONSUMER"]
 
 
 class _Redaction:
-    """The functions that mask secrets. A higher layer sets them, because they read the settings."""
+    """The functions that mask secrets in tracing spans.
+
+    They depend on the settings, so higher-level code supplies them through `set_redaction`.
+    """
 
     text: Callable[[str], str] = str
     exception: Callable[[BaseException], BaseException] = lambda error: error
@@ -30,7 +33,7 @@ class _Redaction:
 def set_redaction(
     text: Callable[[str], str], exception: Callable[[BaseException], BaseException]
 ) -> None:
-    """Pass every attribute, status and exception through these functions before recording it."""
+    """Set the functions that mask secrets in a span's attributes, status and exceptions."""
     _Redaction.text, _Redaction.exception = text, exception
 
 

@@ -172,9 +172,9 @@ def admit(
 ) -> QuorumView:
     """Wipe an acceptor that cannot vote, add it back to the quorum, and return the new membership.
 
-    Before the wipe, every register is read so that its value is on a majority of the other
-    acceptors. `on_progress` is called with the number of registers read so far. Raises the same
-    errors as `retire`, and InvalidArgument if the acceptor can already vote.
+    Before the wipe, every register's value is copied to enough other acceptors to form a majority.
+    `on_progress` is called with the number of registers processed so far. Raises the same errors as
+    `retire`, and InvalidArgument if the acceptor can already vote.
     """
     with intervention(
         Action.ADMIT_ACCEPTOR, object="acceptor", name=alias, actor=system_user(), reason=reason

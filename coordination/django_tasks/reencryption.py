@@ -20,7 +20,10 @@ PAGE_SIZE: Final = 100
 
 
 def locations() -> list[ValueLocation]:
-    """Return one location for each database, without any I/O."""
+    """Return the places where `concord reencrypt` looks for task results: one per database.
+
+    Does no I/O.
+    """
     return [
         ValueLocation(name=f"task results in database {using}", scan=partial(_scan, using))
         for using in connections.settings

@@ -19,7 +19,10 @@ Converter = Callable[[Any, str], Any]
 
 
 def converted(row: TaskRow, field: str, convert: Converter) -> Any:
-    """Return a field's content with `convert` applied to each value that is stored encrypted."""
+    """Return the content of `field`, with `convert` applied to each part that encryption covers.
+
+    Those parts are the task's arguments, its return value and its tracebacks.
+    """
     content, context = getattr(row, field), f"task:{row.pk}"
     if field == "call":
         names = [name for name in ("args", "kwargs") if name in content]
@@ -33,7 +36,10 @@ def converted(row: TaskRow, field: str, convert: Converter) -> Any:
 
 
 def with_current_key(stored: Any, context: str) -> Any:
-    """Return a clear or encrypted value in the form to store. An unreadable one is unchanged."""
+    """Return `stored` encrypted with the current key, or as plaintext if encryption is off.
+
+    `stored` may be plaintext or encrypted. If it cannot be decrypted, it is returned unchanged.
+    """
     if encryption.key_id_of(stored) != encryption.current_key_id():
         with suppress(DecryptionFailed):
             return encryption.encrypt_json(encryption.decrypt_json(stored, context), context)
@@ -41,7 +47,7 @@ def with_current_key(stored: Any, context: str) -> Any:
 
 
 def clear_or_placeholder(stored: Any, context: str) -> Any:
-    """Return a stored value in clear, or a text that says why it cannot be decrypted."""
+    """Return the decrypted value, or a placeholder text that says why it cannot be decrypted."""
     try:
         return encryption.decrypt_json(stored, context)
     except DecryptionFailed as error:
@@ -49,6 +55,9 @@ def clear_or_placeholder(stored: Any, context: str) -> Any:
 
 
 def decrypt_for_display(row: TaskRow) -> None:
-    """Replace the row's encrypted values with clear ones or placeholders. Never save it after."""
+    """Decrypt the row's values in place, with a placeholder for any that cannot be decrypted.
+
+    Never save the row afterwards: that would overwrite the encrypted values in the database.
+    """
     for field in FIELDS:
         setattr(row, field, converted(row, field, clear_or_placeholder))

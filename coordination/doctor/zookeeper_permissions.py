@@ -31,7 +31,10 @@ _NO_VERSION = -2
 
 
 def check_access(store: ZooKeeperStore) -> None:
-    """Check a sample of the store's nodes. Raises StoreUnavailable, which names the denied node."""
+    """Check that this client may read and change a sample of the store's ZooKeeper nodes.
+
+    If access to a node is denied, raises StoreUnavailable with that node's path.
+    """
     paths = ["", *with_ancestors(f"{store.root}/concord")]
     exists = [True, *store.execute(*map(Exists, paths[1:]))]
     if not exists[-1]:

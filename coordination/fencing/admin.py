@@ -127,9 +127,9 @@ class FencedAdmin:
 
 
 def _lock_if_unchanged(obj: Model) -> bool:
-    """Lock the row until the admin's transaction ends.
+    """Lock the object's row until the admin's transaction ends, and return True.
 
-    Return False if it changed since it was read.
+    Return False instead if the row has changed since `obj` was loaded.
     """
     using = router.db_for_write(type(obj), instance=obj)
     try:

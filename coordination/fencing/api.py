@@ -105,10 +105,11 @@ class FencedValue:
     def _write_if_unchanged(
         self, stored: str | None, fence: int | None, call: FencedWriteId
     ) -> FencedWriteResult:
-        """Write the value, unless it has changed since the caller read it.
+        """Write the value, unless the stored value has changed since the caller read it.
 
-        Encrypting an equal value again gives another text. If Redis finds another text, this
-        process compares the clear values and repeats the write.
+        Redis detects a change by comparing the stored text, but encrypting the same value twice
+        gives different ciphertexts. So after a mismatch, this method decrypts the stored value, and
+        retries the write if that value equals the one that the caller read.
         """
         write = partial(self._values.write, self.name, stored, fence=fence, call=call)
         if fence is None or (read := self._reads.expected(fence)) is None:

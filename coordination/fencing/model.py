@@ -85,8 +85,9 @@ class FencedModel(GuardedModel):
     ) -> tuple[int, dict[str, int]]:
         """Delete the row, and the rows that cascade from it, after checking `token` against each.
 
-        A row that is already deleted counts as 0. Raises the same errors as `save`, with
-        ConflictError if any loaded column has changed.
+        If the row is already deleted, the returned count is 0. Otherwise this raises the same
+        errors as `save`, including ConflictError if any loaded column has changed since it was
+        read.
         """
         fence = validate_token(token, what=f"{self._meta.label}.delete()")
         assert token is not None

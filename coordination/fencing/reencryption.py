@@ -8,5 +8,8 @@ from coordination.security.reencryption import ValueLocation
 
 
 def locations() -> list[ValueLocation]:
-    """Return a location for each Redis store. A rewrite keeps the value's fencing token."""
+    """Return the places where `concord reencrypt` looks for fenced values: one per Redis store.
+
+    Re-encrypting a value does not change its fencing token.
+    """
     return hash_locations("fenced values", PREFIXES, fenced_context, registry.redis_store)

@@ -159,7 +159,7 @@ class RedisNotifier:
         return not isinstance(reader, RedisWakeup) or self._wakeups.is_registered(reader.id, reader)
 
     def _start_reader_thread(self) -> None:
-        """Start the background thread, which reads whenever no waiter does."""
+        """Start the background thread that reads Pub/Sub messages when no waiting thread does."""
         with self._mutex:
             if self._thread is None:
                 self._thread = runtime.start_thread(self._run, "concord-bells")

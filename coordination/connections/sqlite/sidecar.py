@@ -55,8 +55,9 @@ def is_in_memory(name: str) -> bool:
 
 
 class Sidecar:
-    """Concord's own SQLite file next to the project's. It is opened or created on the first
-    call.
+    """A separate SQLite file for Concord's locks, next to the project's database file.
+
+    The file is opened, or created, on first use.
     """
 
     def __init__(

@@ -53,9 +53,10 @@ def apply_acl(store: ZooKeeperStore) -> AclChange:
 
 
 def _check_own_access(store: ZooKeeperStore, paths: list[str]) -> None:
-    """Check that the ACL admits this client, with a transaction that always rolls back.
+    """Raise InvalidArgument if the store's configured ACL would lock this client out.
 
-    Otherwise only ZooKeeper's superuser could undo the change.
+    Once such an ACL is applied, only ZooKeeper's superuser can remove it. The check tries the ACL
+    on a temporary node, in a transaction that always rolls back.
     """
     listed = zip(paths, store.execute(*map(Exists, paths)), strict=True)
     parent = max((path for path, exists in listed if exists), key=len, default="")
@@ -88,7 +89,11 @@ def _apply_to_tree(store: ZooKeeperStore, top: str) -> int:
 
 
 def _apply_to_ancestor(store: ZooKeeperStore, path: str) -> bool:
-    """Change an ancestor's ACL, unless it has other children or the client may not change it."""
+    """Set the store's ACL on `path`, an ancestor of Concord's nodes. Return whether it was set.
+
+    The node is skipped if it has more than one child, since other applications may then use it, or
+    if ZooKeeper denies access.
+    """
     try:
         ((children, _),) = store.execute(GetChildren(path))
         if len(children) > 1:

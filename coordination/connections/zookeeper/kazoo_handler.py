@@ -33,7 +33,7 @@ class KazooHandler(SequentialThreadingHandler):
         return runtime.start_thread(partial(func, *args, **kwargs), "concord-kazoo", joined=False)
 
     def dispatch_callback(self, callback: Callback) -> None:
-        """Call a watch in the connection's thread, which saves a thread switch."""
+        """Run a watch callback directly in kazoo's connection thread, to save a thread switch."""
         try:
             callback.func(*callback.args)
         except Exception:  # it would end the connection's thread

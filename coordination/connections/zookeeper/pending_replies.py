@@ -59,7 +59,7 @@ class BlockingReplySlot(ReplySlot):
         return self._ready or self._arrived.acquire(timeout=max(0.0, seconds))
 
     def has_server_reply(self) -> bool:
-        """Return whether the reply came from the server, not from a lost connection."""
+        """Return whether the server has replied. A connection error does not count as a reply."""
         return self._ready and not isinstance(self._error, CONNECTION_ERRORS)
 
     def _release(self) -> None:

@@ -36,10 +36,11 @@ def require_sasl_package(security: ZooKeeperSecurity, *, store: str) -> None:
 
 
 def node_acl(security: ZooKeeperSecurity) -> list[ACL]:
-    """Return the ACL of the store's nodes: every right for its identities, and none for others.
+    """Return the ACL for the store's nodes, which admits only the configured identities.
 
-    ZooKeeper's scheme `auth` is not used. It would also admit each client that has the same client
-    certificate.
+    Those are the store's login and the entries of its ACL option, and each gets all permissions. If
+    there are none, the nodes are open to all clients. ZooKeeper's `auth` scheme is not used,
+    because it would also admit any client with the same TLS certificate as this one.
     """
     identities = list(security.acl)
     if security.auth == SASL:
@@ -136,9 +137,9 @@ class ZooKeeperConnector:
             return context.wrap_socket(plain, server_hostname=self._host)
 
     def _select(self, readers: list[Any], *arguments: Any) -> Any:
-        """Like `select`, but also report data that TLS has already decrypted.
+        """Like `select`, but a socket with decrypted data in its TLS buffer counts as readable.
 
-        kazoo would leave a reply unread if it arrived in one TLS record with the previous reply.
+        Otherwise, when two replies arrive in one TLS record, kazoo would leave the second unread.
         """
         decrypted = [each for each in readers if hasattr(each, "pending") and each.pending()]
         return (decrypted, [], []) if decrypted else self._kazoo_select(readers, *arguments)

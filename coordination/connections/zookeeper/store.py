@@ -357,7 +357,11 @@ class ZooKeeperStore:
 
 
 def _validate_hosts(hosts: str, root: str) -> None:
-    """Raise ValueError unless kazoo can look up each host, and none may be part of a password."""
+    """Raise ValueError if the host list of a store's LOCATION is malformed.
+
+    That includes a LOCATION with credentials in which an unescaped "/", "?" or "#" could cause part
+    of the password to be taken for a host name.
+    """
     if "@" in hosts and ("@" in root or "?" in hosts or "#" in hosts):
         raise ValueError(MALFORMED)
     for host, _ in collect_hosts(hosts)[0]:

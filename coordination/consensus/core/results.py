@@ -60,7 +60,10 @@ def result_of(
 
 
 def value_of(result: RegisterResult, register: Register, *, store: str) -> str | None:
-    """Return a result's value, or None if the register is empty. Raise the error for a failure."""
+    """Return the register's value from `result`, or None if the register is empty.
+
+    If `result` is Forgotten or Unknown, raise the corresponding exception.
+    """
     match result:
         case Chosen(value):
             return value

@@ -115,7 +115,11 @@ class CounterAuditor(HistoryAuditor[CounterAuditState]):
         )
 
     def _remember_op_ids(self, until: int) -> None:
-        """Read the op ids of the latest events that another auditor or process has checked."""
+        """Load the op ids of recent events up to position `until`, to detect later duplicates.
+
+        This reads only events that this instance has not seen, because they were checked by another
+        process or before a restart.
+        """
         start = max(self._remembered_until, until - OP_IDS_REMEMBERED)
         for after in range(start, until, PASS_EVENTS_MAX):
             for event in read_events(
@@ -124,7 +128,10 @@ class CounterAuditor(HistoryAuditor[CounterAuditState]):
                 self._op_ids.check(event)
 
     def _eras(self, audit_pass: AuditPass, comparer: StoreComparer) -> dict[str, int]:
-        """Return the current stream generation of each store that writes its events as rows."""
+        """Return the event stream generation of each store that writes directly to the event log.
+
+        The generation (era) is a number that rises whenever events are lost.
+        """
         direct = set(comparer.aliases).difference(self._stores)
         return dict.fromkeys(direct, era_after(audit_pass.dropped))
 

@@ -218,7 +218,11 @@ def _check(
 
 
 def _discontinuity(state: CounterAuditState, *, first: int, before: int, id_: str) -> _RawViolation:
-    """Return the violation of a change that does not continue from the previous change."""
+    """Return the violation for a change that did not start from the counter's last known state.
+
+    Either the version failed to rise, versions were skipped, or the value was changed outside
+    Concord. `first` is the first version that the change wrote, and `before` is its starting value.
+    """
     evidence = {
         "id": id_,
         "left": {"value": state.value, "version": state.writes},

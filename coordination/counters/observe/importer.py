@@ -55,7 +55,11 @@ class CounterImporter(EventImporter[CounterChangeEvent]):
         self._op_ids = {alias: MergedOpIds(capacity=REMEMBERED_MAX) for alias in resyncs}
 
     def step(self) -> int:
-        """Import one batch from each store. Forget the op ids of other observers' shards."""
+        """Import one batch of counter events from each store.
+
+        First drop the op ids remembered for event streams that another observer process now
+        imports.
+        """
         for store in self._stores:
             self._op_ids[store.source.alias].keep_only(self._share.shards(store.source.shards))
         return super().step()
@@ -68,7 +72,11 @@ class CounterImporter(EventImporter[CounterChangeEvent]):
     def after_commit(
         self, batch: ShardBatch[CounterChangeEvent], events: Sequence[StoreEvent]
     ) -> None:
-        """Remember the op ids of a batch in which changes were merged, and forget expired ones."""
+        """Remember the batch's op ids if any of its changes were merged, and drop expired op ids.
+
+        A merged event keeps only its last op id, so the importer must detect duplicates of the
+        others itself.
+        """
         op_ids = self._op_ids[batch.alias]
         if len(events) < len(batch.events):
             ttl_us = conf.current().op_id_ttl_ms * 1_000

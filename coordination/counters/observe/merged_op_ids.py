@@ -22,18 +22,28 @@ class _Shard:
 
 
 class MergedOpIds:
-    """Holds at most `capacity` op ids of one store, by the shard of its event stream."""
+    """Remembers the op ids of counter changes that the importer merged, to detect duplicates.
+
+    It holds at most `capacity` op ids of one store, grouped by event stream (shard).
+    """
 
     def __init__(self, *, capacity: int) -> None:
         self._capacity = capacity
         self._shards: dict[int, _Shard] = {}
 
     def known(self, shard: int, generation: int) -> Mapping[OpIdKey, int]:
-        """Return when the store forgets each op id of the shard, in microseconds."""
+        """Return the op ids remembered for the event stream `shard`, with their expiry times.
+
+        Times are in microseconds. A new `generation` means that the stream has lost events, and
+        clears its op ids.
+        """
         return self._expiries(shard, generation)
 
     def add(self, shard: int, generation: int, expiries_us: Mapping[OpIdKey, int]) -> None:
-        """Remember op ids, and make room by dropping the oldest ones of the largest shard."""
+        """Remember op ids, with their expiry times, for the event stream `shard`.
+
+        If that exceeds the capacity, drop the oldest op ids of the stream that has the most.
+        """
         known = self._expiries(shard, generation)
         for key in known.keys() & expiries_us.keys():
             del known[key]  # It moves to the end.
@@ -45,7 +55,10 @@ class MergedOpIds:
                 del largest[key]
 
     def expire(self, shard: int, *, now_us: int) -> None:
-        """Drop the op ids that have expired at `now_us`, up to which the shard has been read."""
+        """Drop the op ids of the event stream `shard` that have expired by the time `now_us`.
+
+        The caller must have read the stream up to that time, or a duplicate could be missed.
+        """
         if shard not in self._shards:
             return
         known = self._shards[shard].expiries_us
@@ -55,7 +68,7 @@ class MergedOpIds:
             del self._shards[shard]  # An emptied dict keeps its table.
 
     def keep_only(self, shards: Container[int]) -> None:
-        """Drop the op ids of all other shards."""
+        """Drop the op ids of every event stream whose number is not in `shards`."""
         self._shards = {number: each for number, each in self._shards.items() if number in shards}
 
     def _expiries(self, shard: int, generation: int) -> dict[OpIdKey, int]:

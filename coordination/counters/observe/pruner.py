@@ -45,7 +45,7 @@ class CounterPruner:
         self._jobs = JobSequence(history.prune, history.pack, self._prune_files)
 
     def step(self) -> int:
-        """Do one batch of work. Return 0 when a pass over the whole history is complete."""
+        """Prune one batch of old counter events. Return 0 once the whole history is processed."""
         return self._jobs.step()
 
     def _prune_files(self) -> int:

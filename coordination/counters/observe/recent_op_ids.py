@@ -6,9 +6,10 @@ from coordination.kernel.events import StoreEvent
 
 
 class RecentOpIds:
-    """Remembers the unexpired op ids of at least the last `capacity` events.
+    """Remembers the op ids of recent counter events, to detect a change that was applied twice.
 
-    It holds at most twice as many, and those of about two TTLs. Each takes about 250 bytes.
+    An op id is kept at least until `ttl_ms` has passed or `capacity` newer ones have arrived. At
+    most `2 * capacity` op ids are held, covering about `2 * ttl_ms`. Each takes about 250 bytes.
     """
 
     def __init__(self, *, ttl_ms: int, capacity: int) -> None:
@@ -19,10 +20,11 @@ class RecentOpIds:
         self._latest_us = self._older_expires_us = 0
 
     def check(self, event: StoreEvent) -> str:
-        """Remember the event's op id. Return a text that names its earlier event, or else "".
+        """Remember the event's op id, and check whether an earlier event had the same one.
 
-        A store may count an op id again after its TTL, and after the store has lost events. An
-        event that is checked a second time is not its own duplicate.
+        Return a text that names that earlier event, or "" if there is none. A repeat is not
+        reported if the op id had expired or the store lost events in between, because the store may
+        then apply it again. Checking the same event twice does not report a duplicate either.
         """
         op_id = event.data.get("id")
         if not isinstance(op_id, str):
@@ -40,6 +42,9 @@ class RecentOpIds:
         return ""
 
     def expire(self, *, now_us: int) -> None:
-        """Drop all op ids if even the latest has expired. Every event up to `now_us` is checked."""
+        """Drop all remembered op ids if the newest one has expired by the time `now_us`.
+
+        The caller must already have passed every event up to that time to `check`.
+        """
         if now_us - self._latest_us >= self._ttl_us:
             self._older, self._newer = {}, {}

@@ -93,9 +93,11 @@ class StoreComparer:
 
         Return an empty result if the last comparison was less than `every_s` seconds ago.
         `just_changed` holds the keys of counters with new events, for which no mismatch is
-        reported. A counter of a store in `eras` is skipped until it has an event of that stream
-        generation, because its last events may have been dropped. Raises the errors of
-        `database.run`.
+        reported.
+
+        `eras` maps store aliases to their current stream generation, a number that rises when
+        events are lost. A counter whose last event is from another generation is skipped, because
+        its later events may be among the lost ones. Raises the errors of `database.run`.
         """
         now = clock.monotonic()
         if now < self._due_at:

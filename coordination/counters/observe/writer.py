@@ -125,7 +125,7 @@ class CounterProjection:
         return CounterBatch(records)
 
     def clear(self) -> list[Statement]:
-        """Return the statements that delete everything that batches write."""
+        """Return the SQL that deletes all rows derived from counter events, before a rebuild."""
         return list(CLEAR)
 
     def prune(self) -> list[Statement]:
@@ -198,7 +198,10 @@ class CounterBatch:
         return statements + interventions.save(list(self._interventions.values()))
 
     def written(self) -> list[RecordKeys]:
-        """Return the keys of the changed counters, which cover all of their shards."""
+        """Return the keys that select the `CounterRecord` rows of the counters in this batch.
+
+        Only changed counters are included. A counter's key selects the rows of all its shards.
+        """
         keys = sorted({self._records[key].counter for key in self._changed})
         return [RecordKeys("concord_counter_record", "counter", keys)] if keys else []
 

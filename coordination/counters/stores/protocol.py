@@ -54,7 +54,7 @@ class CounterStore(Protocol):
     """The timeout of each call to the store, in milliseconds."""
 
     def cell(self, rules: CounterRules) -> StoredCounter:
-        """Return the handle of one counter. Does no I/O."""
+        """Return the object that reads and changes the counter declared by `rules`. Does no I/O."""
 
 
 class CounterHolds(Protocol):

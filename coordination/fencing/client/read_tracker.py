@@ -51,7 +51,8 @@ class ReadTracker:
     def record_read(self, digest: ValueDigest) -> None:
         """Remember the value that the caller read, so that a later write can detect a change.
 
-        Its digest is stored under the token of each lock that this process has not released.
+        A read does not say which lock guards it, so `digest` is recorded under the fencing token of
+        every lock that this process has acquired and not yet released.
         """
         digests = dict.fromkeys(unreleased_tokens(), digest)
         self._thread.digests = digests | {OTHER_PROCESS: digest}
@@ -96,7 +97,10 @@ class ReadTracker:
 
 
 def digest_of(stored: str | None, clear: str | None) -> ValueDigest:
-    """Return the digest of a value, given its stored text and its JSON. None means no value."""
+    """Hash a fenced value's stored text (possibly encrypted) and its plaintext JSON, `clear`.
+
+    Both arguments are None if the value does not exist.
+    """
     digest = _sha1(stored)
     return ValueDigest(digest, digest if clear is stored else _sha1(clear))
 

@@ -44,7 +44,10 @@ class FencedWriteId:
 
 
 class ValueDigest(NamedTuple):
-    """The SHA-1 hashes that identify a fenced value. They are equal unless it is encrypted."""
+    """The SHA-1 hashes of a fenced value's stored text and of its plaintext JSON.
+
+    The two hashes differ only if the value is encrypted.
+    """
 
     stored: str
     """The hash of the stored text, which Redis can compare. Each encryption gives another one."""
@@ -53,5 +56,8 @@ class ValueDigest(NamedTuple):
 
 
 def fenced_context(name: str) -> str:
-    """Return the context to which an encrypted value is bound."""
+    """Return the encryption context (associated data) for the fenced value `name`.
+
+    Decryption needs the same context, so a ciphertext copied to another name cannot be read.
+    """
     return f"fenced:{name}"

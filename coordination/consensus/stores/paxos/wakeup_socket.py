@@ -6,7 +6,10 @@ import threading
 
 
 class WakeupSocket:
-    """Any thread can call `notify` to make the socket readable. The sockets are created lazily."""
+    """A socket pair through which any thread can wake a thread that is polling sockets.
+
+    `notify` makes `fileno()` readable. The sockets are created lazily.
+    """
 
     def __init__(self) -> None:
         self._mutex = threading.Lock()

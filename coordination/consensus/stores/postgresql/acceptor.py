@@ -94,7 +94,11 @@ class PostgresAcceptor:
         )
 
     def initialize(self, incarnation: str, view: QuorumView, *, deadline_ms: int) -> bool:
-        """Initialize an empty acceptor. Raises StoreUnavailable if the server is not durable."""
+        """Make this database a Paxos acceptor with the id `incarnation`, in the quorum `view`.
+
+        Return False if it is already initialized. Raises StoreUnavailable if the server could lose
+        committed writes.
+        """
         if error := self.read_info(deadline_ms=deadline_ms).error:
             raise StoreUnavailable(
                 f"Store {self.alias!r} cannot be an acceptor: {error}.",
@@ -164,7 +168,7 @@ class _PendingPostgresRequest:
 
 
 def _parameters(stamp: RequestStamp, messages: Sequence[AcceptorRequest]) -> tuple[Value, ...]:
-    """Return the SQL function's parameters."""
+    """Return the arguments for the PostgreSQL function that handles these Paxos requests."""
     encoded = [
         [
             OPERATIONS[type(message)],

@@ -254,10 +254,10 @@ class ZooKeeperAcceptor:
         return self._tree_of(read.identity.incarnation)
 
     def _tree_of(self, incarnation: str) -> RegisterTree:
-        """Return the register nodes that belong to one initialization (incarnation) of the
-        acceptor.
+        """Return the tree of ZooKeeper nodes that holds the registers for this acceptor id.
 
-        Each has its own subtree, so a delayed request cannot touch the registers of a later one.
+        The acceptor gets a new id (`incarnation`), and so a new tree, each time it is initialized.
+        A delayed request that carries an old id therefore cannot change the current registers.
         """
         return RegisterTree(f"{self._top}/{incarnation}")
 

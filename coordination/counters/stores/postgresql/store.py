@@ -96,7 +96,7 @@ class PostgresCounterStore:
         )
 
     def cell(self, rules: CounterRules) -> "PostgresCounter":
-        """Return the handle of one counter. Does no I/O."""
+        """Return the object that reads and changes the counter declared by `rules`. Does no I/O."""
         return PostgresCounter(self, rules)
 
     def run(self, text: str, *params: Value) -> Rows:

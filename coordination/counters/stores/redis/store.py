@@ -48,7 +48,7 @@ _STATUSES = {status.encode(): status for status in ChangeStatus}
 
 @cache
 def lua_source(script_name: str) -> str:
-    """Return the text of a Lua script, with its `--#name` lines replaced by those files."""
+    """Return a Lua script's text, with each `--#name` line replaced by the file `name.lua`."""
     text = (_HERE / f"{script_name}.lua").read_text()
     for part in ("stored_result", "find_first_attempt", "emit_event", "hold_totals"):
         text = text.replace(f"--#{part}\n", (_HERE / f"{part}.lua").read_text())
@@ -67,7 +67,7 @@ class RedisCounterStore:
         self.write = store.script(lua_source("set"))
 
     def cell(self, rules: CounterRules) -> "RedisCounter":
-        """Return the handle of one counter. Does no I/O."""
+        """Return the object that reads and changes the counter declared by `rules`. Does no I/O."""
         return RedisCounter(self, rules)
 
 

@@ -115,7 +115,7 @@ class ZooKeeperCounterStore:
         self.top = f"{store.root}/concord/counters"
 
     def cell(self, rules: CounterRules) -> "ZooKeeperCounter":
-        """Return the handle of one counter. Does no I/O."""
+        """Return the object that reads and changes the counter declared by `rules`. Does no I/O."""
         return ZooKeeperCounter(self, rules)
 
 

@@ -45,7 +45,10 @@ def request_origin(entry_point: str, request: HttpRequest) -> AbstractContextMan
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RequestedAction:
-    """An action that a signed-in user has posted, and its object as the audit log names it."""
+    """An action that a signed-in user has posted, with its target's kind and name.
+
+    `object` (the kind, such as "lock") and `name` identify the target in the audit log.
+    """
 
     request: HttpRequest
     action: Action
@@ -65,7 +68,10 @@ class RequestedAction:
         return self.request.POST.get("reason", "").strip()
 
     def record_refusal(self, cause: Text | Exception) -> None:
-        """Record in the audit log that the action was refused. A lazy cause stays untranslated."""
+        """Record in the audit log that the action was refused.
+
+        If `cause` is a lazily translated string, its untranslated text is recorded.
+        """
         with translation.override(None):
             text = str(cause)
         # Users without any permission get here too, and entries are never deleted.

@@ -11,9 +11,11 @@ from coordination.audit.tables import AuditEntry
 
 
 def audited_actions(using: str) -> QuerySet[Any]:
-    """Return each action's first entry, annotated with the `final_*` columns of its result.
+    """Return the first audit log entry of each action, annotated with the action's result.
 
-    An action without a result entry has its own values in those columns.
+    The result is a later entry. Its columns become the annotations `final_status`, `final_before`,
+    `final_after` and `final_error`. If there is no result entry, they repeat the first entry's
+    columns.
     """
     final = {
         f"final_{column}": Coalesce(f"result__{column}", column)

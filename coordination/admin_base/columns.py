@@ -29,7 +29,7 @@ class AdminColumns:
     Args:
         titles: the title of each field, by its name.
         labels: for fields with a fixed set of values, the label of each value.
-        readers: for fields that may be encrypted, a function that returns a row's clear value.
+        readers: for fields that may be encrypted, a function that returns a row's decrypted value.
     """
 
     def __init__(
@@ -84,7 +84,7 @@ class AdminColumns:
 
 
 def unmasked_value(column: Any, row: Any) -> Text | None:
-    """Return the real value of an entry in a fieldset, or None if no part of it is masked."""
+    """Return a row's value in an admin column with its secrets shown, or None if none is masked."""
     if (read := getattr(column, "read", None)) is None:
         return None
     value = read(row)

@@ -303,7 +303,7 @@ class InterventionAdmin(ReadOnlyAdmin):
         return str(row.pk)
 
     def audit_target(self, row: Any) -> tuple[str, dict[str, str]]:
-        """Return the name of a row's object in the audit log, and what else identifies it."""
+        """Return the name and details (store, kind) of a row's object, for the audit log."""
         details = {key: getattr(row, key) for key in ("store", "kind") if hasattr(row, key)}
         return self.row_name(row), details
 
@@ -312,7 +312,7 @@ class InterventionAdmin(ReadOnlyAdmin):
         return [each for each in found if each is not None]
 
     def _refuse_selection(self, request: HttpRequest, action: AdminAction, cause: Text) -> None:
-        """Record one refusal for all the selected rows."""
+        """Record in one audit log entry that the action was refused for all selected rows."""
         keys = request.POST.getlist(helpers.ACTION_CHECKBOX_NAME)
         is_single = len(keys) == 1 and keys[0].isprintable()
         row = self.get_object(request, keys[0]) if is_single else None

@@ -108,7 +108,10 @@ def _constant_field(name: str, title: Text, value: Text) -> Any:
 
 
 def _reveal_control(request: HttpRequest) -> Text:
-    """Return the controls, which submit the admin's own form around the page."""
+    """Return the reason field and "Reveal values" button, or why the user may not use them.
+
+    They need no `<form>` of their own, because they are inside the admin's change form.
+    """
     return reveal_refusal(request.user) or format_html(
         '<input class="vTextField" name="reason" required minlength="{0}" maxlength="{1}" '
         'autocomplete="off" placeholder="{2}" aria-label="{2}"> '

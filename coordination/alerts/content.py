@@ -80,7 +80,7 @@ def webhook_payload(alert: Alert) -> dict[str, Any]:
 
 
 def email_body(alert: Alert) -> str:
-    """Return the plain text of the e-mail. The fix is left out once the incident has ended."""
+    """Return the e-mail's plain text. It says how to fix the problem only for an open incident."""
     problem = alert.problem
     facts = [_("Started: {time}").format(time=_iso(alert.started_at))]
     if alert.ended_at is None:

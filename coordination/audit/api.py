@@ -38,7 +38,10 @@ _READ_ONLY: Final = (
 
 @dataclass(slots=True, kw_only=True)
 class RunningIntervention:
-    """What an action adds to its result entry. Never put a payload or a secret here."""
+    """The details that a running operator action collects for its result in the audit log.
+
+    Never put a payload or a secret here.
+    """
 
     object: str
     before: dict[str, Any] = field(default_factory=dict)
@@ -54,7 +57,9 @@ _running: ContextVar[RunningIntervention | None] = ContextVar("concord_audit", d
 
 @contextmanager
 def origin(entry_point: str, *, address: str = "") -> Iterator[None]:
-    """Say where the block's interventions come from: "dashboard", "admin", "command" or "task".
+    """Set the entry point that the audit log records for operator actions in the block.
+
+    `entry_point` is "dashboard", "admin", "command" or "task".
 
     `address` is the client's address. It defaults to this process's host name and process id.
     """
@@ -75,14 +80,16 @@ def intervention(
     reason: Any,
     before: Mapping[str, Any] | None = None,
 ) -> Iterator[RunningIntervention]:
-    """Record the intent durably, run the block, and record its result or error.
+    """Record the block in the audit log as one operator action.
+
+    A "started" entry is committed before the block runs. A second entry holds its result or error.
 
     Validate the arguments inside the block, so that a refusal is recorded too. Inside another
     intervention on the same kind of `object`, the block is a step of that one and gets no entries.
 
     Raises:
         NotPermitted: COORDINATION["READ_ONLY"] is set.
-        StoreUnavailable: the intent could not be recorded, so the block did not run.
+        StoreUnavailable: the "started" entry could not be recorded, so the block did not run.
     """
     running = RunningIntervention(object=object, before=dict(before or {}))
     outer = _running.get()
@@ -122,13 +129,16 @@ def record_refusal(
     cause: str | Exception,
     before: Mapping[str, Any] | None = None,
 ) -> None:
-    """Record that an entry point refused an action. If the log is unavailable, log an error."""
+    """Record in the audit log that an operator action was refused before it started.
+
+    If the entry cannot be written, report that through Python's logging instead of raising.
+    """
     entry = new_entry(action, object=object, name=name, actor=actor, reason=reason, before=before)
     _append_or_log(entry | {"status": EntryStatus.REFUSED, "error": _text(cause)})
 
 
 def system_user() -> str:
-    """Return the operating system's user name, as the actor if no better one is known."""
+    """Return the operating system's user name, which is the actor when no other user is known."""
     try:
         return getpass.getuser()
     except (KeyError, OSError):  # a container's user often has no name
@@ -138,7 +148,11 @@ def system_user() -> str:
 def new_entry(
     action: str, *, before: Mapping[str, Any] | None = None, **texts: Any
 ) -> dict[str, Any]:
-    """Return the columns of an intent from the current origin. `texts` sets text columns."""
+    """Return the columns of an audit log entry that says that an action has started.
+
+    `texts` holds the values of text columns, such as `actor`. The entry point and address default
+    to those of the enclosing `origin()` block.
+    """
     entry_point, address = _origin.get()
     texts = {"entry_point": entry_point, "address": address or identity(), **texts}
     return {
@@ -155,7 +169,7 @@ def new_entry(
 
 
 def _append_intent(entry: Entry) -> int | None:
-    """Return the intent's number, or None if the project has no audit log."""
+    """Append an action's "started" entry. Return its number, or None if there is no audit log."""
     try:
         return repository.append(entry)
     except NoAuditLog as error:
@@ -173,7 +187,10 @@ def _append_intent(entry: Entry) -> int | None:
 
 
 def _append_or_log(entry: Entry) -> None:
-    """Append an entry without raising, because the caller must learn the action's own outcome."""
+    """Append an entry to the audit log. If that fails, log the error instead of raising it.
+
+    Raising would hide the result or error of the audited action from the caller.
+    """
     try:
         repository.append(entry)
     except CoordinationError as error:
@@ -195,7 +212,10 @@ def _outcome(error: BaseException | None) -> dict[str, str]:
 
 
 def _text(value: Any) -> str:
-    """Return text that PostgreSQL stores unchanged, even for an argument that is invalid."""
+    """Convert any value, even an action's invalid argument, to text for an audit log entry.
+
+    PostgreSQL must store the text unchanged, or the entry would no longer match its HMAC.
+    """
     try:
         return "" if value is None else note_text(value, what="value")
     except InvalidArgument:
@@ -203,7 +223,10 @@ def _text(value: Any) -> str:
 
 
 def _plain(value: Any, depth: int = 0) -> Any:
-    """Return JSON values that `jsonb` stores unchanged. It would reformat floats."""
+    """Convert `value` to JSON data that PostgreSQL's `jsonb` stores unchanged.
+
+    Floats become strings: `jsonb` would reformat them, which would invalidate the entry's HMAC.
+    """
     if value is None or (isinstance(value, int) and value.bit_length() <= 128):
         return value
     if isinstance(value, str) or not isinstance(value, Collection) or depth == _DEPTH_MAX:

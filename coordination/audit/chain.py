@@ -28,10 +28,14 @@ HASHED_COLUMNS: Final = (
 
 
 def keys() -> dict[str, bytes]:
-    """Return the keys by id; the first hashes new entries. Empty if the project has no secret.
+    """Return the audit log's HMAC keys by id. The first key is used for new entries.
 
-    A key that comes from SECRET_KEY has a fingerprint as its id. Every secret in AUDIT_KEYS is also
-    known by its fingerprint, so that a former SECRET_KEY can be listed there.
+    The keys are derived from AUDIT_KEYS, or else from SECRET_KEY and its fallbacks. Without any of
+    these, the result is empty.
+
+    A key from SECRET_KEY has no configured id, so its id is a fingerprint of the key. Each key from
+    AUDIT_KEYS is returned under its fingerprint too, so that old entries can still be verified
+    after a former SECRET_KEY is moved there.
     """
     named = {key_id: _derive(secret) for key_id, secret in conf.current().audit_keys.items()}
     derived = list(named.values()) or [_derive(secret) for secret in _django_secrets()]
@@ -45,12 +49,15 @@ def digest(key: bytes, entry: Entry) -> str:
 
 
 def seal(key: bytes, entry: Entry) -> str:
-    """Return the value of the head row that marks this entry as the last."""
+    """Return the entry's seal: the HMAC that `AuditHead` stores to prove that no entry follows."""
     return _mac(key, f"head {entry['digest']}")
 
 
 def link(previous_seal: str) -> str:
-    """Return the `previous` of the entry that follows this seal. The first entry follows ""."""
+    """Return a new entry's `previous` column: the hash of the preceding entry's `seal()`.
+
+    For the log's first entry, `previous_seal` is "".
+    """
     return hashlib.sha256(previous_seal.encode()).hexdigest()
 
 

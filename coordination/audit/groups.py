@@ -33,7 +33,10 @@ GROUPS: Final = {
 def create_permissions_and_groups(
     *, using: str = DEFAULT_DB_ALIAS, apps: Any = global_apps, **_: Any
 ) -> None:
-    """Create the missing permissions and, the first time, the groups. Receives `post_migrate`."""
+    """Create Concord's missing auth permissions. This is a `post_migrate` receiver.
+
+    Concord's auth groups are created only once, together with the permission to view the dashboard.
+    """
     try:
         content_types = apps.get_model("contenttypes", "ContentType").objects.db_manager(using)
         permission_model = apps.get_model("auth", "Permission")

@@ -76,9 +76,10 @@ ORDER BY x.at, x.source LIMIT %s
 
 
 def import_earlier_actions(using: str, *, limit: int | None = None) -> None:
-    """Copy the actions that are not in the log yet. Concurrent calls copy each action once.
+    """Copy operator actions that predate the audit log into it.
 
-    If the log cannot be written, for example without a key, log a warning and leave the rest to the
+    Each action is copied once, even if calls run concurrently. If the audit log cannot be written,
+    for example because it has no HMAC key, log a warning and leave the remaining actions to the
     next call. Raises the errors of `database.run`.
     """
     if not database.is_postgresql(using):

@@ -25,7 +25,10 @@ class NamedPermission:
         return f"coordination.{self.codename}"
 
     def is_held_by(self, user: Any) -> bool:
-        """Return whether any authentication backend grants `user` the new or the old codename."""
+        """Return whether `user` has this permission, according to any authentication backend.
+
+        The codename that earlier releases required (`legacy`) counts too.
+        """
         codenames = filter(None, (self.codename, self.legacy))
         return any(user.has_perm(f"coordination.{each}") for each in codenames)
 

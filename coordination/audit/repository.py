@@ -60,7 +60,10 @@ class NoAuditLog(NotSupportedByStore):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LogEnd:
-    """The end of the log at one moment. The numbers are 0 if there is no such row."""
+    """The number of the audit log's last entry, and the contents of the `AuditHead` row.
+
+    `last_number` is 0 if the log is empty, and `head_number` is 0 if that row is missing.
+    """
 
     last_number: int
     head_number: int
@@ -68,10 +71,11 @@ class LogEnd:
 
 
 def append(fields: Entry) -> int:
-    """Append an entry, and return its number once it is durable.
+    """Append an entry to the audit log, and return its number once it is durable.
 
-    `fields` has every column but those of the chain. With `at` None, the database's clock is used.
-    An entry whose `source` is already in the log is not appended again.
+    `fields` has every column except `number`, `key_id`, `previous` and `digest`, which are computed
+    here. If its `at` is None, the database's clock is used. An imported entry is not appended again
+    if its `source`, the row that it was copied from, is already in the log.
 
     Raises NoAuditLog, StoreUnavailable or OutcomeUnknown.
     """
@@ -102,7 +106,10 @@ def summary(entry: Entry) -> str:
 
 
 def read_end() -> LogEnd:
-    """Return the end of the log. Raises the same errors as `append`."""
+    """Return the last entry's number and the contents of the `AuditHead` row.
+
+    Raises the same errors as `append`.
+    """
     return _log_end(_run(_READ_END, None, None)[0])
 
 
@@ -117,7 +124,11 @@ def entries(*, up_to: int) -> Iterator[Entry]:
 
 
 def _deadline_ms() -> int:
-    """Return the DEADLINE of a store on the log's database, which its callers rely on, if any."""
+    """Return the timeout for reading or writing the audit log.
+
+    It is the shortest DEADLINE of the stores in the same database, because callers expect an action
+    on such a store to respect that limit. If none sets a DEADLINE, it is `DEADLINE_MS`.
+    """
     settings = conf.current()
     stores = (
         each for each in settings.stores.values() if each.using == settings.transactions.using

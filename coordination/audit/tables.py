@@ -9,10 +9,13 @@ __all__ = ["AuditEntry", "AuditHead", "EntryStatus"]
 
 
 class AuditEntry(models.Model):
-    """An intent, a result, a refusal or an imported action.
+    """An audit log entry: the start, result or refusal of an operator action.
 
-    Each intervention has exactly one entry without `intent`. If that entry is STARTED, its `result`
-    is a later entry that repeats its columns and adds `after` or `error`.
+    An action that predates the log has one imported entry instead.
+
+    Each action has exactly one entry whose `intent` is null. If that entry is STARTED, a later
+    entry (its `result`) points to it through `intent`, repeats its columns, and adds `after` or
+    `error`.
     """
 
     number = models.BigIntegerField(primary_key=True)
@@ -55,7 +58,7 @@ class AuditEntry(models.Model):
 
 
 class AuditHead(models.Model):
-    """The single row that says which entry is the last, so that a deleted end is noticed."""
+    """The single row that names the audit log's last entry, so that truncation is detected."""
 
     id = models.SmallIntegerField(primary_key=True)
     number = models.BigIntegerField()

@@ -45,7 +45,10 @@ class VerificationReport:
 
 
 def verify(anchor: str | None = None) -> VerificationReport:
-    """Check every entry, and that the log still contains `anchor`, the head of an earlier report.
+    """Check that no audit log entry has been changed or deleted.
+
+    `anchor` is the `head` of an earlier `VerificationReport`: the "number:digest" of the entry that
+    was then the last. If it is given, the log must still contain that entry.
 
     Raises InvalidArgument for a malformed anchor, and the errors of `repository.entries`.
     """
@@ -60,13 +63,13 @@ def _parse_anchor(anchor: str) -> tuple[int, str]:
     if not is_number or len(digest) != _DIGEST_LENGTH:
         raise InvalidArgument(
             f"The anchor {short_repr(anchor)} is not NUMBER:DIGEST. Pass a head that `concord "
-            "audit verify` printed or that was logged."
+            "audit verify` printed, or one from an 'Audit log head' log message."
         )
     return int(number), digest
 
 
 class _ChainChecker:
-    """Follows the chain once, from the first entry to the last."""
+    """Verifies the audit log's hash chain in one pass, from the first entry to the last."""
 
     def __init__(self, keys: Mapping[str, bytes], anchor: tuple[int, str] | None) -> None:
         self._keys = keys

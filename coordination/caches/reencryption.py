@@ -27,9 +27,10 @@ ENTRIES = 50
 
 
 def locations() -> list[ValueLocation]:
-    """Return the values of each cache, then the write-back journals, then their dead letters.
+    """Return the places in which `concord reencrypt` looks for cached values.
 
-    Visit them in this order, because a payload can be copied from each to the next.
+    These are each cache's values in Redis and its write-back journal, followed by the dead-letter
+    tables. Scan them in this order, because a payload can be copied from each place to the next.
     """
     caches: dict[tuple[str, str], tuple[str, Tiers]] = {}
     for alias, tiers in tiers_by_alias().items():
@@ -66,7 +67,10 @@ def _scan_values(values: RedisValueStore, cursor: str | None, rewrite: bool) -> 
 
 
 def _scan_journal(journal: WriteBackJournal, cursor: str | None, _: bool) -> ScannedBatch:
-    """Count the keys of unflushed changes. Redis cannot rewrite the entries of a stream."""
+    """Count which encryption keys one page of the journal's unflushed changes uses.
+
+    The changes are not re-encrypted, because Redis cannot rewrite the entries of a stream.
+    """
     shard, after = map(int, (cursor or "0:0").split(":"))
     entries = journal.read_from(shard, after + 1, limit=ENTRIES)
     shard, after = (shard, entries[-1].number) if len(entries) == ENTRIES else (shard + 1, 0)

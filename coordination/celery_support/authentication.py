@@ -22,7 +22,9 @@ _FOLLOW_UPS: Final = ("callbacks", "errbacks", "chain", "chord")
 def authenticate(
     task: Any, args: Sequence[Any], kwargs: Mapping[str, Any], *, own_keys_only: bool = False
 ) -> tuple[TaskCall, Envelope | None]:
-    """Return the call that the running task must perform, and the envelope that proves its sender.
+    """Verify and decrypt the running task's message.
+
+    Return the task's arguments and the signed envelope, which identifies the sender.
 
     The envelope is None if signing is off, or if the call is unsigned and the settings accept that.
     Raises BadSignature or DecryptionFailed.
@@ -78,7 +80,11 @@ def _verify(task: str, message: Any, signing: SigningSettings, *, own_keys_only:
 
 
 def _restore_request(request: Any, signed: Mapping[str, Any]) -> None:
-    """Replace the unsigned fields that decide where the response goes with the signed ones."""
+    """Overwrite a Celery request's reply address, origin and follow-up tasks with signed values.
+
+    The signature does not cover the request's own fields, so they could have been tampered with.
+    Raises BadSignature if the task id is not the signed one.
+    """
     if signed.get("id") != request.id:
         raise BadSignature(
             f"the message has the task id {short_repr(request.id, 60)}, but was signed for "

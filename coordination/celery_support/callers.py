@@ -20,7 +20,10 @@ _signer: ContextVar[str | None] = ContextVar("concord_task_signer", default=None
 
 @contextmanager
 def signed_by(owner: str | None) -> Iterator[None]:
-    """Run the block on behalf of the key's `owner`, which is None for an unsigned call."""
+    """Record, during the block, that the service `owner` signed the running task's message.
+
+    `owner` is None for an unsigned message.
+    """
     token = _signer.set(owner)
     try:
         yield
@@ -34,7 +37,10 @@ def signer() -> str | None:
 
 
 def scope() -> TaskCaller | None:
-    """Return the scope of the running task's caller, or None if the caller is not limited."""
+    """Return the SIGNING["CALLERS"] entry that limits what the running task's sender may do.
+
+    Return None if there are no limits: the message is unsigned, or signed by this project.
+    """
     signing, owner = conf.current().signing, signer()
     return None if signing is None or owner is None else signing.callers.get(owner)
 
@@ -45,7 +51,7 @@ def may_use_name(name: object) -> bool:
 
 
 def require_name(name: object) -> None:
-    """Raise NotPermitted unless the caller may use this name."""
+    """Raise NotPermitted unless the task's sender may use the object (e.g. a lock) `name`."""
     if not may_use_name(name):
         raise _not_listed(f"use the name {short_repr(name, 100)}", "NAMES")
 

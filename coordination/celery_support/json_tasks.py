@@ -49,7 +49,7 @@ _RESULT_CHARS_MAX: Final = 45
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _PublicTask:
-    """Runs the calls of one task that other services may send."""
+    """The worker-side handler of a Celery task that other services may call."""
 
     name: str
     function: Callable[..., dict[str, Any]]
@@ -58,7 +58,10 @@ class _PublicTask:
     returns_payloads: bool
 
     def bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Return the arguments by name. Raises InvalidArgument if the function rejects them."""
+        """Return the arguments by parameter name.
+
+        Raises InvalidArgument if they do not match the parameters of the task's function.
+        """
         try:
             return self.signature.bind(*args, **self._with_op_id(kwargs, None)).arguments
         except TypeError as error:
@@ -129,13 +132,15 @@ def json_task(
     defaults to the task id, which makes a redelivered message idempotent. Invalid arguments are
     also rejected in the sending process, if the task is registered there.
 
-    A signed call must be within its caller's scope. The task checks its own name and the argument
-    `name`; `function` checks any other name that it reaches.
+    SIGNING["CALLERS"] limits the tasks and objects that the sender of a signed call may use. The
+    task checks that the sender may call it, and may use the object in the call's `name` argument.
+    If `function` uses any other lock, queue or object, it must check that name itself.
 
     Args:
         name: the task's name.
         function: the handler.
-        action: the operator action that the task performs. Its `actor` is the signer.
+        action: the operator action that the task performs. For a signed call, the `actor`
+            argument is set to the sender's name.
         returns_payloads: whether to encrypt the response to an encrypted call.
     """
     handler = _PublicTask(
@@ -152,10 +157,12 @@ def json_task(
 
 
 def internal_task(name: str) -> Callable[[Callable[..., Any]], Any]:
-    """Return a decorator that declares a task that only this project's own keys may sign.
+    """Return a decorator that declares a Celery task for Concord's internal use.
 
-    If the function has the parameter `sealed`, a peer's message in it needs no further signature:
-    the function must verify that message.
+    If signing is on, the task trusts only this project's own keys, not those in SIGNING["CALLERS"].
+    The exception is a function with the parameter `sealed`, which carries a signed message from
+    another project (a peer). A call with that argument is not verified here, so the function must
+    verify it.
     """
 
     def declare(function: Callable[..., Any]) -> Any:
@@ -189,7 +196,11 @@ def _declare(
     bind: Callable[[Sequence[Any], Mapping[str, Any]], object],
     **options: Any,
 ) -> SigningProxy:
-    """Register the task. Its methods are options, so that it keeps the project's base class."""
+    """Register the Celery task `name`, and return a proxy that signs calls to it.
+
+    Methods are overridden through options of `shared_task`, not in a subclass, so that the task
+    still inherits from the project's own task base class.
+    """
 
     def task(self: Any, /, *args: Any, **kwargs: Any) -> Any:
         self.request.update(_HIDDEN_ARGUMENTS)
@@ -215,7 +226,7 @@ def _declare(
 
 
 def _task_signature(function: Callable[..., Any]) -> inspect.Signature:
-    """Return the signature that the bound task shows to `inspect`. Its `op_id` is optional."""
+    """Return the task's Python signature: `function`'s, with `self` added and `op_id` optional."""
     parameters = [
         each.replace(default=None) if each.name == "op_id" else each
         for each in inspect.signature(function).parameters.values()

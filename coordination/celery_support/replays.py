@@ -29,7 +29,7 @@ _WITHOUT_REDIS: Final = "coordination.locks.replay_records.LockReplayRecord"
 
 
 class ReplayRecord(Protocol):
-    """The record of one message in a store, which keeps it for as long as the message is valid."""
+    """Remembers whether one signed task message has been handled, until the message expires."""
 
     def start(self) -> bool:
         """Return whether the message may run, because it has not been handled before."""
@@ -39,7 +39,7 @@ class ReplayRecord(Protocol):
 
 
 class RedisReplayRecord:
-    """A `ReplayRecord` that is one expiring key."""
+    """Remembers in an expiring Redis key that one signed task message has been handled."""
 
     def __init__(self, alias: str, id_: str, *, ttl_ms: int) -> None:
         self._store = registry.redis_store(alias)
@@ -47,11 +47,11 @@ class RedisReplayRecord:
         self._ttl_ms = ttl_ms
 
     def start(self) -> bool:
-        """Return whether the key is missing."""
+        """Return whether the message may run, because Redis has no record that it was handled."""
         return not self._store.call("EXISTS", self._key)
 
     def finish(self) -> None:
-        """Create the key."""
+        """Record in Redis that the message has been handled."""
         self._store.call("SET", self._key, 1, "PX", self._ttl_ms)
 
 
@@ -65,7 +65,7 @@ def run_once(envelope: Envelope, run: Callable[[], T]) -> T:
     """Return the result of `run`, unless the message has been handled before.
 
     In that case raise Celery's Ignore, which leaves the first response in place and sends no
-    callback. Raises StoreUnavailable if the records cannot be read.
+    callback. Raises StoreUnavailable if the store that records handled messages cannot be read.
     """
     record = _record_of(envelope)
     label = f"message {short_repr(envelope.nonce, 40)} from {envelope.sender!r}"

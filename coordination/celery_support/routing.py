@@ -30,7 +30,8 @@ place of sending a message.
 def send_direct(name: str, kwargs: dict[str, Any], *, queue: str, **options: Any) -> None:
     """Send an internal task to this queue and to no other. Raises OperationalError if that fails.
 
-    The message is signed, unless it is for a peer and so has its own signature in `sealed`.
+    If signing is on, the message is signed. A message for another project (a peer) is not signed
+    again, because its content, `kwargs["sealed"]`, is signed already.
     """
     if (consume := local_consumers.get(queue)) is not None:
         consume(name, kwargs)
@@ -122,7 +123,10 @@ def send_signature(payload: Mapping[str, Any], **options: Any) -> None:
 
 
 def _protected(signature: Any, options: dict[str, Any]) -> tuple[Any, dict[str, Any]]:
-    """Sign and encrypt a stored call of one of Concord's own tasks. Return it with its options."""
+    """Sign and encrypt, as configured, a stored Celery signature of one of Concord's tasks.
+
+    Return a Celery signature without arguments, and the `apply_async` options that carry the call.
+    """
     call = task_messages.read_own_signature(signature.task, signature.args, signature.kwargs)
     encrypt = not current_app.conf.task_always_eager
     options = signature.options | options

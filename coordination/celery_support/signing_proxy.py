@@ -23,7 +23,10 @@ _SHORTCUTS: Final = frozenset(
 
 
 class SigningProxy(Proxy):  # type: ignore[type-arg]
-    """A proxy for a registered task. Without signing and encryption, it changes nothing."""
+    """A proxy for a Celery task that signs and encrypts the calls made through it.
+
+    If neither signing nor encryption is configured, it behaves like the task itself.
+    """
 
     def __getattr__(self, name: str) -> Any:
         if name in _REPLACED and task_messages.is_enabled():

@@ -88,7 +88,10 @@ def protect_message(
 
 
 def protect_signature(task: str, call: TaskCall, options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the keyword arguments of a Celery signature that another process may send later."""
+    """Sign and encrypt a call, as configured, and return it as the `kwargs` of a Celery signature.
+
+    Another process may send that Celery signature later, for example as a step of a chain.
+    """
     content = _encode(task, call, None, encrypt=True)
     if (signing := conf.current().signing) is None:
         return {ENCRYPTED: content}
@@ -96,9 +99,12 @@ def protect_signature(task: str, call: TaskCall, options: Mapping[str, Any]) -> 
 
 
 def read_own_signature(task: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskCall:
-    """Reverse `protect_signature`, keeping any arguments that were added to the signature since.
+    """Return the call that `protect_signature` packed into a Celery signature's `kwargs`.
 
-    Raises BadSignature unless this project signed the call.
+    Arguments that were added to the Celery signature afterwards are included.
+
+    Raises BadSignature if signing is on and the call is signed, but not with one of this project's
+    keys.
     """
     if SIGNED in kwargs and (signing := conf.current().signing) is not None:
         signed_envelopes.sender_of(kwargs[SIGNED])
@@ -114,9 +120,10 @@ def read_own_signature(task: str, args: Sequence[Any], kwargs: Mapping[str, Any]
 
 
 def read_unverified(task: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskCall:
-    """Return the call in a task's arguments, without checking any signature.
+    """Return a task's real arguments, decrypted if necessary, without verifying the sender.
 
-    Arguments beside a protected call are merged into it, as Celery merges partial arguments.
+    If `kwargs` holds a signed or encrypted call, any other arguments are merged with that call's,
+    as Celery merges partial arguments.
     """
     others = dict(kwargs)
     if SIGNED in kwargs:

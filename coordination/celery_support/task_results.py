@@ -10,7 +10,7 @@ from coordination.security import encryption
 
 
 def encrypt_response(task: str, response: dict[str, Any]) -> dict[str, Any]:
-    """Return the response with everything but `ok` and `code` encrypted, if it is a success."""
+    """Encrypt a successful task response, except `ok` and `code`. Return an error unchanged."""
     if not response["ok"] or encryption.current_key_id() is None:
         return response
     encrypted = encryption.encrypt_json(celery_json.to_plain(response), f"task-response:{task}")

@@ -39,7 +39,11 @@ def check_tenant_apps(**_: Any) -> list[CheckMessage]:
 
 
 def _app_lists() -> tuple[str, list[str], dict[str, list[str]]]:
-    """Return the name and value of the shared apps setting, and the tenant app lists by name."""
+    """Return django-tenants' app lists as `(shared_name, shared_apps, tenant_apps)`.
+
+    `shared_name` names the setting that lists the shared apps. `tenant_apps` maps the name of each
+    setting that lists tenant apps to its value.
+    """
     if not getattr(django_settings, "HAS_MULTI_TYPE_TENANTS", False):
         tenant_apps = {"TENANT_APPS": getattr(django_settings, "TENANT_APPS", [])}
         return "SHARED_APPS", getattr(django_settings, "SHARED_APPS", []), tenant_apps

@@ -71,7 +71,9 @@ class Codec:
         self._bytes_max = bytes_max
 
     def encode(self, value: Any, key: bytes, *, display_key: object) -> tuple[bytes, bytes]:
-        """Return the bytes for Redis and the clear, uncompressed bytes for the local copy.
+        """Serialize a value, and return the bytes for Redis and the bytes for the local copy.
+
+        The local copy's bytes are neither compressed nor encrypted.
 
         Raises InvalidArgument if the value cannot be serialized or is too large.
         """

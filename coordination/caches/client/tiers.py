@@ -409,7 +409,7 @@ class Tiers:
     def add(self, key: bytes, amount: Any) -> Any:
         """Increment a cached number by `amount`. Return the sum, or None if the key has no value.
 
-        Redis adds clear integers itself. Encrypted values and other numbers are added in this
+        Redis adds unencrypted integers itself. Encrypted values and other numbers are added in this
         process, in a compare-and-set loop. Raises InvalidArgument if `amount` is not a finite
         number.
         """

@@ -142,6 +142,10 @@ def expiry_time(since: float, ttl_ms: int | None) -> float:
 
 
 def cache_context(key: bytes) -> str:
-    """Return the context to which an encrypted value is bound: the whole result of `make_key`."""
+    """Return the encryption context (associated data) for the value of a cache key.
+
+    The value can then be decrypted only for that cache key. `key` is the whole result of
+    `make_key`.
+    """
     # A dead letter stores its key with NUL escaped like this, and its payload must still decrypt.
     return "cache:" + key.decode(errors="replace").replace("\0", "\\0")

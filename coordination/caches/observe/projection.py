@@ -119,5 +119,5 @@ class CacheBatch:
         return interventions.save(self._interventions)
 
     def written(self) -> list[RecordKeys]:
-        """Return an empty list, because the statements save no record."""
+        """Return the keys of the dashboard records that this batch saves: none, for caches."""
         return []

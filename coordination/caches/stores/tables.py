@@ -101,7 +101,10 @@ class CacheDeadLetter(models.Model):
 
     @property
     def is_encrypted(self) -> bool:
-        """Whether `reason` is encrypted. A clear reason starts with the name of an exception."""
+        """Whether `reason` is encrypted, and so is a JSON object.
+
+        An unencrypted reason cannot be mistaken for one: it starts with an exception's name.
+        """
         return self.reason.startswith("{")
 
     def read_reason(self) -> str:

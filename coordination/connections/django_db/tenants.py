@@ -28,7 +28,7 @@ from coordination.exceptions import InvalidArgument
 
 @dataclass(frozen=True, slots=True)
 class TenantSelection:
-    """The arguments of one `set_tenant` call."""
+    """The tenant selected on one connection, as the arguments of django-tenants' `set_tenant`."""
 
     tenant: Any
     include_public: bool

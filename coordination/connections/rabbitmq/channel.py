@@ -232,8 +232,10 @@ class Channel:
             self._resolve_request(method, values)
 
     def collect(self) -> None:
-        """Do nothing. py-amqp calls this before it raises the server's reason for closing the
-        connection, and `RabbitMQConnection.close` then fails the requests with that reason.
+        """Do nothing. py-amqp calls this cleanup hook when the server closes the connection.
+
+        py-amqp then raises an error with the server's reason, and `RabbitMQConnection.close` fails
+        the channel's pending requests with that reason.
         """
 
     def fail(self, error: Exception) -> None:

@@ -179,7 +179,7 @@ class Flusher:
 
         A change may succeed now, for example because a row that it refers to has been created
         since. Each change gets at most `ATTEMPTS_MAX` attempts. A change that cannot be decrypted
-        waits for its key without using up an attempt.
+        is skipped until its encryption key is available, and does not use up an attempt.
         """
         from coordination.caches.stores.tables import CacheDeadLetter
 

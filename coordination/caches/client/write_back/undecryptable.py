@@ -17,7 +17,7 @@ logger = logging.getLogger(__name__)
 
 
 class DecryptionFilter:
-    """Selects the journal entries that one flusher can flush with the keys that it has."""
+    """Holds back the journal entries that this flusher cannot decrypt with its encryption keys."""
 
     def __init__(self, journal: WriteBackJournal) -> None:
         self._journal = journal
@@ -25,9 +25,11 @@ class DecryptionFilter:
         """For each shard, the number of the last entry that was logged as undecryptable."""
 
     def flushable(self, entries: Sequence[JournalEntry]) -> list[JournalEntry]:
-        """Return each shard's entries up to the first one that cannot be decrypted.
+        """Return the journal entries that can be written to the database now.
 
-        That entry is skipped instead if a later, readable change of its key replaces it.
+        An entry that cannot be decrypted blocks itself and the later entries of its shard. However,
+        if the newest change of the same cache key can be decrypted, the entry is obsolete: it is
+        returned with `is_skipped` set, and blocks nothing.
         """
         flushable, blocked = [], set()
         for entry in entries:

@@ -179,7 +179,7 @@ class OwnerListener(ChangeListener):
             near: this process's local copies.
             resend_after_s: how long to wait for Redis to answer a ping before sending another.
             lease_ms: how long this node keeps its keys without a renewal.
-            fetch: loads the values of keys into the near cache.
+            fetch: loads the values of keys from Redis into local copies.
             update_nodes: is called after each renewal with a function that lists the live nodes.
         """
         self._owned_values = values

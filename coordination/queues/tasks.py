@@ -65,7 +65,10 @@ def nack_messages(
     reject: bool = False,
     **unknown: Any,
 ) -> dict[str, Any]:
-    """Report failed attempts, or dead-letter the messages if `reject`. Raises CoordinationError."""
+    """Report that processing the reserved messages failed, so that they can be retried.
+
+    With `reject`, dead-letter them instead. Raises CoordinationError.
+    """
     _reject_unknown_options(unknown, NACK_OPTIONS)
     if not isinstance(reject, bool):  # the string "false" would be truthy
         raise InvalidArgument(f"reject must be true or false, not {short_repr(reject, 40)}.")

@@ -11,7 +11,7 @@ _patching: list[ExitStack] = []
 
 
 def install() -> None:
-    """Subscribe to gevent's events, without importing gevent."""
+    """Have Concord's hooks run when gevent monkey-patches the process. Does not import gevent."""
     try:
         events = import_module("zope.event")
     except ImportError:  # gevent depends on it, so gevent is not installed either

@@ -39,12 +39,15 @@ class EncryptedColumn:
     context_fields: tuple[str, ...] = ()
 
     def location(self) -> ValueLocation:
-        """Return the column as a place for `concord reencrypt` to visit."""
+        """Return the `ValueLocation` through which `concord reencrypt` scans this column."""
         name = f"{self.rows.model._meta.db_table}.{self.column} in database {self.rows.db}"
         return ValueLocation(name=name, scan=self.scan)
 
     def scan(self, cursor: str | None, rewrite: bool) -> ScannedBatch:
-        """Visit the rows after the primary key `cursor`. A missing table has no values."""
+        """Scan one page of rows after the primary key `cursor`, and re-encrypt them if `rewrite`.
+
+        Return the page's counts and the next cursor. A table that does not exist counts as empty.
+        """
         using, table = self.rows.db, self.rows.model._meta.db_table
         batch = ScannedBatch()
         page = self._with_text().filter(**{f"{self.column}__isnull": False}).order_by("pk")

@@ -36,12 +36,15 @@ _NONCE_BYTES: Final = 12
 
 
 def current_key_id() -> str | None:
-    """Return the id of the key that encrypts new values, or None if they are stored in clear."""
+    """Return the id of the key that encrypts new values, or None if encryption is off."""
     return conf.current().encryption.current_key
 
 
 def encrypt_bytes(data: bytes, context: str) -> bytes:
-    """Return `data` encrypted and bound to `context`."""
+    """Encrypt `data`, or return it unchanged if encryption is off.
+
+    `context` names where the value belongs, such as "queue:emails". Decryption needs the same one.
+    """
     if (key_id := current_key_id()) is None:
         return data
     return b"%s%s:%s" % (BYTES_PREFIX, key_id.encode(), _encrypt(key_id, data, context))
@@ -56,7 +59,11 @@ def decrypt_bytes(stored: bytes, context: str) -> bytes:
 
 
 def encrypt_json(value: Any, context: str) -> Any:
-    """Return a JSON object that holds the JSON value `value`, encrypted and bound to `context`."""
+    """Encrypt a JSON value, and return a JSON object that holds the ciphertext.
+
+    `context` names where the value belongs, such as "queue:emails". Decryption needs the same one.
+    If encryption is off, return `value` unchanged.
+    """
     if (key_id := current_key_id()) is None:
         return value
     return {JSON_MARKER: encrypt_text(key_id, json.dumps(value, separators=(",", ":")), context)}
@@ -83,7 +90,10 @@ def encrypt_text(key_id: str, text: str, context: str) -> str:
 
 
 def decrypt_text(stored: str, context: str) -> str:
-    """Reverse `encrypt_text`. Raises DecryptionFailed for a missing key or any other input."""
+    """Decrypt a result of `encrypt_text`.
+
+    Raises DecryptionFailed if its key is missing, or if `stored` is damaged or in another format.
+    """
     try:
         version, key_id, encoded = stored.split(":", 2)
         encrypted = b64decode(encoded, validate=True)
@@ -98,7 +108,7 @@ def decrypt_text(stored: str, context: str) -> str:
 
 
 def key_id_of(stored: Any) -> str | None:
-    """Return the id of the key that encrypted the bytes or JSON value, or None if it is clear."""
+    """Return the id of the key that encrypted the bytes or JSON value; None if it is plaintext."""
     if isinstance(stored, bytes) and stored.startswith(BYTES_PREFIX):
         return stored[len(BYTES_PREFIX) :].partition(b":")[0][:32].decode(errors="replace")
     if _is_encrypted_json(stored):
@@ -117,7 +127,7 @@ def placeholder(error: DecryptionFailed) -> str:
 
 
 def for_logging(error: BaseException) -> BaseException:
-    """Return an exception of user code in the form to log.
+    """Return a version of an application's exception that is safe to log.
 
     Its message and its causes may quote a decrypted value. While encryption is on, the result
     therefore has only the name of its class and its traceback.

@@ -21,23 +21,30 @@ _DEPTH_MAX: Final = 200
 
 
 def redact(value: Any) -> Any:
-    """Mask an application's JSON-like value: by key at any depth, and inside every string."""
+    """Mask the secrets in an application's JSON-like value.
+
+    The value of each dict key with a secret name is masked, at any depth. So is text such as
+    `password=...` inside strings.
+    """
     pattern = _pattern()
     return value if pattern is None else _redact(value, pattern, by_key=True, depth=0)
 
 
 def redact_record(value: Any) -> Any:
-    """Mask one of Concord's own events or records.
+    """Mask the secrets in one of Concord's own events or records.
 
-    Keys are matched only inside the fields that hold the application's data, so that Concord's
-    fields, such as the fencing `token`, stay visible.
+    Dict keys are checked for secret names only inside the fields that hold the application's data,
+    so that Concord's own fields, such as the fencing `token`, stay visible.
     """
     pattern = _pattern()
     return value if pattern is None else _redact(value, pattern, by_key=False, depth=0)
 
 
 def redact_text(text: str) -> str:
-    """Mask `key=value`, `"key": "value"` and `Key: value` in free text, which may be truncated."""
+    """Mask each value in `text` that follows a secret key name, such as "password".
+
+    This recognizes `key=value`, `"key": "value"` and `Key: value`, even in truncated text.
+    """
     pattern = _pattern()
     return text if pattern is None else _redact_text(text, pattern)
 

@@ -50,10 +50,11 @@ def hash_locations(
     context_of: Callable[[str], str],
     store_of: Callable[[str], RedisStore],
 ) -> list[ValueLocation]:
-    """Return a location for each Redis store, for JSON in hashes named "<prefix>value:<name>".
+    """Return one `ValueLocation` per Redis store, for `concord reencrypt` to scan.
 
-    Only the field "value" is rewritten. `context_of` returns the encryption context of a name, and
-    `store_of` the client of a store alias.
+    Each covers the hashes named "<prefix>value:<name>", and rewrites only the JSON in their field
+    "value". `context_of` returns the encryption context of a name, and `store_of` the client of a
+    store alias.
     """
     aliases = {
         store.location: store.alias

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 @dataclass(slots=True, kw_only=True)
 class ScannedBatch:
-    """The result of visiting one bounded batch of stored values."""
+    """The counts and the next cursor after `concord reencrypt` has scanned one batch of values."""
 
     cursor: str | None = None
     """Where the next batch starts, or None if this was the last."""

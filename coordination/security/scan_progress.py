@@ -11,7 +11,10 @@ from coordination.security.reencryption import ScannedBatch
 
 @dataclass(slots=True, kw_only=True)
 class ScanTotals:
-    """The counts of the batches visited so far, and where the scan of a location continues."""
+    """The running counts of `concord reencrypt` for one location, such as a table or a queue.
+
+    `cursor` is where the scan of that location continues.
+    """
 
     cursor: str | None = None
     done: bool = False
@@ -21,7 +24,7 @@ class ScanTotals:
     by_key: Counter[str | None] = field(default_factory=Counter)
 
     def add(self, batch: "ScannedBatch | ScanTotals") -> None:
-        """Add the counts of `batch`, and continue at its cursor."""
+        """Add the counts of `batch` to these totals, and save its cursor for the next batch."""
         self.cursor, self.done = batch.cursor, batch.cursor is None
         self.rewritten += batch.rewritten
         self.unreadable += batch.unreadable
@@ -31,7 +34,10 @@ class ScanTotals:
 
 @dataclass(slots=True, kw_only=True)
 class ScanProgress:
-    """The state of one run, which a later run with the same key and mode can resume."""
+    """The progress of one run of `concord reencrypt`.
+
+    A later run can resume from it if it has the same encryption key and --dry-run option.
+    """
 
     key_id: str | None
     """The key that all values should have, or None for clear text."""
@@ -41,14 +47,14 @@ class ScanProgress:
     locations: dict[str, ScanTotals] = field(default_factory=dict)
 
     def total(self) -> ScanTotals:
-        """Return the sum of all locations."""
+        """Return the counts summed over all scanned locations, such as tables and queues."""
         total = ScanTotals()
         for totals in self.locations.values():
             total.add(totals)
         return total
 
     def save(self, path: Path) -> None:
-        """Replace the checkpoint file atomically."""
+        """Write this progress to the checkpoint file `path`, replacing the file atomically."""
         locations = {
             name: [
                 *(totals.cursor, totals.done, totals.rewritten, totals.unreadable),
@@ -61,7 +67,11 @@ class ScanProgress:
         temporary.replace(path)
 
     def resume(self, path: Path) -> None:
-        """Load a checkpoint file. Raises InvalidArgument if it does not belong to such a run."""
+        """Load the progress of an earlier `concord reencrypt` from the checkpoint file `path`.
+
+        Raises InvalidArgument if the file is not a checkpoint, or if it was saved with a different
+        encryption key or --dry-run option.
+        """
         try:
             key_id, dry_run, self.verifying, locations = json.loads(path.read_text())
             for name, (cursor, done, rewritten, unreadable, uninspected, keys) in locations.items():
@@ -79,6 +89,7 @@ class ScanProgress:
             ) from error
         if (key_id, dry_run) != (self.key_id, self.dry_run):
             raise InvalidArgument(
-                f"The checkpoint {path} was saved with another first key, ENCRYPT setting or "
-                "--dry-run option. Delete it to start again."
+                f"The checkpoint {path} cannot be resumed: the first key in ENCRYPTION['KEYS'], "
+                "ENCRYPTION['ENCRYPT'] or the --dry-run option has changed since it was saved. "
+                "Delete it to start again."
             )

@@ -45,7 +45,7 @@ def secret_spans(text: str, is_secret: Callable[[str], object]) -> Iterator[tupl
 
 
 def _starts_exception_message(found: re.Match[str], key: str) -> bool:
-    """Return whether the match is like "CardDeclined: " in "CardDeclined: no funds"."""
+    """Return whether a `Key: ` match is an exception's name, as in "CardDeclined: no funds"."""
     return bool(
         found["bare"]
         and found["sign"] == ":"

@@ -17,10 +17,10 @@ _CHAIN_MAX: Final = 50
 
 @cache
 def install() -> None:
-    """Mask the records of Concord's loggers and Concord's spans from now on.
+    """Start masking secrets in Concord's log records and tracing spans.
 
-    A logger's filters do not apply to its children, and the handlers belong to the project.
-    Concord therefore wraps the log record factory.
+    This wraps the log record factory instead of adding a filter, because a logger's filters do not
+    apply to its child loggers, and the handlers belong to the project.
     """
     create = logging.getLogRecordFactory()
 
@@ -45,7 +45,7 @@ def _exception_for_span(error: BaseException) -> BaseException:
 
 
 class RedactingFilter(logging.Filter):
-    """A filter for a handler in `LOGGING`, which masks the records of every logger."""
+    """A filter for a handler in `LOGGING`, which masks secrets in the records of every logger."""
 
     def filter(self, record: logging.LogRecord) -> bool:
         _redact_log_record(record)

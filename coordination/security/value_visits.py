@@ -16,7 +16,11 @@ Replace = Callable[[T], T | None]
 def visit_bytes(
     batch: ScannedBatch, stored: bytes, context: str, replace: Replace[bytes] | None
 ) -> None:
-    """Count a value in `batch`. With `replace`, first rewrite it if it lacks the current key."""
+    """Count the value `stored` in `batch`, under the id of the key that encrypts it.
+
+    If `replace` is given and the value does not use the current key, first re-encrypt the value and
+    call `replace` to save it.
+    """
     key_id = encryption.key_id_of(stored)
     try:
         clear = encryption.decrypt_bytes(stored, context)
@@ -35,7 +39,7 @@ def visit_bytes(
 def visit_json_text(
     batch: ScannedBatch, stored: str, context: str, replace: Replace[str] | None
 ) -> None:
-    """Like `visit_bytes`, for serialized JSON."""
+    """Count and optionally re-encrypt one serialized JSON value. See `visit_bytes`."""
     key_id = None
     try:
         key_id = encryption.key_id_of(json.loads(stored))

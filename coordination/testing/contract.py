@@ -30,7 +30,7 @@ ROLLBACK.
 
 
 def _check(condition: object, message: str) -> None:
-    """Fail the test, also under `python -O`, which removes asserts."""
+    """Fail the test unless `condition` is true. Unlike `assert`, this works under `python -O`."""
     __tracebackhide__ = True
     if not condition:
         raise AssertionError(message)

@@ -17,7 +17,10 @@ WRONG_SECRET = "x" * 64
 
 
 def send_forged_requests(work: BranchWork) -> Iterator[tuple[str, int]]:
-    """Send forged prepare requests. Yield each one's description and status (0 for no response)."""
+    """Send an HTTP participant forged prepare requests, all of which it should reject.
+
+    Yield each request's description and the HTTP status of its response (0 for no response).
+    """
     service = conf.current().http_service(work.participant)
     assert service is not None
     valid, secret = http_client.build_request(service, request_body(work, PREPARE))

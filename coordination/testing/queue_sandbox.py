@@ -105,7 +105,8 @@ class Sandbox:
             if len(deliveries) == limit:
                 raise AssertionError(
                     f"Queue {queue.name!r} still has messages after {limit} deliveries. Its "
-                    "handler may publish or fail forever; otherwise pass a higher limit."
+                    "handler may be publishing new messages or failing in an endless loop. If this "
+                    "many deliveries are expected, pass a higher limit."
                 )
             deliveries += batch
             _handle(batch[0], handler, raise_errors=raise_errors)

@@ -178,12 +178,12 @@ class DistributedTransaction:
     def submit(self) -> str:
         """Store and start the transaction, and return its gid without waiting for workers.
 
-        Inline branches run before this returns. After OutcomeUnknown, a transaction with a `key`
-        can safely be submitted again.
+        The branches that run in the caller's process (inline) run before this returns. After
+        OutcomeUnknown, a transaction with a `key` can safely be submitted again.
 
-        Raises InvalidArgument if it is empty, closed or inside `atomic()`, or if its key was used
-        with other arguments. Raises StoreUnavailable or OutcomeUnknown if the coordinator's
-        database fails.
+        Raises InvalidArgument inside `atomic()`, if the transaction is empty or closed, or if its
+        key was used with other arguments. Raises StoreUnavailable or OutcomeUnknown if the
+        coordinator's database fails.
         """
         self._submit()
         return self.gid
@@ -352,7 +352,11 @@ class DistributedTransaction:
         return result.created
 
     def _is_same_work(self, new: NewTransaction, stored_digest: str) -> bool:
-        """Compare `new` with the stored transaction that has its key. Raises DecryptionFailed."""
+        """Return whether `new` has the same branches and arguments as the stored transaction.
+
+        The two share an idempotency key. Raises DecryptionFailed if the stored arguments cannot be
+        decrypted.
+        """
         if stored_digest != self._digest(with_arguments=False):
             return stored_digest == self._digest(with_arguments=True)
         stored = store().arguments(new.gid, [branch.seq for branch in new.branches])

@@ -24,7 +24,10 @@ PREPARED_WAIT_S, PREPARED_POLL_S = 5.0, 0.05
 
 
 def locations() -> list[ValueLocation]:
-    """Return the coordinator's columns, and those in the databases of this node's participants."""
+    """Return the places with encrypted transaction data, for `concord reencrypt` to scan.
+
+    They are in the coordinator's database and in the databases of this node's participants.
+    """
     found = _coordinator_locations(conf.current().transactions.using)
     for using in retention_loop.databases():
         if connections[using].vendor == "postgresql":
@@ -62,7 +65,11 @@ def _coordinator_locations(using: str) -> list[ValueLocation]:
 
 
 def _scan_prepared(using: str, _cursor: str | None, _rewrite: bool) -> ScannedBatch:
-    """Wait for the prepared branches, whose witness rows are invisible until they commit."""
+    """Wait up to `PREPARED_WAIT_S` for the branches now prepared in `using` to finish.
+
+    A prepared branch may have written encrypted values, which no scan can see until it commits.
+    Branches that are still prepared after the wait are counted as `uninspected`.
+    """
     until = clock.monotonic() + PREPARED_WAIT_S
     pending = _prepared(using)
     while pending and clock.monotonic() < until:

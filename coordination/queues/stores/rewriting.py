@@ -9,13 +9,19 @@ from coordination.security.reencryption import ScannedBatch
 
 
 class MessageRewrite:
-    """The new forms of the values in one stored record, which is saved as a whole or not at all.
+    """Re-encrypts a stored message's headers, body and error text with the current key.
+
+    The caller saves all the new values of one stored record, or none of them.
 
     The methods return a value unchanged if it needs no rewrite or cannot be decrypted.
     """
 
     def __init__(self, batch: ScannedBatch, queue: str, *, source: str = "") -> None:
-        """`source` is the queue in which a dead letter failed, and to which it may be redriven."""
+        """Start re-encrypting a message of `queue`. Its values are counted in `batch`.
+
+        For a dead letter, `source` is the queue in which it failed, and to which it may be
+        redriven.
+        """
         self._batch = batch
         self._queues = message_encryption.binding(*filter(None, (queue, source)))
         self._key_id = encryption.current_key_id()
@@ -23,11 +29,11 @@ class MessageRewrite:
 
     @property
     def has_changes(self) -> bool:
-        """Whether any value got a new form."""
+        """Whether any value was re-encrypted, so that the message must be saved."""
         return bool(self._old_keys)
 
     def message(self, id_: str, headers: str, body: str) -> tuple[str, str]:
-        """Return the headers and the body to store."""
+        """Return the message's headers and body, re-encrypted with the current key."""
         clear, queues, old_key = (headers, body), self._queues, None
         if (stored := encrypted_formats.parse_body(body)) is not None:
             queues, old_key = stored.queues, encryption.key_id_of_text(stored.data)
@@ -43,7 +49,10 @@ class MessageRewrite:
         return "{}", message_encryption.encrypt_message(self._key_id, id_, *clear, queues)
 
     def error(self, encoded: str) -> str:
-        """Return the error text to store. Like `encoded`, it is a line of JSON or empty."""
+        """Return the message's error text, re-encrypted with the current key.
+
+        Both `encoded` and the result are a line of JSON, or empty.
+        """
         text, exception, queues, old_key = decode_error(encoded), "", self._queues, None
         if (parsed := encrypted_formats.parse_error(text)) is not None:
             exception, stored = parsed
@@ -62,7 +71,11 @@ class MessageRewrite:
         )
 
     def count(self, *, is_saved: bool) -> None:
-        """Add the values that got a new form to the batch's counts."""
+        """Add the re-encrypted values to the batch's counts of values per encryption key.
+
+        They count under the current key if the caller saved them, and otherwise under their old
+        keys.
+        """
         if is_saved:
             self._batch.rewritten += len(self._old_keys)
         self._batch.by_key.update(self._key_id if is_saved else each for each in self._old_keys)

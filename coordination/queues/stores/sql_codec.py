@@ -72,10 +72,11 @@ def _oldest(sort: int) -> str:
 
 
 def stats_sql(*, name: str, dead_letter: str, now: str) -> str:
-    """Return the query whose row `decode_stats` decodes. The arguments are SQL expressions.
+    """Return the SQL query for a queue's statistics. The arguments are SQL expressions.
 
-    The query reads the running counts that triggers keep in `concord_queue_depth`, so its cost does
-    not depend on the length of the queue. One statement keeps all figures consistent.
+    `decode_stats` decodes the result. The query reads the running counts that triggers keep in
+    `concord_queue_depth`, so its cost does not depend on the length of the queue. One statement
+    keeps all figures consistent.
     """
     stages = ("ready", "grouped", "delayed", "in_flight")
     return f"""
@@ -92,10 +93,10 @@ WHERE q.name = {name}"""  # noqa: S608
 
 
 def count_sql(*, name: str, now: str) -> str:
-    """Return the query whose row `decode_counts` decodes. The arguments are SQL expressions.
+    """Return the SQL query that counts a queue's messages. The arguments are SQL expressions.
 
-    The query counts the message rows themselves: a running count would be no evidence for the
-    auditor.
+    `decode_counts` decodes the result. The query counts the message rows instead of reading a
+    running count, because the auditor must check how many messages really exist.
     """
     return f"""
 SELECT {now}, (SELECT count(*) FROM {_rows_of("concord_queue_message", name)}), {_TOTALS}

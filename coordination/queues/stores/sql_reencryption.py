@@ -18,10 +18,10 @@ _PRIMARY_KEY: Final = ("queue_id", "stage", "sort", "seq")
 
 
 def scan_messages(using: str, cursor: str | None, rewrite: bool) -> ScannedBatch:
-    """Visit one page of the messages in all queues of the database `using`.
+    """Scan one page of the queue messages in database `using`, and re-encrypt them if `rewrite`.
 
-    A message whose state changes can move behind the cursor. The keys are therefore not counted
-    page by page, but in one snapshot after the last page.
+    The scan can miss a message whose state changes, because its row may move to an earlier page.
+    The values per encryption key are therefore counted in one query after the last page.
     """
     messages, batch = QueueMessage.objects.using(using), ScannedBatch()
     page = _page_after(messages, None if cursor is None else json.loads(cursor))
@@ -73,7 +73,10 @@ def _count_keys(messages: QuerySet[QueueMessage]) -> Counter[str | None]:
 
 
 def _key_after(column: str, tag: str) -> Case:
-    """Return SQL for the key id of the ciphertext that follows `tag`, or NULL if there is none."""
+    """Return an SQL expression for the id of the key that encrypted the text in `column`.
+
+    `tag` marks the start of the ciphertext. The expression is NULL if the text is not encrypted.
+    """
     tag += "1:"
     rest = Substr(column, StrIndex(column, Value(tag)) + len(tag), 33)
     is_encrypted = Q(**{f"{column}__{'startswith' if column == 'body' else 'contains'}": tag})

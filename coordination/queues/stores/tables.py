@@ -136,8 +136,8 @@ class QueueTally(models.Model):
 class QueueAnswer(models.Model):
     """The saved result of a queue operation, returned again to a retry with the same op id.
 
-    The column `said` holds the result. Rows that never expire hold move permits instead; see
-    `sql_codec.PERMIT_UNTIL_US`.
+    The column `said` holds the result. Rows that never expire have another use: they hold the
+    permits that let encrypted messages move between queues. See `sql_codec.PERMIT_UNTIL_US`.
     """
 
     pk = models.CompositePrimaryKey("queue_id", "op")

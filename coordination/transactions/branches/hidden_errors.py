@@ -17,7 +17,11 @@ _CONSTRAINT = re.compile(r'violates [a-z -]+ constraint(?: "\w+")?')
 
 
 def describe_without_values(error: Exception) -> str:
-    """Return the class of `error` and its harmless details. Log the stack of a hidden error."""
+    """Describe a participant's exception without revealing the participant's arguments.
+
+    Return the class name and the details that cannot quote an argument, such as a constraint's
+    name. If the exception's message has to be left out, log its traceback.
+    """
     name = type(error).__name__
     if isinstance(error, CoordinationError) and not isinstance(error, InvalidArgument):
         return f"{name}: {error}"

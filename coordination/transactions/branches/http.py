@@ -103,7 +103,10 @@ def finish_all(works: Sequence[BranchWork], outcome: Outcome) -> list[BranchResu
 def _call_concurrently(
     request: Callable[[BranchWork], T], works: Sequence[BranchWork]
 ) -> list[T | RetryLater]:
-    """Call `request` for each branch and return the results in order. No thread uses a database."""
+    """Call `request` for each branch concurrently, and return the results in order.
+
+    The calls may run in a thread pool, and do not use a database.
+    """
 
     def call_one(work: BranchWork) -> T | RetryLater:
         try:

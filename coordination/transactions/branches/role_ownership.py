@@ -52,7 +52,10 @@ def foreign_branches(using: str, prefix: str) -> list[ForeignBranch]:
 
 
 def why_unfinishable(using: str, branch: ForeignBranch) -> str | None:
-    """Return why this process cannot finish the branch, and the fix; None if it can."""
+    """Explain why this process cannot finish a branch that another PostgreSQL role prepared.
+
+    The text includes the fix. Return None if this process can commit or roll back the branch.
+    """
     prepared = f"branch {branch.branch_gid} in {using!r} was prepared by the role {branch.owner!r}"
     same_role = "give all processes one role, with assume_role in the database's OPTIONS"
     if not branch.may_switch:

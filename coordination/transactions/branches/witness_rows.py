@@ -43,7 +43,10 @@ def read(using: str, branch_gid: str) -> str | None:
 
 
 def after_commit(using: str, branch_gid: str) -> Any:
-    """Return a committed branch's `ctx.after_commit()` signatures, which may be encrypted."""
+    """Return the Celery signatures that a committed branch passed to `ctx.after_commit()`.
+
+    They are returned as stored, so they may be encrypted.
+    """
     rows = database.run(using, Statement(READ, (branch_gid,)))[0].rows
     stored = rows[0][1] if rows else None
     return database.load_json(stored) or []
@@ -58,8 +61,9 @@ def is_prepared(using: str, branch_gid: str) -> bool:
 def wait_for_standbys(using: str) -> None:
     """Wait until the synchronous standbys have every branch that is prepared in this database.
 
-    A branch is listed as prepared while its PREPARE still waits for them. A later commit waits for
-    all earlier WAL, so this inserts and deletes a row. Raises InDoubt if that commit fails.
+    PostgreSQL lists a branch as prepared even before the standbys have received it. This function
+    commits a dummy write, because a commit waits until the standbys have all earlier WAL. Raises
+    InDoubt if that commit fails.
     """
     key = f"flush:{secrets.token_hex(8)}"
     try:

@@ -131,7 +131,8 @@ def vote_from_prior_state(work: BranchWork, kind: str) -> BranchBallot:
     """Return the vote of a branch that an earlier attempt already prepared, committed or aborted.
 
     The vote is no if the branch was aborted (`kind` is TOMBSTONE), and otherwise yes. Raises
-    InDoubt if a prepared branch may not survive a failover yet.
+    InDoubt if the branch is prepared but its replication to the synchronous standbys cannot be
+    confirmed, because a failover could then lose it.
     """
     if kind == witness_rows.TOMBSTONE:
         return BranchBallot(

@@ -62,8 +62,9 @@ def submit(begin: PendingBegin) -> InlineResult:
 def _run_inline_steps(begin: PendingBegin) -> TransactionStatus | None:
     """Run the saga steps that belong to the caller's process.
 
-    If all steps are inline, the first body may run while the transaction's rows are being written,
-    but none of its work is durable before them. Raises the errors of `begin`.
+    If all steps run in this process, the first one may start while the transaction's rows are still
+    being inserted. Its work becomes durable only after those rows are. Raises the errors of
+    `begin`.
     """
     new = begin.new
     if not all(branch.inline for branch in new.branches):

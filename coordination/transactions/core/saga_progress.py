@@ -59,11 +59,13 @@ def after_votes(
     *,
     elapsed_ms: int,
 ) -> TransactionSnapshot | None:
-    """Return the snapshot after `ballots` were recorded, or None if the rows must be read.
+    """Compute a saga's snapshot after the votes `ballots` were recorded, to save a database read.
 
-    `status` is the reply to the votes, and `elapsed_ms` is the age of `before`. The rows must be
-    read after an abort, after the deadline, and if the counts in `status` show that another process
-    has voted or finished a step.
+    `status` is the database's reply to the votes, and `elapsed_ms` is the age of `before`.
+
+    Return None if the caller must read the snapshot from the database instead: after an abort,
+    after the deadline, if another store holds the outcome, or if the counts in `status` show that
+    another process has voted or finished a step.
     """
     remaining_ms = before.remaining_ms - elapsed_ms
     # With an external register, the status does not reveal another process's earlier no vote.
@@ -93,7 +95,10 @@ def after_votes(
 
 
 def _after_commit(branch: BranchSnapshot) -> BranchSnapshot:
-    """Mark a step as finished if a commit leaves it nothing to do, as `concord_end_steps` does."""
+    """Return a committed saga's step, marked as finished if it has nothing left to do.
+
+    This mirrors what the SQL function `concord_end_steps` does to the step's row.
+    """
     if branch.mode is Mode.SAGA and branch.vote is Vote.YES and not branch.after_commit:
         return replace(branch, actual=branch.actual or ActualOutcome.COMMITTED)
     return branch

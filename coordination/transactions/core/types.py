@@ -374,9 +374,10 @@ class BranchWork:
         return gid_of_branch(self.gid, self.seq, self.quorum)
 
     def require_args(self) -> dict[str, Any]:
-        """Return the participant's arguments. Raises DecryptionFailed if they are unreadable.
+        """Return the participant's arguments, or raise DecryptionFailed if decrypting them failed.
 
-        Only the steps that need the arguments fail, so a prepared XA branch can still be finished.
+        The error is raised here and not when the branch is loaded, so that steps that need no
+        arguments, such as COMMIT PREPARED, still work.
         """
         if self.decryption_error:
             raise DecryptionFailed(self.decryption_error)

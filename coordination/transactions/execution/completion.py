@@ -113,8 +113,8 @@ def _finish_services(
 def _can_try(work: BranchWork) -> bool:
     """Return whether the branch's database is configured and its circuit breaker allows a call.
 
-    An HTTP branch also needs readable arguments. If the branch cannot be tried, record the reason
-    and when it will be retried.
+    Also return False for an HTTP branch whose arguments could not be decrypted. If the branch
+    cannot be tried, record the reason and when it will be retried.
     """
     if work.mode is Mode.HTTP and work.decryption_error:
         record_delay(work, Phase.FINISH, DecryptionFailed(work.decryption_error))
@@ -209,8 +209,8 @@ def send_after_commit(work: BranchWork) -> None:
     """Send the Celery tasks that the branch registered with `ctx.after_commit()`.
 
     They are sent before the branch's result is recorded, so each is sent at least once. Raises
-    StepFailed if they cannot be decrypted or the broker rejects one, so that the branch is finished
-    again.
+    StepFailed if they cannot be decrypted or the broker rejects one, so that finishing the branch,
+    and with it the sending, is retried.
     """
     gid = work.branch_gid
     read = witness_rows.after_commit if work.mode is Mode.XA else idempotency_barrier.after_commit

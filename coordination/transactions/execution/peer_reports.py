@@ -108,7 +108,7 @@ def _record(
     if kind == "precommitted":
         return store().precommitted(gid, [seq], by=identity())
     if kind != "vote":
-        raise ValueError(f"kind {short_repr(kind, 20)}")
+        raise ValueError(f"kind {short_repr(kind, 20)} is unknown, or the message lacks its result")
     ballot = BranchBallot(
         seq=seq,
         vote=Vote(facts["vote"]),

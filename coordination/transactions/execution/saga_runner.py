@@ -92,7 +92,7 @@ class SagaRunner:
         return self.status
 
     def _run_round(self) -> bool:
-        """Run the actions that are due in one snapshot. Return whether more may be due now."""
+        """Run the saga's actions that are due now. Return whether more may have become due."""
         changed, recheck_all = self.changed, self.recheck_all
         self.changed, self.recheck_all = set(), False
         derived, self.derived = self.derived, None
@@ -144,7 +144,11 @@ class SagaRunner:
         return branch.node == conf.current().node and find(branch.participant) is not None
 
     def _works(self, snapshot: TransactionSnapshot, seqs: Sequence[int]) -> list[BranchWork]:
-        """Return the input of the steps `seqs`. Claim them unless they are the caller's own."""
+        """Return the data needed to run the saga steps `seqs`.
+
+        If this process submitted the saga and runs all these steps itself, the data is already in
+        memory. Otherwise it is loaded from the database, which counts a new attempt for each step.
+        """
         if not all(seq in self.first_attempts for seq in seqs):
             return [with_local_route(work) for work in store().claim(self.gid, seqs)]
         elapsed_ms = int((clock.monotonic() - self.started) * 1000)

@@ -98,7 +98,10 @@ def send(
 
 
 def _record_unreadable(gid: str, seq: int, phase: Phase, error: DecryptionFailed) -> None:
-    """Record why a peer's branch was not requested. The sweeper requests it again."""
+    """Record that a branch's arguments could not be decrypted, so its request was not sent.
+
+    The request was for another project (a peer). The sweeper retries it later.
+    """
     reason = f"DecryptionFailed: {error}"
     logger.warning("Branch %s:%s could not %s and will be retried: %s", gid, seq, phase, reason)
     data = {"seq": seq, "phase": phase, "error": reason}

@@ -22,7 +22,10 @@ KEY_BYTES, NONCE_BYTES = 32, 12
 
 
 def encrypt_brief(brief: Mapping[str, Any], *, gid: str, peer: str) -> Mapping[str, Any]:
-    """Encrypt the branches in a request to `peer`, if the settings ask for that."""
+    """Encrypt the branches and their arguments in `brief`, a request to the project `peer`.
+
+    Return `brief` unchanged unless ENCRYPTION["PEERS"] lists that project.
+    """
     settings = conf.current()
     if peer not in settings.encryption.peers:
         return brief
@@ -34,7 +37,10 @@ def encrypt_brief(brief: Mapping[str, Any], *, gid: str, peer: str) -> Mapping[s
 
 
 def decrypt_brief(brief: Mapping[str, Any], *, gid: str, peer: str) -> Mapping[str, Any]:
-    """Reverse `encrypt_brief`. The message's signature must have been verified."""
+    """Decrypt the branches in `brief`, a request from the project `peer`, if they are encrypted.
+
+    The caller must verify the message's signature first.
+    """
     if FIELD not in brief:
         return brief
     secret = conf.current().peers[peer][brief[FIELD]["key"]]

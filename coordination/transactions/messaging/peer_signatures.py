@@ -21,7 +21,7 @@ NONCE_BYTES = 12
 
 
 def is_peer(node: str) -> bool:
-    """Return whether `node` is a peer, so that messages to it must be signed."""
+    """Return whether `node` is another project (a peer), so that messages to it must be signed."""
     return node in conf.current().peers
 
 

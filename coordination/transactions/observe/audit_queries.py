@@ -71,7 +71,7 @@ def named(using: str, gids: Sequence[str], *, within_ms: int) -> list[CompletedT
 def page(using: str, *, after: str, limit: int, within_ms: int) -> list[CompletedTransaction]:
     """Return a page, in gid order, of the transactions that ended within the last `within_ms`.
 
-    A transaction older than the retention period could be pruned while it is being checked.
+    The time limit excludes transactions so old that they could be pruned while being checked.
     """
     return _load(using, Statement(PAGE, (within_ms, after, limit)))
 

@@ -246,9 +246,10 @@ class AtomicityAuditor:
         )
 
     def _losses(self) -> dict[str, Any]:
-        """Return the evidence of transactions that the sweeper pruned before they were audited.
+        """Report how many transactions the sweeper pruned before they could be audited.
 
-        That is their number, and `dropped_at_s` (epoch seconds) for a while after it has risen.
+        The count is under the key `dropped`. If it rose within the last `GAP_REPORTED_FOR`,
+        `dropped_at_s` gives the time at which the auditor noticed that, in epoch seconds.
         """
         saved, count = database.run(
             self._using, Statement(READ_EVIDENCE, (VERDICT,)), count_dropped("transaction")

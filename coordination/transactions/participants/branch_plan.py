@@ -266,8 +266,9 @@ def digest(
 ) -> str:
     """Return a hash of a transaction's protocol, participants, arguments and saga order.
 
-    When an idempotency key is reused, the hash shows whether the work is the same as before.
-    Encrypted arguments must be left out, because their hash would let a reader confirm a guess.
+    When an idempotency key is reused, the hash shows whether the work is the same as before. Pass
+    `with_arguments=False` if the arguments are stored encrypted. Otherwise an attacker who reads
+    the hash could find the arguments by hashing guesses.
     """
     fields = [protocol.value]
     for each in enlistments:

@@ -53,7 +53,7 @@ ON CONFLICT (name) DO UPDATE SET seq = c.seq + 1, updated_at = clock_timestamp()
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OpenCircuit:
-    """Why a participant is not tried now, and when it will be tried again."""
+    """An open circuit breaker: why it blocks calls to a participant, and when to retry."""
 
     name: str
     """The circuit breaker's name: that of a participant, or of a store whose counters and queues
@@ -64,7 +64,10 @@ class OpenCircuit:
 
 
 class ParticipantBreakers:
-    """The breakers of one process, by name. Only participants whose last call failed are stored."""
+    """This process's circuit breakers, which suspend calls to failing participants.
+
+    They are stored by name, and only for participants whose last call failed.
+    """
 
     def __init__(self) -> None:
         self._replace_lock()

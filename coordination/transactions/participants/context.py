@@ -96,8 +96,8 @@ class Context:
         if not isinstance(signature, Signature):
             raise InvalidArgument(
                 f"after_commit takes a Celery signature or task, not {type(signature).__name__}: "
-                "the branch may be committed by another process, where a function does not exist. "
-                "Put the code in a Celery task, which any process can send, and pass that task."
+                "the branch may be committed by another process, and a Python callable cannot be "
+                "sent to that process. Put the code in a Celery task, and pass that task."
             )
         payload = signatures.to_payload(signature, what="the after_commit signature")
         self.signatures.append(typed_values.wrap(payload))

@@ -15,7 +15,10 @@ KEY = "concord.tenants"
 
 
 def reject_key(args: Mapping[str, Any], *, participant: str) -> None:
-    """Raise InvalidArgument if `args` has the reserved tenant key, which would switch tenants."""
+    """Raise InvalidArgument if `args` uses the name under which Concord stores a branch's tenant.
+
+    Such an argument could make the participant run in another django-tenants schema.
+    """
     if KEY in args:
         raise InvalidArgument(
             f"participant {participant!r}: the argument name {KEY!r} is reserved. Select the "
@@ -44,9 +47,9 @@ def json_with_tenant(args_json: str) -> str:
 
 
 def call(step: Callable[..., Any], context: object, args: Mapping[str, Any]) -> Any:
-    """Run a participant's step in the tenant of its branch; return what the step returns.
+    """Run a participant's step in the django-tenants schema saved in `args`; return its result.
 
-    Raises InvalidArgument if that tenant does not exist here.
+    Raises InvalidArgument if this process cannot find that tenant.
     """
     if KEY not in args and not tenants.aliases():
         return step(context, **args)

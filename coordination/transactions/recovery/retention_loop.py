@@ -30,7 +30,10 @@ FAILURES = (CoordinationError, StatementError, django.db.Error, *UNREACHABLE)
 
 
 def run(stop: threading.Event, *, round_pause_s: float = ROUND_PAUSE_S) -> None:
-    """Prune until `stop` is set. Unreachable databases are left for the next pass."""
+    """Keep deleting expired transaction data until `stop` is set.
+
+    Unreachable databases are left for the next pass.
+    """
     while not stop.is_set():
         for step in _steps():
             while _run_step(step) and not stop.wait(BATCH_PAUSE_S):

@@ -39,10 +39,10 @@ SELECT count(*), concord_event_gap_add('transaction', count(*)) FROM skipped HAV
 
 
 def skip_audits() -> int:
-    """Skip the audit of a batch of old transactions, and return how many there were.
+    """Mark a batch of old transactions as audited without checking them, and return how many.
 
-    Does nothing if an observer ran within the retention period. Raises the errors of
-    `database.run`.
+    This lets them be pruned in a project that runs no observer, the process that audits them. Does
+    nothing if an observer ran within the retention period. Raises the errors of `database.run`.
     """
     settings = conf.current()
     retention_ms = settings.transactions.retention_ms

@@ -10,20 +10,21 @@ from coordination.security import encryption
 
 
 def arguments_context(gid: str, participant: str) -> str:
-    """Return the context of a branch's arguments.
+    """Return the encryption context: the label that ties encrypted arguments to their branch.
 
-    It names the participant because a nested branch has no number until it is stored.
+    It uses the participant's name instead of the branch's number, because a branch of a nested
+    transaction has no number until it is stored.
     """
     return f"transaction:{gid}:{participant}"
 
 
 def then_context(gid: str) -> str:
-    """Return the context of a transaction's `then` signature."""
+    """Return the encryption context: the label that ties a `then` task to its transaction."""
     return f"then:{gid}"
 
 
 def after_commit_context(branch_gid: str) -> str:
-    """Return the context of the signatures that a branch passed to `ctx.after_commit()`."""
+    """Return the encryption context: the label that ties `after_commit` tasks to their branch."""
     return f"after_commit:{branch_gid}"
 
 

@@ -377,17 +377,20 @@ class SqliteQueues:
             return [name for (name,) in db.execute(NAMES)]
 
     def permit_targets(self) -> list[str]:
-        """Return the names of the queues that may have permits."""
+        """Return the names of the queues that may have move permits: on SQLite, all queues.
+
+        A move permit proves that encrypted messages may move from one queue to another.
+        """
         return self.names()
 
     def permits(self, queue: str) -> dict[str, str]:
-        """Return the permits for moves into `queue`, by the name of the source queue."""
+        """Return the permits that let encrypted messages move into `queue`, by source queue."""
         with self._file.transaction(self.deadline_ms) as db:
             rows = db.execute(PERMITS, (queue, sql_codec.PERMIT_UNTIL_US)).fetchall()
         return {op.removeprefix(sql_codec.PERMIT_OP): permit for op, permit in rows}
 
     def save_permit(self, queue: str, source: str, permit: str) -> None:
-        """Save or replace the permit for moves from `source` into `queue`."""
+        """Save or replace the permit that lets encrypted messages move from `source` to `queue`."""
         op = sql_codec.PERMIT_OP + source
         with self._file.transaction(self.deadline_ms) as db:
             db.execute(SAVE_PERMIT, (op, permit, sql_codec.PERMIT_UNTIL_US, queue))

@@ -134,7 +134,10 @@ class QueueTransaction:
         return int(number) + int(reserved)
 
     def make_room(self, number: int, max_length: int) -> int:
-        """Delete expired messages until `number` more fit, and return how many more fit."""
+        """Try to make room for `number` new messages by deleting expired ones.
+
+        Return the queue's free capacity afterwards, which may still be less than `number`.
+        """
         for _ in range(CLEANUP_ROUNDS_MAX):
             if self.length() + number <= max_length or not self.expire():
                 break

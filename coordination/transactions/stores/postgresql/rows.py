@@ -63,7 +63,7 @@ def begin_result_of(rows: list[tuple[Any, ...]]) -> BeginResult:
 
 
 def arguments_of(gid: str, participant: str, column: Any) -> dict[str, Any]:
-    """Return the clear value of a branch's `args` column. Raises DecryptionFailed."""
+    """Return the decrypted value of a branch's `args` column. Raises DecryptionFailed."""
     args: dict[str, Any] = encryption.decrypt_json(
         database.load_json(column), arguments_context(gid, participant)
     )

@@ -49,9 +49,10 @@ class BackgroundProbe:
                 self._changed.notify_all()
 
     def wait(self, until: float) -> ProbeHistory:
-        """Wait for the running check to end, and return the server's check results so far.
+        """Wait for any health check in progress, and return the history of this probe's checks.
 
-        The wait ends no later than the monotonic time `until`.
+        If the check is still running at the monotonic time `until`, stop waiting. An attempt that
+        has run for more than `HUNG_S` seconds is added to the history as a failure.
         """
         with self._changed:
             timeout = max(0.0, until - clock.monotonic())

@@ -29,9 +29,9 @@ class ProbeHistory:
         """Return the history after a check that began at `started_at` has failed.
 
         A single failure does not prove an outage: this process may have been suspended, or its
-        connection may have been stale. A server that worked recently counts as down once it has
-        failed twice and for `CONFIRM_S`. For any other server, one of these two conditions is
-        enough.
+        connection may have been stale. A server that worked recently counts as down once two checks
+        in a row have failed and the failures have lasted `CONFIRM_S` seconds. For any other server,
+        one of these two conditions is enough.
         """
         since = self.failing_since if self.failures else started_at
         signs = (self.failures > 0, now - since >= CONFIRM_S)

@@ -88,7 +88,7 @@ WHERE ended_at < statement_timestamp() - interval '{RETENTION_DAYS} days'
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TrackedProblem:
-    """A problem that this tracker has seen without a break. Times are epoch milliseconds."""
+    """A health problem that `IncidentTracker` has seen continuously. Times are epoch ms."""
 
     problem: Problem
     first_ms: int
@@ -119,12 +119,15 @@ class IncidentTracker:
         self._prune_at_ms = 0
 
     def step(self) -> int:
-        """Record the current health."""
+        """Read the system's health, and update the `Incident` rows to match it."""
         self.record(read_health(), clock.time_ms())
         return 0
 
     def record(self, health: Health, now_ms: int) -> None:
-        """Record one assessment. Raises the errors of `PostgreSQLPool.run`."""
+        """Open, update or close `Incident` rows to match the problems in `health`.
+
+        Raises the errors of `PostgreSQLPool.run`.
+        """
         self._started_ms = self._started_ms or now_ms
         health = replace(health, problems=tuple(map(self._without_stale_start, health.problems)))
         missing = {problem.cause for problem in health.problems_and_symptoms}

@@ -43,7 +43,7 @@ Measurements = Mapping[str, int]
 
 
 class Primitive(StrEnum):
-    """A kind of object that has a history."""
+    """A kind of object, such as locks or queues, for which the dashboard has history charts."""
 
     TRANSACTIONS = "transactions"
     LOCKS = "locks"
@@ -53,9 +53,10 @@ class Primitive(StrEnum):
 
 
 class BucketId(NamedTuple):
-    """Identifies the measurements of one object, or the totals of one kind, over one time span.
+    """Identifies a bucket: the chart measurements of one time span.
 
-    `start_s` is in seconds since the epoch.
+    A bucket covers one queue, one cache, or all objects of one kind, such as all locks. `start_s`
+    is in seconds since the epoch.
     """
 
     primitive: Primitive

@@ -120,7 +120,10 @@ def read_events(using: str, after: int, until: int, *, now_s: int) -> Parts:
 
 
 def _measure(event: StoreEvent) -> tuple[str, int] | None:
-    """Return the measurement that a lock or counter event adds to and the amount, if any."""
+    """Return what a lock or counter event adds to the charts, such as `("deadlocks", 1)`.
+
+    Return None if the charts do not count the event.
+    """
     if event.kind in _LOCK_MEASUREMENTS:
         return _LOCK_MEASUREMENTS[event.kind], 1
     if event.kind in VICTIM_EVENTS and isinstance(event.data.get("deadlock"), dict):

@@ -123,9 +123,10 @@ def unseal(
 
 
 def read_unverified(message: Mapping[str, str]) -> Envelope:
-    """Return the envelope in a message that passed `sender_of`, without checking its signature.
+    """Return the envelope in a signed message, without checking the signature.
 
-    Raises BadSignature if the text is not an envelope of this version.
+    Call `sender_of` first, which validates the message's keys. Raises BadSignature if
+    `message["text"]` is malformed or uses an unsupported version of the envelope format.
     """
     subject = f"a message from {short_repr(message['from'], 40)}"
     try:

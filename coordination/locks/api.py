@@ -133,8 +133,10 @@ class LockFunction:
         """Ask the holders to release the lock, and return how many were asked.
 
         After `grace` seconds their leases can no longer be renewed. A holder sees the request in
-        `Grant.revoked_at` after its next renewal. A call with an `actor` goes into the audit log.
-        One without is the application's own work, which must not depend on that log.
+        `Grant.revoked_at` after its next renewal.
+
+        A call with an `actor` is an operator's action and is recorded in the audit log. A call
+        without one is not, so that application code keeps working when that log is unavailable.
         """
         before = _audited_target(kind, name, using)
         audited = intervention(
@@ -158,7 +160,10 @@ lock = LockFunction()
 
 
 def _audited_target(kind: str, name: Name, using: str | None) -> dict[str, Any]:
-    """Return the lock's store and kind for the audit log, which records invalid requests too."""
+    """Return the lock's store alias and kind for the audit log.
+
+    Invalid arguments are returned as given, because invalid requests must be logged too.
+    """
     with suppress(CoordinationError):
         resource = validate_resource(validate_kind(kind), name)
         using = registry.route(resource.kind, resource.name, using=using)

@@ -18,7 +18,11 @@ LOCK_NAME: Final = "concord:signed-tasks"
 
 
 class LockReplayRecord:
-    """A `celery_support.replays.ReplayRecord` that is one lock request."""
+    """Prevents a signed Celery message from running again, by recording it in the lock store.
+
+    The message holds a shared lock while its task runs. The store remembers the released request's
+    id and does not grant it again. Implements `celery_support.replays.ReplayRecord`.
+    """
 
     def __init__(self, id_: str, *, ttl_ms: int) -> None:
         resource = validate_resource(ResourceKind.LOCK, LOCK_NAME)
@@ -32,7 +36,7 @@ class LockReplayRecord:
         )
 
     def start(self) -> bool:
-        """Acquire the lock, and return False if this request has already released it."""
+        """Acquire the message's shared lock. Return False if the message was already handled."""
         result = self._store.acquire(self._request, waiter_ttl_ms=0)
         if isinstance(result, Blocked):
             raise StoreUnavailable(
@@ -43,5 +47,5 @@ class LockReplayRecord:
         return isinstance(result, Granted)
 
     def finish(self) -> None:
-        """Release the lock."""
+        """Release the shared lock, which records the message as handled."""
         self._store.release(self._request)

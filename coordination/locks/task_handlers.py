@@ -124,7 +124,11 @@ def run_locked(
 
 
 def _require_no_signature_needed(signature: object) -> None:
-    """Reject a task that would refuse to run, because the worker calls it without a message."""
+    """Raise InvalidArgument if the Celery `signature` names a task that needs a signed message.
+
+    Concord's own tasks need one if COORDINATION["SIGNING"] rejects unsigned calls. `run_locked`
+    calls its task directly, without a message, so such a task would refuse to run.
+    """
     signing = conf.current().signing
     task = signature.get("task") if isinstance(signature, dict) else None
     if signing is None or signing.accepts_unsigned or not isinstance(task, str):
@@ -133,8 +137,8 @@ def _require_no_signature_needed(signature: object) -> None:
         callers.require_callback(task)
         raise InvalidArgument(
             f"run_locked cannot run Concord's task {short_repr(task, 100)}, because it calls the "
-            "task directly and COORDINATION['SIGNING'] rejects unsigned calls. Name a task of your "
-            "own that calls it."
+            "task directly and COORDINATION['SIGNING'] rejects unsigned calls. Pass run_locked a "
+            "task of your own, and call Concord's task from there."
         )
 
 

@@ -30,9 +30,10 @@ class FencedValueStore(Protocol):
     ) -> FencedWriteResult:
         """Write the value (None deletes it), unless the stored token is newer than `fence`.
 
-        With `fence=None`, nothing is checked. With `expected`, write only if it equals the SHA-1 of
-        the stored JSON text (of "" if there is no value). With `return_differing`, another text is
-        not a conflict yet: nothing is written or recorded, and the result holds that text.
+        With `expected`, write only if it equals the SHA-1 of the stored JSON text (of "" if there
+        is no value). A mismatch is recorded as a conflict. With `return_differing`, a mismatch
+        records nothing and returns the stored text, which the caller can decrypt and compare. With
+        `fence=None`, neither the token nor `expected` is checked.
         """
 
     def claim(self, name: str, *, fence: int, call: FencedWriteId) -> FencedWriteResult:

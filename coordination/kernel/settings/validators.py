@@ -241,8 +241,8 @@ def choice(what: str, value: object, known: Collection[str], where: str) -> str:
 def text(table: Mapping[str, object], key: str, default: str | None, where: str) -> str:
     """Return the string or path `table[key]` as text without surrounding whitespace.
 
-    If `default` is None, the key is required. A blank string is an error and does not select the
-    default, because these settings decide where data is stored.
+    If `default` is None, the key is required. A blank string is an error, because falling back to
+    the default could silently change where data is stored.
     """
     if key not in table and default is None:
         raise SettingsError(f"{where}[{key!r}] is needed.")

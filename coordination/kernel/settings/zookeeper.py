@@ -54,7 +54,9 @@ def parse_security(options: Mapping[str, object], where: str) -> ZooKeeperSecuri
         raise SettingsError(f"{where}['KEY'] needs 'CERTIFICATE' as well.")
     tls = validators.flag(given, "TLS", default=bool(ca or certificate), where=where)
     if not tls and (ca or certificate):
-        raise SettingsError(f"{where} names TLS files, but 'TLS' is off. Remove one or the other.")
+        raise SettingsError(
+            f"{where} names TLS files, but 'TLS' is off. Turn it on, or remove the file options."
+        )
     auth = validators.choice("login", given.get("AUTH", DIGEST), (DIGEST, SASL), f"{where}['AUTH']")
     return ZooKeeperSecurity(
         username=username,

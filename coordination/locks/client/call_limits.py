@@ -30,10 +30,10 @@ ASYNC_JOINS_MAX = 20
 
 
 class CallLimit:
-    """Lets a limited number of threads, and of each event loop's tasks, call one store at once."""
+    """Limits concurrent calls to one lock store, from threads and from each event loop's tasks."""
 
     def __init__(self, alias: str, *, threads: int | None, tasks: int) -> None:
-        """Create the limit. With `threads=None`, only tasks are limited."""
+        """Allow concurrent calls from `threads` threads (None: no limit) and `tasks` tasks."""
         self._alias = alias
         self._threads = None if threads is None else SignalSafeSemaphore(threads)
         self._tasks_max = tasks
@@ -42,10 +42,11 @@ class CallLimit:
         self._answered_at = 0.0
 
     def run(self, call: Callable[[int], T], *, deadline_ms: int, until: float = math.inf) -> T:
-        """Wait for a turn, and return the result of `call(milliseconds left)`.
+        """Wait until the concurrency limit allows another call, then return `call(timeout_ms)`.
 
-        Raises StoreUnavailable if the store answers no call for `deadline_ms`, or if there is no
-        turn within `deadline_ms` after the monotonic time `until`.
+        The wait and the call share a timeout of `deadline_ms`. It restarts whenever the store
+        answers an earlier call, but not after the monotonic time `until`. Raises StoreUnavailable
+        if the timeout passes during the wait.
         """
         turns, left_ms = self._threads, deadline_ms
         # The main thread takes no turn, because an exception from a signal handler could leak it.
@@ -93,7 +94,10 @@ class CallLimit:
 
 
 class StoreCallLimits(NamedTuple):
-    """The limits of one store. They are separate, so that new requests cannot delay a handover."""
+    """One store's concurrency limits: one for new lock requests, and one for queued requests.
+
+    They are separate, so that new requests cannot delay a waiter that is taking a released lock.
+    """
 
     joins: CallLimit
     """For the first call of a request."""
@@ -106,7 +110,7 @@ runtime.register(reset=_limits.clear)
 
 
 def limits_of(store: LockStore) -> StoreCallLimits:
-    """Return this process's limits for the store."""
+    """Return the limits on this process's concurrent calls to the lock store."""
     runtime.check_fork()
     if (limits := _limits.get(store)) is not None:
         return limits

@@ -118,7 +118,11 @@ class DeadlockDetector:
             return False
 
     def _is_scan_due(self) -> bool:
-        """Return whether to scan now, because a waiter of this process could be a victim."""
+        """Return whether it is time to scan for deadlocks.
+
+        A scan is needed only while a thread or task of this process holds one lock and waits for
+        another. Scans become less frequent once all such waits are long.
+        """
         now, holding = clock.monotonic(), grant.holding_contexts()
         ages = [
             now - each.since for each in list(self._waiters.values()) if each.context in holding

@@ -40,7 +40,7 @@ IDLE_S = 5.0
 
 @dataclass(slots=True, eq=False)
 class HeartbeatWaiter:
-    """A queued request of this process, and what the heartbeat has learned about it."""
+    """A waiting lock request that the heartbeat thread keeps queued, and its latest status."""
 
     request: LockRequest
     wakeup: Wakeup
@@ -67,7 +67,10 @@ _DueWaiters = tuple[_ResourceWaiters, list[HeartbeatWaiter]]
 
 
 class Heartbeat:
-    """Sends the heartbeats to one store. Get an instance from `heartbeat_of()`."""
+    """Calls one lock store periodically to keep this process's waiters in their queues.
+
+    Get an instance from `heartbeat_of()`.
+    """
 
     def __init__(self, store: LockStore, *, waiter_ttl_ms: int) -> None:
         self._store = store
@@ -128,7 +131,10 @@ class Heartbeat:
                     del self._resources[resource]
 
     def schedule(self, resource: Resource, *, after_ms: int) -> None:
-        """Send the resource's next heartbeat no later than just after `after_ms` from now."""
+        """Schedule a heartbeat for the resource's waiters in `after_ms`, unless one is due sooner.
+
+        `EXPIRY_MARGIN_S` is added, so that the store sees a lease that ends then as expired.
+        """
         due_at = clock.monotonic() + after_ms / 1000 + EXPIRY_MARGIN_S
         with self._mutex:
             if (group := self._resources.get(resource)) is not None:
@@ -204,7 +210,10 @@ class Heartbeat:
 
 
 def _handle_reply(waiters: list[HeartbeatWaiter], reply: WaitersReply, *, sent_at: float) -> int:
-    """Wake the waiters that must act. Return the milliseconds until the next heartbeat is due."""
+    """Wake the waiters that were handed the lock, are no longer queued, or were cancelled.
+
+    Return the milliseconds until the next heartbeat is due.
+    """
     for waiter in waiters:
         if waiter.request.id in reply.to_wake or waiter.is_cancelled():
             waiter.wakeup.notify()
@@ -221,7 +230,11 @@ def _last_poll(now_us: int, sent_at: float) -> LastPoll:
 def _handle_error(
     waiters: list[HeartbeatWaiter], error: CoordinationError, outage: OutageTracker
 ) -> int:
-    """Let the waiters sleep through a short outage. Return the milliseconds until the retry."""
+    """Handle a failed heartbeat, and return the milliseconds until it should be retried.
+
+    During a short store outage, only cancelled waiters are woken. After a long outage or any other
+    error, all waiters are woken so that they can raise the error.
+    """
     retry_ms = int(INTERVAL_S * 1000)
     if not isinstance(error, StoreUnavailable | OutcomeUnknown):
         for waiter in waiters:
@@ -245,7 +258,7 @@ _heartbeats: WeakValueDictionary[tuple[LockStore, int], Heartbeat] = WeakValueDi
 
 
 def heartbeat_of(store: LockStore, *, waiter_ttl_ms: int) -> Heartbeat:
-    """Return this process's heartbeat for the store's waiters with this TTL."""
+    """Return this process's shared `Heartbeat` for `store` and `waiter_ttl_ms`."""
     key = (store, waiter_ttl_ms)
     return _heartbeats.get(key) or _heartbeats.setdefault(
         key, Heartbeat(store, waiter_ttl_ms=waiter_ttl_ms)

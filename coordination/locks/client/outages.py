@@ -31,8 +31,9 @@ class OutageTracker:
         return self._error is not None
 
     def tolerate(self, error: CoordinationError) -> Blocked:
-        """Handle a failed call: return a result with a short retry delay, or raise `error` if time
-        has run out.
+        """Record a failed store call, and return a `Blocked` result so that the waiter retries.
+
+        Raise `error` instead if the wait has timed out or the outage has lasted `MAX_OUTAGE_S`.
         """
         now = clock.monotonic()
         if self._error is None:

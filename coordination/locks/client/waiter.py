@@ -23,10 +23,11 @@ class LockWaiter(HeartbeatWaiter):
     heartbeat: Heartbeat
 
     def plan_sleep(self, blocked: Blocked, *, left_s: float, must_poll: bool = False) -> float:
-        """Return how long to sleep on `wakeup` after the store's reply `blocked`.
+        """Return how many seconds to sleep after the store replied that the lock is busy.
 
-        `left_s` is the time until the wait times out. Pass `must_poll` after a call that failed,
-        because the heartbeat does not repeat that call.
+        `left_s` is the time until the wait times out. Normally the waiter sleeps until it is woken,
+        and this method schedules a heartbeat to check the lock. Pass `must_poll` if the acquire
+        call failed: the sleep is then short, because the waiter must retry that call itself.
         """
         if must_poll:
             longest_s = blocked.retry_after_ms / 1000
@@ -36,7 +37,7 @@ class LockWaiter(HeartbeatWaiter):
         return max(0.0, min(left_s, longest_s))
 
     def raise_if_failed(self) -> None:
-        """Raise the store's error if the heartbeat has failed for longer than a waiter retries."""
+        """Raise the store's error if the heartbeat thread gave up retrying during a long outage."""
         if self.error is not None:
             raise self.error
 
@@ -49,7 +50,10 @@ def waiting(
     waiter_ttl_ms: int,
     is_cancelled: Callable[[], bool] = never_cancelled,
 ) -> Iterator[LockWaiter]:
-    """Yield a waiter that receives the request's notifications and heartbeats during the block."""
+    """Yield a `LockWaiter` for a queued lock request.
+
+    During the block, heartbeats keep the request queued, and the store's notifications wake it.
+    """
     heartbeat = heartbeat_of(store, waiter_ttl_ms=waiter_ttl_ms)
     # A handover that happened before the wakeup was registered also notifies it.
     with store.wakeup(request) as wakeup:

@@ -14,7 +14,10 @@ from coordination.security.reencryption import ValueLocation
 
 
 def locations() -> list[ValueLocation]:
-    """Return the columns of the task that waits for a lock, and of its `on_timeout` task."""
+    """Return the `Continuation` columns to re-encrypt when the encryption key changes.
+
+    They hold the Celery signatures of a task that waits for a lock and of its `on_timeout` task.
+    """
     rows = Continuation.objects.using(conf.current().transactions.using)
     return [
         EncryptedColumn(rows=rows, column=field, slots=partial(_signature, field)).location()

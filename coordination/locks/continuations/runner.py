@@ -95,7 +95,7 @@ def run(id_: str, attempt: int) -> str:
 
 
 def _postpone(row: Continuation, error: DecryptionFailed) -> None:
-    """Keep an unreadable continuation for a later attempt, and let others have its lock."""
+    """Schedule a retry of a task that could not be decrypted, and release its lock meanwhile."""
     logger.warning("Could not start continuation %s; will retry: %s", row.id, error)
     request = row.request()
     if repository.postpone(row, f"DecryptionFailed: {error}"):

@@ -31,7 +31,10 @@ _OPEN = Q(
 
 
 def encryption_context(id_: str, field: str) -> str:
-    """Return the context to which one of a continuation's `ENCRYPTED_FIELDS` is bound."""
+    """Return the associated data for encrypting `field` of the `Continuation` row `id_`.
+
+    Decryption needs the same text, so a value that is copied to another row or field is rejected.
+    """
     return f"continuation:{id_}:{field}"
 
 

@@ -47,7 +47,8 @@ class DeadlockCycle:
     def victim(self) -> BlockedRequest:
         """Return the waiting request to abort in order to break the deadlock.
 
-        This is the newest request of a lock holder, so that every process picks the same victim.
+        Of the requests whose thread or task also holds a lock, this is the newest. The rule is
+        deterministic, so that every process picks the same victim.
         """
         return min(self.waits, key=lambda wait: (not wait.holds_lock, wait.waited, wait.id))
 
@@ -91,9 +92,10 @@ def collect_waits(infos: Iterable[LockInfo]) -> list[BlockedRequest]:
 
 
 def _held_by_waiters(infos: list[LockInfo]) -> list[LockInfo]:
-    """Drop the resources whose holders can all finish, directly or after a chain of waits.
+    """Return only the locks that may be deadlocked, because one of their holders is waiting too.
 
-    This takes linear time for a long queue, while the wait-for graph grows with its square.
+    A holder that waits only for locks that were already ruled out does not count. This filter takes
+    linear time in a queue's length, whereas building the wait-for graph takes quadratic time.
     """
     while True:
         waiting = {waiter.context for info in infos for waiter in info.waiters}

@@ -112,7 +112,7 @@ class Granted:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Blocked:
-    """The resource is busy."""
+    """A lock store's reply that the request cannot be granted now, because the lock is busy."""
 
     position: int | None
     """The position in the queue from 1, or None if the request was not queued.
@@ -143,7 +143,10 @@ AcquireResult = Granted | Blocked | RequestFinished
 
 
 class WaitersReply(NamedTuple):
-    """A store's reply to the heartbeat of one resource's waiters. See `Blocked` for the times."""
+    """A store's reply to a heartbeat for one lock: which waiters to wake, and when to call again.
+
+    `retry_after_ms` and `now_us` mean the same as in `Blocked`.
+    """
 
     to_wake: Collection[str]
     """The ids of the requests that no longer wait: they were handed the lock, or are unknown."""

@@ -35,11 +35,11 @@ The dashboard's rate of grants is averaged over whole periods, so it stays exact
 
 
 def grant_rows(grants: GrantChanges) -> list[dict[str, Any]]:
-    """Return the `LockGrant` rows of the grants that a batch changed, sorted by lock and token.
+    """Return `LockGrant` rows for the grants in a batch of events, sorted by lock and token.
 
-    If many grants were routine, only each lock's latest ones get a row, and the first of these
-    counts the others. A grant is routine if the batch has both its start and its release, and no
-    renewal or revoke request.
+    A grant is routine if it was acquired and released within the batch, with no renewal or revoke
+    request. If there are many routine grants, only each lock's latest ones in each sample period
+    get a row. The `omitted` column of the first such row counts the grants that were left out.
     """
     omitted: dict[tuple[str, int], int] = {}
     routine: dict[tuple[str, int], list[int]] = defaultdict(list)

@@ -58,7 +58,7 @@ class PostgresLockResync:
         self._pending: list[tuple[str, ...]] = []
 
     def step(self) -> int:
-        """Emit the next batch of snapshots, and return how many there were.
+        """Write a snapshot event for each lock in the next batch, and return how many.
 
         Raises the errors of `database.run`.
         """

@@ -113,7 +113,7 @@ def _ignore(_record: LockRecordState, _event: StoreEvent, _grants: GrantChanges)
 def _request_fields(
     event: StoreEvent,
 ) -> tuple[str, str, int, str, str, str, Mapping[str, Any], int]:
-    """Return the fields of `RecordedRequest`, in their order."""
+    """Extract the positional arguments for a `RecordedRequest` from a lock event."""
     data = event.data
     requester = data.get("who", data)
     return (
@@ -163,7 +163,10 @@ def _add_holder(record: LockRecordState, event: StoreEvent, grants: GrantChanges
 
 
 def _known_holder(record: LockRecordState, event: StoreEvent) -> RecordedHolder:
-    """Return the holder that the event is about. Raises KeyError, which marks a gap, if unknown."""
+    """Return the lock holder that the event is about.
+
+    Raises KeyError if `record` has no such holder. `apply` then marks the record as missing events.
+    """
     return record.holders[event.data.get("id") or ""]
 
 
@@ -257,7 +260,10 @@ def _resynced(record: LockRecordState, event: StoreEvent, grants: GrantChanges) 
 
 
 def _complete_holder(holder: RecordedHolder, known: RecordedHolder) -> None:
-    """Add the details that only events show, such as the wait time, to a holder from a snapshot."""
+    """Fill in the details that `holder` lacks because it was built from a snapshot of the lock.
+
+    The details, such as the wait time, come from `known`: the same holder as built from events.
+    """
     holder.renewed_us = holder.renewed_us or known.renewed_us
     holder.renewals = max(holder.renewals, known.renewals)
     holder.waited_ms = known.waited_ms if holder.waited_ms is None else holder.waited_ms

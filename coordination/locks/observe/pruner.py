@@ -57,7 +57,7 @@ WITH gone AS (DELETE FROM concord_lock_grant WHERE id = ANY(ARRAY(
 
 
 class LockPruner:
-    """Packs and prunes the lock history in the database alias `using`."""
+    """Compacts the stored lock events and deletes old lock history in the database `using`."""
 
     def __init__(self, using: str) -> None:
         """Use COORDINATION["HISTORY"] as the retention period."""
@@ -69,7 +69,7 @@ class LockPruner:
         )
 
     def step(self) -> int:
-        """Do one batch of work. Return 0 when a pass over the whole history is complete."""
+        """Compact or delete one batch of lock history. Return 0 once a full pass is complete."""
         return self._jobs.step()
 
     def _delete_unused(self) -> int:
@@ -80,7 +80,7 @@ class LockPruner:
         return len(keys)
 
     def _delete_grants(self) -> int:
-        """Delete the old grant rows of the next locks. Return how many locks were examined."""
+        """Delete old `LockGrant` rows for the next batch of locks. Return the number of locks."""
         keys = [row[0] for row in self._run(NEXT, self._after, RESOURCES_MAX)]
         if not keys:
             self._after = ""
@@ -93,7 +93,10 @@ class LockPruner:
 
 
 def _snapshots(events: Sequence[StoreEvent]) -> list[StoreEvent]:
-    """Return, in the place of each lock's last event, a snapshot of its state after that event."""
+    """Summarize each lock's `events` as one snapshot event that holds the resulting state.
+
+    The snapshot has the version and sequence number of the lock's last event.
+    """
     by_name: dict[str, list[StoreEvent]] = {}
     for event in events:
         by_name.setdefault(event.name, []).append(event)

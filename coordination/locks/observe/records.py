@@ -97,7 +97,7 @@ class LockRecord(models.Model):
 class LockGrant(models.Model):
     """One acquisition of a lock (a grant): who held the lock, from when, and how the hold ended.
 
-    Under heavy load, only a sample of the grants that were released at once have a row.
+    Under heavy load, grants that were held only briefly are sampled, so not all have a row.
     """
 
     key = models.TextField()

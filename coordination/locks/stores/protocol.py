@@ -28,8 +28,8 @@ class LockStore(Protocol):
     to a waiter, the waiter must promptly confirm that it takes the lock, or the next waiter gets
     it.
 
-    A store that a crowd of new requests would overload also has an attribute `joins_max`: the
-    number of them that one process may send at once.
+    To avoid overload, a store may set the optional attribute `joins_max`: the maximum number of
+    new lock requests that one process sends to it concurrently.
     """
 
     alias: str

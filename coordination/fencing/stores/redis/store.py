@@ -52,8 +52,8 @@ class RedisFencedValueStore:
         """Write the value (None deletes it), unless the stored fencing token is newer than `fence`.
 
         With `expected`, write only if it equals the SHA-1 of the stored JSON text (of "" if there
-        is no value). With `fence=None`, neither the token nor `expected` is checked. With
-        `return_differing`, another text is returned instead of being recorded as a conflict.
+        is no value). With `return_differing`, a mismatch returns the stored text and is not
+        recorded as a conflict. With `fence=None`, neither the token nor `expected` is checked.
         """
         operation = "delete" if value is None else "set"
         check = (expected or "", "1" if return_differing else "")

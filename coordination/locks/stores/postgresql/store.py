@@ -132,7 +132,10 @@ class PostgresLocks:
             # The lock was not granted. The deadline has passed, so report this like any other
             # timeout.
             raise OutcomeUnknown(
-                f"{request.resource}: {error}.", name=request.name, store=self.alias
+                f"{request.resource} was not acquired: the call passed its deadline while waiting "
+                f"for the lock's database row. Try again. PostgreSQL reported: {error}.",
+                name=request.name,
+                store=self.alias,
             ) from error
         status, *rest, position = row
         if status == "held":
@@ -152,7 +155,10 @@ class PostgresLocks:
     def heartbeat(
         self, waiters: Mapping[Resource, Sequence[str]], *, waiter_ttl_ms: int
     ) -> list[WaitersReply]:
-        """Restart the waiters' TTL in one statement, and serve blocked queues in a second."""
+        """Restart the waiters' TTL, and hand locks whose lease has expired to their next waiters.
+
+        This takes one SQL statement, and a second one if a lease has expired.
+        """
         calls = [
             {"kind": resource.kind, "name": resource.name, "calls": ids}
             for resource, ids in waiters.items()

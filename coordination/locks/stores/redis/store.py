@@ -70,7 +70,8 @@ OPERATIONS = ("acquire", "release", "renew", "force", "revoke", "info", "heartbe
 def script_source(operation: str, *, op_id: bool = False) -> str:
     """Return the complete Lua source of an operation, including the shared files.
 
-    With `op_id`, return the variant for calls whose result is stored for long.
+    With `op_id`, include `op_id.lua`. That variant is for calls whose result must be kept for
+    retries for longer than `RESULT_TTL_MS`.
     """
     prelude, wait_queue, own = (
         (_HERE / f"{name}.lua").read_text() for name in ("prelude", "wait_queue", operation)
@@ -81,7 +82,10 @@ def script_source(operation: str, *, op_id: bool = False) -> str:
 
 
 class _ShardHeartbeat(NamedTuple):
-    """One call of `heartbeat.lua`, and the indexes of its resources among those of all shards."""
+    """The KEYS and ARGV of the `heartbeat.lua` call for the locks of one shard.
+
+    `indexes` holds the position of each of those locks in the result of `RedisLocks.heartbeat()`.
+    """
 
     indexes: list[int]
     keys: list[Argument]
@@ -179,7 +183,10 @@ class RedisLocks:
     def heartbeat(
         self, waiters: Mapping[Resource, Sequence[str]], *, waiter_ttl_ms: int
     ) -> list[WaitersReply | CoordinationError]:
-        """Restart the waiters' TTL and serve their queues, with one script call for each shard."""
+        """Restart the waiters' TTL, and hand available locks to their next waiters.
+
+        This takes one Lua script call for each shard.
+        """
         shards: dict[str, _ShardHeartbeat] = {}
         for index, (resource, ids) in enumerate(waiters.items()):
             keys = keys_of(resource)

@@ -175,14 +175,18 @@ class SqliteLockState:
         return self._select(SELECT_QUEUE, count)
 
     def summary(self, up_to_position: int = POSITION_MAX) -> tuple[int, int | None]:
-        """Return the number of waiters up to a position, and when the first lease expires."""
+        """Return the number of waiters, and the earliest expiry of a holder's lease (or None).
+
+        Waiters whose queue position is greater than `up_to_position` are not counted.
+        """
         ((waiters, expiry_us),) = self.db.execute(SUMMARY, (*self._key, up_to_position))
         return waiters, expiry_us
 
     def blocked_until_us(self) -> int | None:
-        """Return when the lease expires, if the lock is held exclusively and no claim has expired.
+        """Return when the exclusive holder's lease expires.
 
-        There is then nothing to remove or to grant. Otherwise return None.
+        Return None if there is no exclusive holder, or if any holder or waiter has expired. Any
+        other result thus tells the caller that there is nothing to remove or to grant.
         """
         row = self.db.execute(BLOCKED_UNTIL, (*self._key, self.now_us)).fetchone()
         return None if row is None else row[0]

@@ -160,7 +160,7 @@ class SqliteLocks:
     def heartbeat(
         self, waiters: Mapping[Resource, Sequence[str]], *, waiter_ttl_ms: int
     ) -> list[WaitersReply]:
-        """Restart the waiters' TTL and serve their queues, in one transaction."""
+        """Restart the waiters' TTL and hand available locks to waiters, in one transaction."""
         with self._transaction(None) as transaction:
             return [
                 self._heartbeat(transaction.load(resource), ids, ttl_ms=waiter_ttl_ms)

@@ -296,10 +296,11 @@ class AcquireOperation:
         return self._confirm(claim) if position < queue.admitted else self._wait(claim, queue)
 
     def _follow(self, own_claim: OwnClaim, path: str, *, position: int | None) -> Blocked | None:
-        """Watch the data of the claim at `path`, which is directly ahead. See `predecessor_watch`.
+        """Set a data watch on `path`, the node directly ahead of this waiter in the lock's queue.
 
-        `position` is the waiter's index in the queue, if that was just read. Return None if the
-        queue must be read: the claim is gone, or it still waits and the position is unknown.
+        `position` is this waiter's index in the queue, or None if unknown. Return `Blocked`, or
+        None if the caller must read the queue again: the node ahead is gone, or it is also a waiter
+        and `position` is unknown. See `predecessor_watch`.
         """
         request, shared = self._request, self._shared
         watch = PredecessorWatch(path, partial(shared.wakeups.notify, request.id))

@@ -25,9 +25,9 @@ REFRESH_AFTER_SHARE = 0.25
 def send_heartbeat(
     shared: SharedStoreState, waiters: Mapping[Resource, Sequence[str]], *, waiter_ttl_ms: int
 ) -> list[WaitersReply]:
-    """Serve the waiters, and return one reply for each resource.
+    """Restart the waiters' TTL, and remove the expired holders and waiters that block them.
 
-    Raises StoreUnavailable or OutcomeUnknown.
+    Return one reply for each resource. Raises StoreUnavailable or OutcomeUnknown.
     """
     items = list(waiters.items())
     replies: list[WaitersReply] = []
@@ -38,7 +38,7 @@ def send_heartbeat(
 
 
 class HeartbeatOperation:
-    """The heartbeat of one batch of resources."""
+    """One heartbeat, which keeps this process's waiters queued for a batch of ZooKeeper locks."""
 
     def __init__(self, shared: SharedStoreState, *, waiter_ttl_ms: int) -> None:
         self._shared = shared
@@ -46,7 +46,10 @@ class HeartbeatOperation:
         self._ttl_ms = waiter_ttl_ms
 
     def run(self, waiters: Mapping[Resource, Sequence[str]]) -> list[WaitersReply]:
-        """Refresh the waiters that are still blocked, and check the claims that block them."""
+        """Restart blocked waiters' TTL, and remove the expired nodes that block them.
+
+        Return one reply for each resource, which names the waiters to wake.
+        """
         shared = self._shared
         listings = self._op.send(*(GetChildren(shared.tree.name(each)) for each in waiters))
         queues = [
@@ -70,13 +73,16 @@ class HeartbeatOperation:
         ]
 
     def _still_blocked(self, queue: ClaimQueue, ids: set[str]) -> list[OwnClaim]:
-        """Return the claims of those requests in `ids` that are queued and must go on waiting."""
+        """Return the cached nodes of the lock requests in `ids` that must keep waiting."""
         behind = queue.names if queue.is_barrier else queue.names[queue.admitted :]
         cached = (self._shared.own_claim(name.id) for name in behind if name.id in ids)
         return [each for each in cached if each is not None and not each.stale]
 
     def _refresh(self, blocked: Sequence[OwnClaim]) -> None:
-        """Restart the TTL of the waiters that need it. Mark those that changed as stale."""
+        """Restart the TTL of the waiters that are due for it, by rewriting their nodes.
+
+        If ZooKeeper rejects a write, the cached node is marked stale so that it is read again.
+        """
         now_ms = self._op.now().at_most()
         # A waiter's own thread may replace its cached claim at any time, so read that only once.
         due = [
@@ -110,7 +116,10 @@ class HeartbeatOperation:
         self._watch_again([each for each in watching if not each.stale])
 
     def _watch_again(self, watching: Sequence[OwnClaim]) -> None:
-        """Replace the watches on waiters' own nodes, which the heartbeat's writes have used up."""
+        """Set the waiters' watches on their own nodes again.
+
+        A ZooKeeper watch fires only once, and the heartbeat's write to each node has fired it.
+        """
         for own_claim in watching:
             own_claim.watched = True
         replies = self._op.send(
@@ -121,9 +130,10 @@ class HeartbeatOperation:
                 own_claim.mark_stale()
 
     def _check_blockers(self, queues: Sequence[ClaimQueue]) -> dict[Resource, int]:
-        """Remove expired claims from the head of each queue, and let complete barriers pass.
+        """Remove expired nodes from the head of each wait queue.
 
-        Return the milliseconds until each resource must be checked again.
+        Also let a barrier's waiters pass if all parties have arrived. Return the milliseconds until
+        each resource must be checked again.
         """
         shared, op = self._shared, self._op
         for queue in queues:
@@ -146,7 +156,7 @@ class HeartbeatOperation:
 
 
 def _head(queue: ClaimQueue) -> Sequence[ClaimName]:
-    """Return the claims whose expiry may admit a waiter: the holders and the first waiter.
+    """Return the nodes whose expiry could unblock a waiter: the holders and the first waiter.
 
     An expired waiter further back blocks no one until it is first.
     """

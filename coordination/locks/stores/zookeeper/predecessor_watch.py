@@ -17,9 +17,10 @@ POSITION_MAX = 32
 
 
 def can_follow(ahead: ClaimName, own: ClaimName, *, position: int) -> bool:
-    """Return whether the waiter `own`, at queue index `position`, should watch the data of `ahead`.
+    """Return whether the waiter `own` should set a data watch on `ahead`, the node before it.
 
-    Consecutive sequence numbers prove that no other claim lies between the two.
+    Both requests must be exclusive, and the waiter's queue index `position` at most `POSITION_MAX`.
+    Their sequence numbers must be consecutive, which proves that no node lies between them.
     """
     both_exclusive = ahead.mode is own.mode is LockMode.EXCLUSIVE
     return both_exclusive and own.number == ahead.number + 1 and position <= POSITION_MAX
@@ -27,7 +28,7 @@ def can_follow(ahead: ClaimName, own: ClaimName, *, position: int) -> bool:
 
 @dataclass(slots=True, eq=False)
 class PredecessorWatch:
-    """One ZooKeeper watch on the data of the claim directly ahead of a waiter."""
+    """A ZooKeeper data watch on the node directly ahead of a waiter in a lock's queue."""
 
     path: str
     wake: Callable[[], None]
@@ -42,10 +43,10 @@ class PredecessorWatch:
 
     @property
     def may_be_granted_now(self) -> bool:
-        """Whether the claim was waiting, and has been written since."""
+        """Whether the waiter ahead may have been granted the lock, because its node has changed."""
         return not self.was_granted and self.event_type == "CHANGED"
 
     @property
     def has_freed_lock(self) -> bool:
-        """Whether the claim had the lock and is gone, so that the waiter is first in the queue."""
+        """Whether the node ahead held the lock and was deleted, so this waiter is now first."""
         return self.was_granted and self.event_type == "DELETED"

@@ -175,7 +175,10 @@ class SharedStoreState:
         return own_claim
 
     def replace_claim(self, own_claim: OwnClaim, old: ClaimNode, new: ClaimNode) -> None:
-        """Cache a heartbeat's write, unless the waiter's own thread has cached a later one."""
+        """Replace a waiter's cached node `old` with `new`, which a heartbeat has just written.
+
+        Does nothing if the waiter's own thread has updated the cache in the meantime.
+        """
         with self._mutex:
             if own_claim.claim == old:
                 own_claim.claim = new
@@ -287,8 +290,9 @@ class SharedStoreState:
     def _delete_orphaned_results(self, op: ZooKeeperOperation) -> float | None:
         """Check random samples of the nodes that store results, and delete the expired ones.
 
-        A process normally deletes its own result nodes. This cleans up after processes that have
-        exited. Return 0, to be run again, if even the last sample had many expired nodes.
+        A process normally deletes its own result nodes. This job cleans up after processes that
+        have exited. If every sample had many expired nodes, return 0, the delay in seconds until
+        the job runs again. Otherwise return None.
         """
         names, _ = op.send_one(GetChildren(self.tree.results))
         names = random.sample(names, min(RESULT_SAMPLE_SIZE * RESULT_SAMPLES_MAX, len(names)))

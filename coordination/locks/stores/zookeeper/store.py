@@ -110,7 +110,7 @@ class ZooKeeperLocks:
     def heartbeat(
         self, waiters: Mapping[Resource, Sequence[str]], *, waiter_ttl_ms: int
     ) -> list[WaitersReply]:
-        """Restart the TTL of the waiters, and remove the expired claims that block them."""
+        """Restart the waiters' TTL, and remove the expired holders and waiters that block them."""
         return send_heartbeat(self._shared, waiters, waiter_ttl_ms=waiter_ttl_ms)
 
     def release(

@@ -63,7 +63,7 @@ class ClaimQueue:
 
     @property
     def is_barrier(self) -> bool:
-        """Whether the claims are parties of a barrier."""
+        """Whether this wait queue belongs to a barrier."""
         return bool(self.names) and self.names[0].mode is LockMode.PARTY
 
     def admits(self, mode: LockMode, limit: int) -> bool:
@@ -72,7 +72,7 @@ class ClaimQueue:
         return mode is not LockMode.PARTY and grant_rules.count_grantable(joined, ()) == len(joined)
 
     def with_claim(self, claim: ClaimNode) -> "ClaimQueue":
-        """Return a copy with a new claim at the end."""
+        """Return a copy of the queue with the holder or waiter `claim` added at the end."""
         added = sorted_claim_names([claim.path.rpartition("/")[2]])
         return replace(self, names=[*self.names, *added])
 

@@ -8,7 +8,10 @@ from coordination.runtime.process_identity import identity
 
 
 def command_origin() -> AbstractContextManager[None]:
-    """Record this host and process as the address, with the SSH client and sudo user, if any."""
+    """Return a context in which the audit log records actions as coming from the command line.
+
+    The logged address names this host and process, and the SSH client and sudo user, if any.
+    """
     address = identity()
     if client := os.environ.get("SSH_CLIENT", "").partition(" ")[0]:
         address += f", ssh from {client}"

@@ -52,7 +52,10 @@ WHERE shift <> 0 AND {column} = ANY(%s::text[]) AND feed_seq > %s
 
 
 class EventCommitter:
-    """Commits the batches of all loops of one observer process."""
+    """Saves batches of new events, and updates the dashboard's records from them.
+
+    All background loops of one observer process share one instance.
+    """
 
     def __init__(
         self, event_log: EventLog, projections: Sequence[Projection], feed: Feed | None
@@ -70,16 +73,17 @@ class EventCommitter:
         position: FeedPosition,
         *claims: Statement,
     ) -> None:
-        """Give the events the next feed positions and apply them, in one transaction.
+        """Give the events the next positions in the event feed, and update their objects' records.
 
-        Raises CursorMoved if a claim fails, and the errors of `database.run`.
+        Both happen in one transaction. Raises CursorMoved if one of `claims` fails, and the errors
+        of `database.run`.
 
         Args:
-            events: grouped by object type, with each object's events in version order. Those of a
-                type that is not stored in batches must already be rows.
+            events: grouped by object type, with each object's events in version order. Events
+                whose type is not in `BATCHED` must already be saved in `concord_event_row`.
             records: the objects' records, loaded after `position` was read.
-            position: the feed's position, read after the cursors that `claims` compare.
-            claims: compare-and-set statements, which ensure that only one observer commits.
+            position: the end of the feed. Read it after reading the cursors that `claims` check.
+            claims: compare-and-set updates of cursors, which ensure that only one observer commits.
         """
         for seq, event in enumerate(events, position.seq + 1):
             event.seq = seq
@@ -110,9 +114,10 @@ class EventCommitter:
                 self._publisher.repair()
 
     def distrust_feed(self) -> None:
-        """Compare the Redis feed with the database before the next append.
+        """Make the next append to the Redis event feed first compare the feed with the database.
 
-        Call this after a lost connection, because the server may have lost committed events.
+        Call this after losing the database connection, because the database may have lost committed
+        events.
         """
         if self._publisher is not None:
             self._publisher.mark_out_of_sync()
@@ -129,7 +134,10 @@ class EventCommitter:
         return changes
 
     def _run(self, before: list[Statement], count: int, after: list[Statement]) -> tuple[int, str]:
-        """Reserve `count` positions between the statements. Return the last one and the epoch."""
+        """In one transaction, run `before`, reserve `count` feed positions, and run `after`.
+
+        Return the last reserved position and the feed's epoch (an id that changes on a restart).
+        """
         reserve = Statement(_RESERVE, (count,))
         try:
             results = run_if_cursor_unchanged(self.event_log.using, *before, reserve, *after)

@@ -74,7 +74,10 @@ def move_cursor(name: str, *, before: int, after: int) -> Statement:
 
 
 def move_cursors(moves: Sequence[CursorMove]) -> Statement:
-    """Return SQL that moves or creates several cursors, and fails if one has other old values."""
+    """Return SQL that advances several `Cursor` rows, and creates those that do not exist.
+
+    This is a compare-and-set: the statement fails if a row no longer has its move's old values.
+    """
     return Statement(_MOVE_MANY, (json.dumps(moves),))
 
 

@@ -22,19 +22,23 @@ _ERA_LIMIT: Final = 2**31
 
 
 def count_dropped(object_type: str) -> Statement:
-    """Return the query for the number of events of one type that were ever dropped."""
+    """Return a query for how many events of one type were deleted before an observer read them."""
     return Statement(_COUNT, (object_type,))
 
 
 def recently_dropped(using: str) -> list[str]:
-    """Return the object types whose retained history lacks events that PostgreSQL dropped.
+    """Return the object types, such as "lock", that lost events within the HISTORY period.
 
-    Transactions are left out, because they are checked against their own rows.
+    PostgreSQL drops events when too many are waiting for an observer. "transaction" is left out,
+    because transactions are checked against their own rows instead of their events.
     """
     (result,) = database.run(using, Statement(_RECENT, (conf.current().history_days,)))
     return [object_type for (object_type,) in result.rows]
 
 
 def era_after(dropped: int) -> int:
-    """Return the stream generation (`era`) of a PostgreSQL store that dropped so many events."""
+    """Return the `era` of a PostgreSQL store, given how many events it has dropped in total.
+
+    The era is a number that changes whenever events are lost.
+    """
     return dropped % _ERA_LIMIT

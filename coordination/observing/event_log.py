@@ -77,7 +77,7 @@ class FeedPosition:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PendingPage:
-    """The oldest event rows without a feed position, in id order."""
+    """A page of the oldest event rows that no observer has processed yet, in id order."""
 
     position: FeedPosition
     events: list[StoreEvent]
@@ -88,7 +88,11 @@ class PendingPage:
     """How many rows of each object type were ever deleted before an observer had read them."""
 
     def claim(self) -> Statement:
-        """Return SQL that fails if another observer has since committed in one of the shards."""
+        """Return compare-and-set SQL that lets only one observer commit this page's events.
+
+        Events are divided into shards by object. The statement fails if another observer has
+        committed events in one of this page's shards since the page was read.
+        """
         return move_cursors(
             [CursorMove(name, seq, "", seq + 1, "") for name, seq in self.cursors.items()]
         )
@@ -108,8 +112,11 @@ class EventLog:
         return self._position(database.run(self.using, Statement(READ_POSITION))[0].rows)
 
     def pending(self, shards: Collection[int], *, after_id: int = 0) -> PendingPage:
-        """Return the next rows of `shards`. Rows that can wait for a predecessor start after
-        `after_id`.
+        """Return the oldest event rows in `shards` that no observer has processed yet.
+
+        Rows with an id up to `after_id` are skipped, so that the caller can read past events that
+        are waiting for a missing earlier event. The object types in `BATCHED` never wait, so their
+        rows are never skipped.
         """
         # Read the position second, so that it covers every batch that the cursors have counted.
         page, position = database.run(

@@ -109,10 +109,10 @@ def epoch_key(node: str) -> str:
 
 
 def encode(event: StoreEvent, *, after: int, epoch: str, row: dict[str, Any] | None) -> FeedEntry:
-    """Build the entry that publishes an event on the dashboard's feed, after position `after`.
+    """Build the entry that publishes an event on the dashboard's feed.
 
-    `row` is the record of the affected object, such as a lock, after the event. `epoch` is the
-    feed's id, which changes when the feed restarts.
+    `after` is the position of the previous entry. `row` is the updated record of the affected
+    object, such as a lock. `epoch` is the feed's id, which changes when the feed restarts.
     """
     data: Any = dict(event.data)
     size = len(json.dumps(data))

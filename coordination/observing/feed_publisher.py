@@ -40,12 +40,18 @@ FeedChange = tuple[StoreEvent, dict[str, Any] | None]
 
 
 def is_crowded(events: Sequence[StoreEvent]) -> bool:
-    """Return whether these events of one object type are too many for one feed entry each."""
+    """Return whether there are too many `events` to publish each one on the dashboard's feed.
+
+    All `events` must have the same object type.
+    """
     return len(events) > UNCOALESCED_MAX and events[0].object in BATCHED
 
 
 def coalesce(events: Sequence[StoreEvent]) -> list[StoreEvent]:
-    """Return the last event of each lock, counter or queue, in feed order. All have one type."""
+    """Return only the last event of each lock, counter or queue, in feed order.
+
+    All `events` must have the same object type.
+    """
     if events[0].object == "queue":  # The last word of the name identifies the event.
         last = {event.name.rpartition(" ")[0]: event for event in events}
     else:
@@ -164,7 +170,11 @@ class FeedPublisher:
             after = tail = events[-1].seq
 
     def _append(self, changes: Sequence[FeedChange], after: int, *, tail: int, epoch: str) -> bool:
-        """Append the changes that follow position `after`, if the stream has reached `tail`."""
+        """Append `changes` to the Redis feed, and return whether the feed accepted them all.
+
+        `after` is the position that precedes the first change. The feed accepts them only if it has
+        the id `epoch` and already reaches position `tail`.
+        """
         for start in range(0, len(changes), APPEND_MESSAGES_MAX):
             entries = []
             for event, row in changes[start : start + APPEND_MESSAGES_MAX]:

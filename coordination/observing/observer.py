@@ -71,8 +71,8 @@ class Observer:
     def maintain(self) -> None:
         """Record that this observer is alive, and copy any missing events to the Redis feed.
 
-        Also copy interventions from before the audit log into it, because their events may be
-        processed only after `migrate`. Call this about once a second.
+        Also backfill the audit log with operator actions that predate it. `migrate` does that too,
+        but misses actions whose events were not processed yet. Call this about once a second.
         """
         self._event_log.heartbeat()
         self._committer.repair_feed()
@@ -101,7 +101,10 @@ class Observer:
     def _select(
         self, events: Sequence[StoreEvent], records: Records, page: PendingPage
     ) -> list[StoreEvent]:
-        """Return the events that need not wait for a predecessor, in the order to apply them."""
+        """Return the events that can be applied now, in the order to apply them.
+
+        An event is left out while it waits for a missing earlier event of the same object.
+        """
         selection = select_events(
             [PendingEvent(id=event.id, event=event) for event in events],
             versions=self._committer.projections.versions(events, records),

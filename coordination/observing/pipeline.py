@@ -85,7 +85,7 @@ class ObserverLoop:
 
 
 class _SharedJob:
-    """Runs the loop called `name` while this observer has that job."""
+    """Runs the background loop `name` only while it is assigned to this observer process."""
 
     def __init__(
         self, name: str, make_loops: Callable[[], Sequence[ObserverLoop]], share: WorkShare
@@ -110,9 +110,9 @@ class _SharedJob:
 def share_loops(
     make_loops: Callable[[], Sequence[ObserverLoop]], share: WorkShare
 ) -> list[ObserverLoop]:
-    """Return the loops of `make_loops`, changed to do nothing while another observer has the job.
+    """Wrap the loops of `make_loops`, so that each runs only in the observer it is assigned to.
 
-    `make_loops` is called again whenever this observer takes over a job, so it must do no I/O.
+    `make_loops` is called again whenever this observer takes over a loop, so it must do no I/O.
     """
     loops = []
     for loop in make_loops():

@@ -33,13 +33,19 @@ OUTAGE_ERRORS = (CoordinationError, StatementError, django.db.Error)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PollIntervals:
-    """Seconds to wait between steps: `busy_s` after work was found, rising to `idle_s` without."""
+    """The seconds that a polling loop pauses between steps.
+
+    The pause is `busy_s` after a step that found work, and grows to `idle_s` while there is none.
+    """
 
     busy_s: float
     idle_s: float
 
     def after_idle_step(self, last_pause_s: float) -> float:
-        """Return the pause after a step that found no work. A `busy_s` of 0 goes to `idle_s`."""
+        """Return the longer pause that follows a step that found no work, at most `idle_s`.
+
+        If both `busy_s` and the last pause are 0, return `idle_s` at once.
+        """
         return min(self.idle_s, max(self.busy_s, last_pause_s) * IDLE_FACTOR or self.idle_s)
 
 

@@ -38,7 +38,10 @@ class ProjectionBatch(Protocol):
         """Return the statements that save the changed records, statistics and history rows."""
 
     def written(self) -> list[RecordKeys]:
-        """Return the rows whose `feed_seq` the statements may set."""
+        """Return the keys of the rows in which `statements()` may set the `feed_seq` column.
+
+        The caller corrects that column once the events' final positions in the feed are known.
+        """
 
 
 class Projection(Protocol):
@@ -64,7 +67,7 @@ class Projection(Protocol):
         """
 
     def clear(self) -> list[Statement]:
-        """Return the statements that delete everything that batches write, before a rebuild."""
+        """Return SQL that deletes the rows that this projection wrote, so they can be rebuilt."""
 
     def prune(self) -> list[Statement]:
         """Return the statements that delete a batch of rows that are past their retention."""
@@ -79,9 +82,11 @@ and released. Its events are checked and stored in any case.
 
 
 def sample_size(groups: Collection[Collection[Any]]) -> int:
-    """Return how many routine operations of each group, such as a queue's messages, get a row.
+    """Return the maximum number of history rows to save for each of `groups`.
 
-    All get one, unless there are more than `ROUTINE_ROWS_MAX`. Each group gets at least one.
+    A group holds one object's uneventful operations, such as a queue's messages that were acked at
+    once. All are saved if they total at most `ROUTINE_ROWS_MAX`. Otherwise the groups share that
+    limit equally, with at least one row each.
     """
     if sum(map(len, groups)) <= ROUTINE_ROWS_MAX:
         return ROUTINE_ROWS_MAX

@@ -75,7 +75,10 @@ class _NoRows(models.Manager[Any]):
 
 
 class EventRowTable(models.Model):
-    """Makes `flush` empty the rows behind the `Event` view. A migration defines the columns."""
+    """The table of single events under the `Event` view. A migration defines its columns.
+
+    This model exists so that Django's `flush` command empties the table.
+    """
 
     id = models.BigIntegerField(primary_key=True)
 
@@ -91,7 +94,10 @@ class EventRowTable(models.Model):
 
 
 class EventBatchTable(models.Model):
-    """Makes `flush` empty the batches behind the `Event` view. A migration defines the columns."""
+    """The table of event batches under the `Event` view. A migration defines its columns.
+
+    This model exists so that Django's `flush` command empties the table.
+    """
 
     last_seq = models.BigIntegerField(primary_key=True)
 

@@ -40,7 +40,10 @@ _LEAVE: Final = "DELETE FROM concord_cursor WHERE name = %s"
 
 
 class WorkShare:
-    """One observer's share of the shards and jobs. Before the first `refresh`, it has them all."""
+    """Decides which event shards and background jobs this observer handles when several run.
+
+    Until the first `refresh`, this observer handles all of them.
+    """
 
     def __init__(self, using: str) -> None:
         # The names sort by age, so that a restart does not move the share of an older observer.
@@ -59,7 +62,10 @@ class WorkShare:
         return crc32(name.encode()) % count == rank
 
     def refresh(self) -> None:
-        """Announce this observer, and update its share. Raises the errors of `database.run`."""
+        """Record that this observer is alive, and recompute its share of the observers' work.
+
+        Raises the errors of `database.run`.
+        """
         node = conf.current().node
         *_, members = database.run(
             self._using,
@@ -73,5 +79,8 @@ class WorkShare:
         self._rank_and_count = rank, count
 
     def leave(self) -> None:
-        """Hand this observer's share to the others at once. Raises the errors of `database.run`."""
+        """Unregister this observer, so that the others take over its work without a timeout.
+
+        Raises the errors of `database.run`.
+        """
         database.run(self._using, Statement(_LEAVE, (self._name,)))

@@ -27,8 +27,9 @@ Scan = Callable[[str | None, bool], ScannedBatch]
 
 
 def locations() -> list[ValueLocation]:
-    """Return the locations without any I/O. Visit them in this order, because messages flow from
-    the outboxes to the stores.
+    """Return the outboxes and stores that `concord reencrypt` scans for messages. Does no I/O.
+
+    Scan them in the order returned, because messages move from the outboxes to the stores.
     """
     scans: dict[str, Scan] = {
         f"outbox in database {using}": partial(scan_outbox, using) for using in connections.settings
@@ -58,7 +59,11 @@ def _if_migrated(store: QueueStore, scan: Scan, cursor: str | None, rewrite: boo
 
 
 def _scan_permits(store: QueueStore, _cursor: str | None, rewrite: bool) -> ScannedBatch:
-    """Visit the store's permits in one batch. There is at most one for each pair of queues."""
+    """Count the store's move permits by encryption key. With `rewrite`, re-encrypt them.
+
+    A permit lets encrypted messages move between two queues. There is at most one for each pair of
+    queues, so all are handled in one batch.
+    """
     batch, current = ScannedBatch(), encryption.current_key_id()
     if current is None:
         return batch  # permits matter only to encrypted messages, which are counted themselves

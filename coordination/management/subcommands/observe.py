@@ -143,7 +143,10 @@ def _run_until_stopped() -> None:
 
 
 def _prune_projection(projection: Projection) -> int:
-    """Delete a batch of old read model rows. Return their number, or 0 if there were only a few."""
+    """Delete a batch of old rows from the dashboard's tables, and return their number.
+
+    Return 0 if fewer than `PRUNE_AGAIN_ROWS` were deleted, so that the caller stops for now.
+    """
     results = database.run(_using(), *projection.prune())
     deleted = sum(int(each.status.split()[1]) for each in results if "DELETE" in each.status)
     return deleted if deleted >= PRUNE_AGAIN_ROWS else 0

@@ -14,7 +14,7 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 
 def handle(options: Mapping[str, Any]) -> None:
-    """Change the ACLs, and print how many nodes were changed and which were not."""
+    """Apply a ZooKeeper store's ACL to its existing nodes. Print the count and skipped paths."""
     store = registry.zookeeper_store(options["store"])
     # kazoo is optional. The call above raises NotSupportedByStore if it is not installed.
     from coordination.connections.zookeeper.existing_nodes import apply_acl

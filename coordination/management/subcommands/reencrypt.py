@@ -56,10 +56,10 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 
 def handle(options: Mapping[str, Any]) -> int:
-    """Visit every stored value, and return 0 if all have the first key (or none, without ENCRYPT).
+    """Re-encrypt stored values with the first key in KEYS, or decrypt them if ENCRYPT is false.
 
-    Return 1 if values remain that have another key or could not be read or inspected, and 2 if a
-    store was unreachable or the run was interrupted.
+    Return 0 if every value is now in that form, 1 if some are not or could not be read or
+    inspected, and 2 if a store was unreachable or the run was interrupted.
     """
     settings, checkpoint = conf.current().encryption, options["checkpoint"]
     if not settings.keys and not options["dry_run"]:
@@ -98,7 +98,11 @@ def _open_checkpoint(progress: ScanProgress, path: Path) -> None:
 
 @dataclass(slots=True)
 class ReencryptionRun:
-    """Scans all locations, and continues with the others if one is unreachable."""
+    """One run of `concord reencrypt` over every location that may hold encrypted values.
+
+    A location is, for example, the queues of one store. If one is unreachable, the run continues
+    with the others.
+    """
 
     progress: ScanProgress
     checkpoint: Path | None
@@ -107,11 +111,11 @@ class ReencryptionRun:
 
     @property
     def complete(self) -> bool:
-        """Whether the last `scan_all` visited every location."""
+        """Whether `scan_all` finished without an interruption or an unreachable store."""
         return not self.unreachable and not self.stop.is_set()
 
     def scan_all(self) -> None:
-        """Visit the locations that are not done yet."""
+        """Count or re-encrypt the values in each table or store that is not fully scanned yet."""
         for primitive, locations in PRIMITIVES.items():
             with self._reporting_failure(primitive):
                 for location in () if self.stop.is_set() else locations():
@@ -150,7 +154,7 @@ def _counts(totals: ScanTotals) -> str:
 
 
 def _report(run: ReencryptionRun) -> int:
-    """Print the verdict on each key, and return the exit status."""
+    """Print whether each encryption key is still needed, and return the exit status."""
     total, current = run.progress.total(), run.progress.key_id
     configured, doubt = conf.current().encryption.keys, _doubt(run, total)
     _print("")
@@ -174,7 +178,10 @@ def _report(run: ReencryptionRun) -> int:
 
 
 def _doubt(run: ReencryptionRun, total: ScanTotals) -> str:
-    """Return why a key that no counted value uses may be needed all the same, or ""."""
+    """Return why the scan may have missed values, or "" if it read them all.
+
+    A missed value could still need an encryption key that appears to be unused.
+    """
     if run.stop.is_set():
         return "the run was interrupted"
     if run.unreachable:

@@ -98,7 +98,7 @@ class EventImporter(ABC, Generic[EventT]):
 
     @abstractmethod
     def convert(self, batch: ShardBatch[EventT]) -> list[StoreEvent]:
-        """Convert the new events of one stream shard, in stream order.
+        """Convert the events read from one shard of a store to `StoreEvent`s, in stream order.
 
         Each event's data must have its stream position under the key "position".
         """
@@ -169,7 +169,11 @@ class EventImporter(ABC, Generic[EventT]):
     def _import_batches(
         self, store: _ImportedStore[EventT], batches: Sequence[ShardBatch[EventT]]
     ) -> int | None:
-        """Commit the batches. Return how much was done, or None if the import has to wait."""
+        """Commit the batches. Return the number of events or, without any, of cursors advanced.
+
+        Return None and commit nothing if the observer must first process events that an earlier
+        Concord release imported from this store.
+        """
         converted = [self.convert(batch) for batch in batches]
         moves: dict[int, tuple[StreamCursor, StreamCursor]] = {}
         shards: list[list[StoreEvent]] = []
@@ -212,7 +216,7 @@ class EventImporter(ABC, Generic[EventT]):
     def _assign_versions(
         self, events: Sequence[StoreEvent], records: Mapping[str, Any], checker_table: str
     ) -> None:
-        """Number each object's events consecutively, after the version of its record.
+        """Give each object's events consecutive versions, continuing from its last known version.
 
         Two importers cannot assign the same number: all events of an object come from one shard.
         """
@@ -232,7 +236,7 @@ def _position(event: StoreEvent) -> int:
 
 
 def _remaining(batch: ShardBatch[Any]) -> int:
-    """Estimate how many events a shard has left. A stream does not say that."""
+    """Estimate how many events a shard has left to import. Stores do not report that number."""
     if not batch.has_more:
         return 0
     is_lagging = clock.time_ns() // 1_000 - batch.end.newest_us > LAG_MAX_US

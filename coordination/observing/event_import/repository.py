@@ -50,9 +50,9 @@ def cursor_name(object_type: str, alias: str, shard: int | None = None) -> str:
 
 
 class ImportRepository:
-    """Stores the import cursors of one object type and store in the database `using`.
+    """Saves, in the database `using`, how far one store's events of one type have been imported.
 
-    Raises the errors of `database.run`.
+    Methods raise the errors of `database.run`.
     """
 
     def __init__(self, using: str, object_type: str, alias: str, *, shards: int) -> None:
@@ -69,7 +69,10 @@ class ImportRepository:
         return {shard: saved.get(self._names[shard]) or StreamCursor() for shard in shards}
 
     def claim(self, moves: Mapping[int, tuple[StreamCursor, StreamCursor]]) -> Statement:
-        """Return SQL that moves each shard from its old to its new cursor, by compare-and-set."""
+        """Return SQL that advances each shard's import cursor, given as an (old, new) pair.
+
+        The statement fails if another importer has moved one of the cursors since it was read.
+        """
         return move_cursors(
             [
                 CursorMove(self._names[shard], old.position, old.text(), new.position, new.text())
@@ -78,10 +81,10 @@ class ImportRepository:
         )
 
     def reserve_ids(self, count: int) -> list[int]:
-        """Return `count` new event ids.
+        """Return `count` new event ids, or an empty list if the import has to wait.
 
-        Return none while rows that an earlier release imported from this store still wait for the
-        observer, because those events come first.
+        It waits until the observer has processed the events that an earlier Concord release
+        imported from this store, because those must come first.
         """
         statement = Statement(RESERVE_IDS, (count, f"{self._object_type} {self._alias} "))
         ids: list[int] = json.loads(database.run(self._using, statement)[0].rows[0][0] or "[]")

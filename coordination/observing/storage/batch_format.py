@@ -38,7 +38,10 @@ _dump: Final = json.JSONEncoder(separators=(",", ":"), check_circular=False).enc
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EncodedBatch:
-    """The columns of a new batch. The arrays are PostgreSQL literals, and `body` is JSON text."""
+    """The column values for a new row of `concord_event_batch`, which stores many events.
+
+    `offsets` and `ages` are PostgreSQL array literals, and `body` is JSON text.
+    """
 
     newest_us: int
     offsets: str
@@ -47,14 +50,14 @@ class EncodedBatch:
 
 
 class _ValueTable:
-    """Numbers the distinct values of one batch."""
+    """Lists each distinct value of a batch once, so that events can refer to it by index."""
 
     def __init__(self) -> None:
         self.values: list[Any] = []
         self._indexes: dict[object, int | None] = {_ABSENT: None}
 
     def indexes(self, column: list[Any]) -> list[int | None]:
-        """Return the index of each value, and add those that are new."""
+        """Return the index in `self.values` of each item of `column`, appending new values."""
         # Lists and dicts are not hashable, and True would equal 1.
         keys = [v if type(v) is str or v is _ABSENT else (repr(v),) for v in column]
         indexes = self._indexes
@@ -66,7 +69,10 @@ class _ValueTable:
 
 
 def encode_batch(events: Sequence[StoreEvent]) -> EncodedBatch:
-    """Encode events of one object type, which are ordered by `seq` and have no actor."""
+    """Encode events as one row of `concord_event_batch`.
+
+    They must have the same object type, be ordered by `seq`, and have no `actor`.
+    """
     first_seq, table = events[0].seq, _ValueTable()
     times, datas = [event.at_us for event in events], [event.data for event in events]
     codings, columns = {}, {}
@@ -109,7 +115,9 @@ def _array(numbers: list[int]) -> str:
 
 
 def decode_batch(row: Sequence[Any]) -> list[StoreEvent]:
-    """Return a batch's events in feed order. They share the lists and dicts inside their data.
+    """Decode a row of `concord_event_batch` into its events, in feed order.
+
+    Do not modify the lists and dicts inside an event's data, because several events may share them.
 
     `row` holds the JSON values of `object`, `first_seq`, `newest_us`, `offsets`, `ages`, `removed`
     and `body`.

@@ -80,7 +80,7 @@ class _CompactionPosition:
 
 
 class HistoryCompactor:
-    """Packs and prunes the events of one object type in the database `using`.
+    """Shrinks one object type's event history: merges small batches, and deletes old events.
 
     `prune` and `pack` each do one step, and return 0 once nothing is left to do. They raise the
     errors of `database.run`.
@@ -94,14 +94,21 @@ class HistoryCompactor:
         audit_cursor: str,
         summarize: Summarizer | None = None,
     ) -> None:
-        """Keep events for COORDINATION["HISTORY"], and until `audit_cursor` has passed them."""
+        """Set up a compactor for the `object_type` events in the database `using`.
+
+        Events are kept for COORDINATION["HISTORY"], and in any case until the auditor has checked
+        them. `audit_cursor` names the `Cursor` row that records the auditor's progress.
+        """
         self._using, self._type = using, object_type
         self._audit_cursor, self._summarize = audit_cursor, summarize
         self._pruned, self._packed = pruned_cursor(object_type), f"{object_type}-packed"
         self._history_us = round(conf.current().history_days * 86_400_000_000)
 
     def prune(self) -> int:
-        """Delete the oldest events that are past their retention, and store their snapshots."""
+        """Delete the oldest events that are past their retention.
+
+        If `summarize` was given, one snapshot event per object replaces the deleted events.
+        """
         with self._locked() as position:
             if position is None or position.pruned >= position.audited:
                 return 0
@@ -118,7 +125,10 @@ class HistoryCompactor:
             return end - position.pruned if window.until == end < position.audited else 0
 
     def pack(self) -> int:
-        """Merge the next small batches, and the rows of an earlier release, into one batch."""
+        """Merge the next small batches of events into a larger one, which compresses better.
+
+        Events that an earlier Concord release stored as individual rows are merged too.
+        """
         with self._locked() as position:
             if (
                 position is None
@@ -136,7 +146,10 @@ class HistoryCompactor:
 
     @contextmanager
     def _locked(self) -> Iterator[_CompactionPosition | None]:
-        """Open a transaction and lock the cursors. Yield None if another observer has them."""
+        """In a transaction, lock the rows that track `prune` and `pack`, and yield their progress.
+
+        Yield None if another observer has locked those rows.
+        """
         names = (self._pruned, self._packed)
         self._run(Statement(_CREATE_CURSORS, names))
         with read_committed(self._using):
@@ -158,7 +171,10 @@ class HistoryCompactor:
             )
 
     def _snapshots(self, old: Sequence[StoreEvent], pruned: int) -> Sequence[StoreEvent]:
-        """Delete the earlier snapshots of the objects in `old`, and return their new ones."""
+        """Return one snapshot event per object, to replace the `old` events that are being pruned.
+
+        Each object's previous snapshot is merged into the new one, and deleted from the database.
+        """
         if self._summarize is None:
             return ()
         names = list({event.name for event in old})

@@ -99,9 +99,10 @@ def read_events(using: str, after: int, until: int, *object_types: str) -> list[
 
 
 def next_window(using: str, object_type: str, after: int, until: int) -> HistoryWindow:
-    """Return the next range of positions, which holds at most a few thousand events of the type.
+    """Return the next range of feed positions to read, with at most a few thousand events.
 
-    It starts at `after` and ends at `until` at the latest, but is widened to hold whole batches.
+    Only `object_type` events count. The range lies between `after` and `until`, except that either
+    end is extended if it would split a stored batch of events.
     """
     statement = Statement(_WINDOW, (object_type, after, until))
     return HistoryWindow(*database.run(using, statement)[0].rows[0])

@@ -37,11 +37,12 @@ _UNSTORABLE: Final = ("\\u0000", "\\ud", "NaN", "Infinity")
 def insert_events(events: Sequence[StoreEvent], guessed_end: int | None = None) -> list[Statement]:
     """Return the statements that store events of one object type, which are in feed order.
 
-    An operator's event gets a row, because an `Intervention` refers to it by id. Values that
-    PostgreSQL rejects are replaced in `events`, so that they cannot block all later events.
+    Many events are packed into one row. Only an operator's action gets a row of its own, because an
+    `Intervention` refers to it by id. Values that PostgreSQL rejects are replaced in `events`, so
+    that they cannot block all later events.
 
-    Args:
-        guessed_end: the parameter of `FEED_SHIFT`, if the events' positions are guessed.
+    If the events' feed positions are provisional, pass the transaction's last provisional position
+    as `guessed_end`. The SQL then corrects them (see `FEED_SHIFT`).
     """
     statements = _statements(events, guessed_end)
     texts = [each for statement in statements for each in statement.params if type(each) is str]
@@ -52,7 +53,7 @@ def insert_events(events: Sequence[StoreEvent], guessed_end: int | None = None) 
 
 
 def insert_rows(events: Sequence[StoreEvent], guessed_end: int | None = None) -> list[Statement]:
-    """Return the statement that stores each event as a row, or no statement without events."""
+    """Return a list with the statement that inserts one row per event; empty without events."""
     rows = [
         {
             "id": event.id,

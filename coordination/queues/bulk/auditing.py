@@ -16,7 +16,10 @@ _RECORDED_OPTIONS: Final = ("to", "only", "limit", "publishing", "consuming")
 def queue_intervention(
     action: Action, store: str, name: str, *, actor: str, reason: str, **details: Any
 ) -> AbstractContextManager[RunningIntervention]:
-    """Return `intervention` for a queue. The details that are not empty go into `before`."""
+    """Return a context manager that records an operator's action on a queue in the audit log.
+
+    The store and the non-empty `details` are saved in the log entry's `before` field.
+    """
     given = {key: value for key, value in details.items() if value not in ("", ())}
     before = {"store": store, **given}
     return intervention(
@@ -25,9 +28,9 @@ def queue_intervention(
 
 
 def audited_with_actor(action: Action) -> Callable[[Method], Method]:
-    """Make a method of `Queue` an intervention whenever its caller passes an `actor`.
+    """Decorate a `Queue` method, so that a call with an `actor` is audited as an operator action.
 
-    A call without one is the application's own work, which must not depend on the audit log.
+    A call without an `actor` is the application's own work, which must not depend on the audit log.
     """
 
     def decorate(method: Method) -> Method:

@@ -168,7 +168,7 @@ def stale_receipt_error(
 def _with_encrypted_errors(
     declared: Declaration, failures: list[Settlement], error: object
 ) -> list[Settlement]:
-    """Encrypt the text that all `failures` share, because it may quote the message."""
+    """Return `failures` with their common error text encrypted, as it may quote a message body."""
     if not failures or isinstance(error, DecryptionFailed):  # operators need that one in clear
         return failures
     exception = type(error).__name__ if isinstance(error, BaseException) else ""

@@ -179,7 +179,10 @@ class QueueConsumer(Generic[M]):
                 self._dispatch(deliveries, max(idle_workers, buffer.demand()))
 
     def _wait_for_idle_workers(self) -> int:
-        """Wait briefly for demand and return it. Send whatever must not wait any longer."""
+        """Wait briefly for worker threads that need a message, and return their number.
+
+        Also send the pending acks, and release the prefetched messages if the handlers are slow.
+        """
         buffer = self._buffer
         buffer.wait_for_demand()
         # Read the demand first: once there is some, no worker leaves an ack behind.
@@ -234,7 +237,11 @@ class QueueConsumer(Generic[M]):
         self._buffer.fill(assigned, prefetched, deadline=deadline)
 
     def _may_wait(self, delivery: M) -> bool:
-        """Return whether a message can wait for a worker without risking more than an attempt."""
+        """Return whether a message can safely wait in this process until a worker thread is free.
+
+        It cannot if it is about to expire, or is on its last attempt, where a crash of the process
+        would dead-letter it unhandled.
+        """
         if is_last_attempt(self._declared, delivery.attempts):
             return False
         expires_at = delivery.expires_at
@@ -247,7 +254,7 @@ class QueueConsumer(Generic[M]):
         self._buffer.wait_until_idle()
 
     def _stop_prefetching(self, unstarted: Sequence[M]) -> None:
-        """Release messages to other consumers, and let the prefetch grow again from 0."""
+        """Return the `unstarted` messages to the queue, and reset the prefetch count to 0."""
         self._settler.release(unstarted)
         self._buffer.take_timings()
         self._prefetch = 0

@@ -15,10 +15,10 @@ logger = logging.getLogger(__name__)
 def decrypt_or_nack(
     store: QueueStore, declared: Declaration, messages: Sequence[ReservedMessage]
 ) -> tuple[list[ReservedMessage], DecryptionFailed | None]:
-    """Return the readable messages in clear, and the error of the last unreadable one.
+    """Decrypt `messages`. Return those that could be decrypted, and the last error, if any.
 
-    An unreadable message counts a failed attempt. It is retried with backoff, possibly by a
-    consumer that has its key, and is finally dead-lettered.
+    The others are nacked, which counts as a failed attempt. Each is retried with backoff, possibly
+    by a consumer that has its key, and is finally dead-lettered.
     """
     decryptor = MessageDecryptor(store, declared.name)
     readable, failure = [], None

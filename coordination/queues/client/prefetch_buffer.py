@@ -16,10 +16,11 @@ STOP_CHECK_S = 1.0
 
 
 class PrefetchBuffer(Generic[M]):
-    """Holds one batch of messages until workers start them, and their acks until those are sent.
+    """Buffers a consumer's reserved messages for its worker threads, and their unsent acks.
 
-    A batch has a deadline. Until then, a worker goes from one message to the next and leaves its
-    acks here. Afterwards no prefetched message starts, and each worker sends its ack at once.
+    Each batch of messages has a deadline. Until then, a worker handles one message after another,
+    and its acks collect here to be sent together. After the deadline, workers take no more
+    prefetched messages, and send each ack at once.
     """
 
     def __init__(self, *, workers: int, stop: threading.Event) -> None:
@@ -42,14 +43,14 @@ class PrefetchBuffer(Generic[M]):
         self._closed = False
 
     def is_closed(self) -> bool:
-        """Return whether the consumer is shutting down, in which case no more messages start."""
+        """Return whether the consumer is shutting down, so that workers get no more messages."""
         if self._stop.is_set():
             self._closed = True
         return self._closed
 
     @contextmanager
     def sending_acks(self) -> Iterator[list[M]]:
-        """Remove and yield the messages that wait for their ack, for the block to send."""
+        """Remove and yield the handled but unacked messages, for the `with` block to ack."""
         with self._mutex:
             finished, self._unacked = self._unacked, []
             self._acks_in_transit += len(finished)
@@ -114,7 +115,7 @@ class PrefetchBuffer(Generic[M]):
             return self._demand()
 
     def wait_for_demand(self) -> None:
-        """Wait until there is demand, the batch reaches its deadline, or the consumer stops."""
+        """Wait until a worker needs a message, the batch is overdue, or the consumer stops."""
         with self._mutex:
             timeout_s = self._deadline - clock.monotonic()
             if timeout_s <= 0 and not (self._prefetched or self._unacked):
@@ -134,20 +135,20 @@ class PrefetchBuffer(Generic[M]):
             return is_backed_up and clock.monotonic() >= self._deadline
 
     def take_prefetched(self) -> list[M]:
-        """Remove and return the prefetched messages that have not started."""
+        """Remove and return the prefetched messages that no worker has started to handle."""
         with self._mutex:
             unstarted, self._prefetched = self._prefetched, deque()
         return list(unstarted)
 
     def take_timings(self) -> tuple[int, float]:
-        """Return the number and the total seconds of the handler calls since the last call."""
+        """Return the number of finished handler calls and their total seconds, and reset both."""
         with self._mutex:
             timings = self._handled, self._handler_s
             self._handled, self._handler_s = 0, 0.0
         return timings
 
     def close(self) -> list[M]:
-        """Make the workers exit once they are idle. Return the messages that have not started."""
+        """Make the workers exit once idle. Return the messages that no worker has taken."""
         with self._mutex:
             self._closed = True
             unstarted = [*self._assigned, *self._prefetched]

@@ -41,7 +41,7 @@ class ReservedBatch(NamedTuple):
         return not self.messages and self.failure is None
 
     def raise_if_unreadable(self) -> None:
-        """Raise DecryptionFailed if the store returned only unreadable messages."""
+        """Raise DecryptionFailed if the store returned messages but none could be decrypted."""
         if self.failure is not None and not self.messages:
             raise self.failure
 
@@ -88,8 +88,8 @@ def reserve_once(
     Return the batch and, in case it is empty, the seconds until the caller should poll again. With
     `keep_waiting`, the store also registers the caller to be notified of the next message.
 
-    A store deletes expired messages in steps. If they are still in the way after the store's
-    deadline, the batch is empty and the caller should poll again at once.
+    The store must first delete any expired messages at the head of the queue, which can take
+    several calls. If that lasts longer than `store.deadline_ms`, return an empty batch and 0.
     """
 
     def call_store(deadline_ms: int) -> ReserveResult:

@@ -20,10 +20,11 @@ SETTLE_RETRY_S = 0.25
 
 
 class MessageSettler:
-    """Settles a consumer's messages and then stops renewing their leases. Failures are logged.
+    """Acks, nacks or releases a consumer's messages, and then stops renewing their leases.
 
-    The store accepts a late settlement as long as no other consumer has reserved the message. Once
-    `stop` is set, an ack or nack is retried only until the lease expires, and a release not at all.
+    Failures are logged. The store accepts a late call as long as no other consumer has reserved the
+    message. Once `stop` is set, an ack or nack is retried only until the lease expires, and a
+    release is not retried.
     """
 
     def __init__(
@@ -57,7 +58,7 @@ class MessageSettler:
             self._renewer.remove(deliveries)
 
     def release(self, deliveries: Sequence[LeasedMessage]) -> None:
-        """Return messages that have not started to the queue, without counting an attempt."""
+        """Put messages that no handler has seen back in the queue, without counting an attempt."""
         if not deliveries:
             return
         try:
@@ -76,7 +77,10 @@ class MessageSettler:
             self._renewer.remove(deliveries)
 
     def _send(self, settlements: Sequence[Settlement], *, retry_until: float) -> list[str]:
-        """Return the stale receipts. `retry_until` limits the retries during shutdown."""
+        """Send acks, nacks or releases, and return the receipts that the store rejected as stale.
+
+        Retry while the store is down. During shutdown, raise instead once `retry_until` has passed.
+        """
         queue, op, failures = self._queue, op_ids.new(), itertools.count()
         while True:
             try:

@@ -15,7 +15,7 @@ _QUEUES_KEY: Final = '","queues":'
 
 
 class BoundCiphertext(NamedTuple):
-    """A ciphertext, and the queues that it is bound to as a JSON list."""
+    """A ciphertext (`data`), and a JSON list of the `queues` for which it was encrypted."""
 
     data: str
     queues: str
@@ -35,12 +35,15 @@ def parse_body(stored: str | bytes) -> BoundCiphertext | None:
 
 
 def format_error(exception: str, data: str, queues: str) -> str:
-    """Return a stored error text. `exception` is a class name, which stays readable, or ''."""
+    """Return the text to store for an encrypted error, whose ciphertext is `data`.
+
+    `exception` is the exception's class name, which is stored unencrypted, or ''.
+    """
     return f"{exception} {ERROR_TAG}{data} {queues}".lstrip()
 
 
 def parse_error(stored: str) -> tuple[str, BoundCiphertext] | None:
-    """Return the class name and the ciphertext in a stored error, or None if it is clear."""
+    """Return a stored error's exception class name and ciphertext, or None if it is unencrypted."""
     exception, _, rest = stored.partition(ERROR_TAG)
     data, _, queues = rest.partition(" ")
     if not data.startswith("1:") or not queues.startswith('["') or ":" in exception:

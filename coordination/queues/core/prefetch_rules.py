@@ -15,9 +15,10 @@ HOLD_S = 0.1
 
 
 def prefetch_limit(declared: Declaration, *, body_bytes_max: int) -> int:
-    """Return the largest prefetch that is safe on this queue.
+    """Return the most messages that a consumer of this queue can safely prefetch.
 
-    It is 0 if every attempt is the last, because a crash would dead-letter all prefetched messages.
+    Return 0 if messages are dead-lettered after a single attempt, because a crash would then
+    dead-letter all prefetched messages.
     """
     if is_last_attempt(declared, 1):
         return 0
@@ -25,7 +26,9 @@ def prefetch_limit(declared: Declaration, *, body_bytes_max: int) -> int:
 
 
 def next_prefetch(previous: int, *, handled: int, handler_s: float, limit: int) -> int:
-    """Return the prefetch for the next batch. It at most doubles, and shrinks at once.
+    """Return how many messages to prefetch in the next batch, based on the handlers' speed.
+
+    The number at most doubles from one batch to the next, but can drop by any amount.
 
     Args:
         previous: the prefetch of the last batch.
@@ -42,12 +45,16 @@ def next_prefetch(previous: int, *, handled: int, handler_s: float, limit: int) 
 
 
 def batch_size(*, idle_threads: int, prefetch: int) -> int:
-    """Return how many messages to reserve. Only idle threads take it beyond `PREFETCH_MAX`."""
+    """Return how many messages to reserve: one for each idle thread, plus `prefetch`.
+
+    The total is capped at `PREFETCH_MAX`, but is never less than `idle_threads`.
+    """
     return max(idle_threads, min(idle_threads + prefetch, PREFETCH_MAX))
 
 
 def has_collapsed(prefetch: int, *, peak: int) -> bool:
-    """Return whether the prefetch is so far below its `peak` that a broker which still delivers at
-    the peak's rate would leave messages waiting in this process.
+    """Return whether the prefetch count has dropped far below its earlier `peak`.
+
+    A broker that still sends `peak` messages ahead would then leave them waiting in this process.
     """
     return peak > 4 * (prefetch + 1)

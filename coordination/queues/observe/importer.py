@@ -33,7 +33,7 @@ class QueueImporter(EventImporter[QueueChange]):
     batch_size = 500
 
     def convert(self, batch: ShardBatch[QueueChange]) -> list[StoreEvent]:
-        """Convert the new events of one of a store's event streams."""
+        """Convert the queue events read from one shard of a store to `StoreEvent`s."""
         return [_convert(batch.alias, each) for each in batch.events]
 
     def limit_page(self, page: StreamPage[QueueChange]) -> StreamPage[QueueChange]:

@@ -95,10 +95,10 @@ def summarize(event: StoreEvent) -> dict[str, Any]:
 
 
 def fold(queues: Collection[Sequence[StoreEvent]]) -> list[MessageHistory]:
-    """Return the changes that a batch makes to messages, given the batch's events of each queue.
+    """Compute the changes to `MessageRecord` rows from a batch of events, grouped by queue.
 
-    If many messages were routine, only each queue's first ones get a new record. A message is
-    routine if the batch has its delivery, its ack, and nothing else but perhaps its publication.
+    A message is routine if its only events in the batch are one delivery, its ack, and optionally
+    its publication. If there are many of those, only the first ones of each queue get a new row.
     """
     routine = [_routine_messages(events) for events in queues]
     size = sample_size([messages for messages in routine if messages])
@@ -110,7 +110,10 @@ def fold(queues: Collection[Sequence[StoreEvent]]) -> list[MessageHistory]:
 
 
 def _routine_messages(events: Sequence[StoreEvent]) -> list[tuple[str, bool]]:
-    """Return the id of each routine message, and whether `events` include its publication."""
+    """Return the messages that were simply delivered once and acked within `events`.
+
+    Each item is (message id, whether `events` also include the message's publication).
+    """
     kinds: dict[str, list[str]] = defaultdict(list)
     for event in events:
         for message in message_ids_of(event):
@@ -121,10 +124,10 @@ def _routine_messages(events: Sequence[StoreEvent]) -> list[tuple[str, bool]]:
 
 
 def _fold_queue(events: Sequence[StoreEvent], omitted: Mapping[str, bool]) -> list[MessageHistory]:
-    """Return the changes to one queue's messages, in order of arrival.
+    """Compute the changes to one queue's `MessageRecord` rows, in order of arrival.
 
-    `omitted` has the messages that get no new record, and says whether each was just published.
-    Such a message has no record to update either.
+    No row is created for the message ids in `omitted`. If an id maps to False, its existing row is
+    still updated. True means that the message was published in this batch, and so has no row.
     """
     histories: dict[str, MessageHistory] = {}
     for event in events:

@@ -35,7 +35,7 @@ NEWEST_EXCESS_STATE: Final = (
 
 
 class QueuePruner:
-    """Packs and prunes the queue events, and the queue auditor's state, in the database `using`."""
+    """Compacts the queue events in the database `using`, and deletes old events and audit state."""
 
     def __init__(self, using: str) -> None:
         """Create a pruner for the database `using`, with COORDINATION["HISTORY"] as retention."""

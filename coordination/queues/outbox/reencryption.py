@@ -14,7 +14,7 @@ PAGE_SIZE: Final = 100
 
 
 def scan_outbox(using: str, cursor: str | None, rewrite: bool) -> ScannedBatch:
-    """Visit one page of the outbox in the database `using`."""
+    """Count one page of outbox messages by encryption key. With `rewrite`, re-encrypt them."""
     batch = ScannedBatch()
     if is_replica(using) or not has_outbox(using):
         return batch

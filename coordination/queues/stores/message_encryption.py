@@ -29,13 +29,14 @@ from coordination.security import encryption
 
 @lru_cache(maxsize=4096)
 def binding(*queues: str) -> str:
-    """Return the stored form of the queues that a ciphertext is bound to."""
+    """Return the JSON list, stored with a ciphertext, of the queues for which it is encrypted."""
     return json.dumps(queues)
 
 
 def encrypt_batch(batch: Sequence[OutgoingMessage], queue: str) -> Sequence[OutgoingMessage]:
-    """Return the messages in the form to store. Call this after computing the batch's digest,
-    because the result differs on every call.
+    """Return the messages encrypted for `queue`, or unchanged if encryption is off.
+
+    Compute the batch's hash (`digest_of`) first, because the ciphertext differs on every call.
     """
     if (key_id := encryption.current_key_id()) is None:
         return batch
@@ -49,20 +50,23 @@ def encrypt_batch(batch: Sequence[OutgoingMessage], queue: str) -> Sequence[Outg
 
 
 def encrypt_message(key_id: str, id_: str, headers: str, body: str, queues: str) -> str:
-    """Return a stored body that holds both `headers` and `body`."""
+    """Encrypt `headers` and `body` together, and return the text to store as the message's body."""
     data = encryption.encrypt_text(key_id, f"{headers}\n{body}", f"queue:{queues}:{id_}")
     return encrypted_formats.format_body(data, queues)
 
 
 def decrypt_message(id_: str, stored: BoundCiphertext) -> tuple[str, str]:
-    """Return the headers and the body as JSON, wherever the message is. Raises DecryptionFailed."""
+    """Decrypt a message, and return its headers and its body as JSON. Raises DecryptionFailed.
+
+    This does not check that the message belongs in the queue from which it was read.
+    """
     clear = encryption.decrypt_text(stored.data, f"queue:{stored.queues}:{id_}")
     headers, _, body = clear.partition("\n")
     return headers, body
 
 
 def encrypt_error(text: str, *, exception: str, queues: str) -> str:
-    """Return an error text in the form to store. The class name `exception` stays readable."""
+    """Encrypt an error text if encryption is on. The class name `exception` stays readable."""
     if (key_id := encryption.current_key_id()) is None or not text:
         return text
     data = encryption.encrypt_text(key_id, text, f"queue-error:{queues}")
@@ -70,19 +74,20 @@ def encrypt_error(text: str, *, exception: str, queues: str) -> str:
 
 
 def decrypt_error(stored: BoundCiphertext) -> str:
-    """Return an error text, wherever its message is. Raises DecryptionFailed."""
+    """Decrypt an error text, without checking which queue it is in. Raises DecryptionFailed."""
     return encryption.decrypt_text(stored.data, f"queue-error:{stored.queues}")
 
 
 def decode_for_peek(stored: str) -> Any:
-    """Decode a stored body. An encrypted one is left for `MessageDecryptor.peeked`."""
+    """Decode a stored JSON body. If it is encrypted, return the ciphertext to decrypt later."""
     return encrypted_formats.parse_body(stored) or typed_values.unwrap(json.loads(stored))
 
 
 class MessageDecryptor:
     """Decrypts the messages that one call read from a queue, and checks that they belong there.
 
-    If a message has been moved, the methods read the store's permits and raise its errors.
+    For a message that was encrypted for another queue, the methods ask the store whether the move
+    was permitted. They can therefore raise the store's errors.
     """
 
     def __init__(self, store: PermitStore, queue: str) -> None:
@@ -91,7 +96,7 @@ class MessageDecryptor:
         self._origins: set[str] | None = None
 
     def reserved(self, message: ReservedMessage) -> ReservedMessage:
-        """Return a reserved message in clear. Raises DecryptionFailed."""
+        """Return a reserved message, decrypted. Raises DecryptionFailed."""
         if message.error:
             message = message._replace(error=self._error(message.error))
         if (stored := encrypted_formats.parse_body(message.body)) is None:
@@ -100,11 +105,11 @@ class MessageDecryptor:
         return message._replace(body=body, headers=headers)
 
     def peeked(self, messages: Iterable[PeekedMessage]) -> list[PeekedMessage]:
-        """Return peeked messages in clear. If one cannot be decrypted, its body says why."""
+        """Decrypt the messages that `peek` read. If one cannot be decrypted, its body says why."""
         return [self._peeked(each) for each in messages]
 
     def scanned(self, page: ScanPage) -> ScanPage:
-        """Like `peeked`, for a page of a scan."""
+        """Decrypt a page of messages from `scan`. If one cannot be decrypted, its body says why."""
         return [ScannedMessage(seq, self._peeked(each)) for seq, each in page[0]], page[1]
 
     def _peeked(self, message: PeekedMessage) -> PeekedMessage:
@@ -133,7 +138,10 @@ class MessageDecryptor:
         return clear
 
     def _error(self, text: str) -> str:
-        """Decrypt an error text. Failing to do so must not hold up a readable message."""
+        """Decrypt the error text of a message's failed attempt.
+
+        If that fails, return only the unencrypted part, so that the message can still be delivered.
+        """
         if (parsed := encrypted_formats.parse_error(text)) is None:
             return text
         with suppress(DecryptionFailed):

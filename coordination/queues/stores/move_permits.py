@@ -18,17 +18,20 @@ from coordination.security import encryption
 
 
 class PermitStore(Protocol):
-    """The part of a queue store that holds permits."""
+    """The queue store methods for permits, which let encrypted messages move between two queues."""
 
     def permits(self, queue: str) -> dict[str, str]:
-        """Return the permits for moves into `queue`, by the name of the source queue."""
+        """Return the permits that let encrypted messages move into `queue`, by source queue."""
 
     def save_permit(self, queue: str, source: str, permit: str) -> None:
-        """Save or replace the permit for moves from `source` into `queue`."""
+        """Save or replace the permit for moving encrypted messages from `source` to `queue`."""
 
 
 def permit_move(store: PermitStore, source: str, target: str) -> None:
-    """Let the encrypted messages of `source` open in `target`. Does nothing without keys."""
+    """Save a permit that lets messages of the queue `source` be decrypted in the queue `target`.
+
+    Does nothing if no encryption keys are configured.
+    """
     # Use the first key even while ENCRYPT is false, because encrypted messages may still exist.
     key_id = next(iter(conf.current().encryption.keys), None)
     if key_id is None or target == source + DEAD_LETTER_SUFFIX:
@@ -40,7 +43,7 @@ def permit_move(store: PermitStore, source: str, target: str) -> None:
 
 
 def permit_dead_letters(store: PermitStore, queue: Declaration) -> None:
-    """Let the encrypted messages of `queue` open in its dead-letter queue."""
+    """Save a permit that lets the messages of `queue` be decrypted in its dead-letter queue."""
     if queue.dead_letter is not None:
         permit_move(store, queue.name, queue.dead_letter)
 
@@ -59,7 +62,7 @@ def permitted_origins(store: PermitStore, queue: str) -> set[str]:
 
 
 def is_valid(permit: str, source: str, target: str) -> bool:
-    """Return whether a configured key created this permit for these two queues."""
+    """Return whether `permit` covers these two queues and was made with a configured key."""
     try:
         encryption.decrypt_text(permit, _context(source, target))
     except DecryptionFailed:

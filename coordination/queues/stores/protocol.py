@@ -244,7 +244,7 @@ class QueueStore(PermitStore, Protocol):
         """Return the sorted names of the store's queues."""
 
     def permit_targets(self) -> list[str]:
-        """Return the names of the queues that may have permits."""
+        """Return the names of the queues that may have permits to receive encrypted messages."""
 
 
 @runtime_checkable
@@ -252,9 +252,9 @@ class PrefetchingStore(Protocol):
     """A store whose server sends messages to this process before `reserve` asks for them."""
 
     def requeue_prefetched(self, queue: Declaration) -> None:
-        """Return those messages to the server, and receive no more until the next `reserve` call.
+        """Requeue this process's prefetched messages, and receive no more until the next `reserve`.
 
-        If the server is unreachable, do nothing: it takes them back when the connection ends.
+        If the server is unreachable, do nothing: it requeues them itself when the connection ends.
         """
 
 

@@ -69,5 +69,5 @@ def record(
 
 
 def entries_of(test: per_test_namespace.Namespace) -> list[LoggedPublication]:
-    """Return the log of one test, oldest message first."""
+    """Return the messages that were published during one test, oldest first."""
     return _logs.setdefault(test, [])

@@ -416,16 +416,16 @@ class PostgreSQLQueues:
         return sorted(str(name) for (name,) in self._run(NAMES))
 
     def permit_targets(self) -> list[str]:
-        """Return the names of the queues that may have permits."""
+        """Return the names of the queues that may have permits to receive encrypted messages."""
         return self.names()
 
     def permits(self, queue: str) -> dict[str, str]:
-        """Return the permits for moves into `queue`, by the name of the source queue."""
+        """Return the permits that let encrypted messages move into `queue`, by source queue."""
         rows = self._run(PERMITS, queue, sql_codec.PERMIT_UNTIL_US)
         return {str(op).removeprefix(sql_codec.PERMIT_OP): str(permit) for op, permit in rows}
 
     def save_permit(self, queue: str, source: str, permit: str) -> None:
-        """Save or replace the permit for moves from `source` into `queue`."""
+        """Save or replace the permit for moving encrypted messages from `source` to `queue`."""
         op = sql_codec.PERMIT_OP + source
         self._run(SAVE_PERMIT, queue, op, permit, sql_codec.PERMIT_UNTIL_US)
 

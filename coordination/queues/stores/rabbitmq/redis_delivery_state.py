@@ -179,12 +179,12 @@ class RedisDeliveryState:
         return leased
 
     def permits(self, queue: str) -> dict[str, str]:
-        """Return the permits for moves into `queue`, by the name of the source queue."""
+        """Return the permits that let encrypted messages move into `queue`, by source queue."""
         pairs = field_pairs(self._store.call("HGETALL", self._key(queue, "permits")))
         return {source.decode(): permit.decode() for source, permit in pairs}
 
     def save_permit(self, queue: str, source: str, permit: str) -> None:
-        """Save or replace the permit for moves from `source` into `queue`."""
+        """Save or replace the permit for moving encrypted messages from `source` to `queue`."""
         self._store.call("HSET", self._key(queue, "permits"), source, permit)
 
     def _key(self, queue: str, suffix: str) -> str:

@@ -254,7 +254,7 @@ class RabbitMQQueues(UnsupportedOperations):
         return extended
 
     def requeue_prefetched(self, queue: Declaration) -> None:
-        """Return the messages that RabbitMQ has sent ahead, and reset the prefetch limit."""
+        """Requeue this process's prefetched messages on RabbitMQ, and reset the prefetch limit."""
         with suppress(CoordinationError):
             self._requeue_prefetched(queue, None)
 
@@ -334,15 +334,15 @@ class RabbitMQQueues(UnsupportedOperations):
         return self._state.names()
 
     def permit_targets(self) -> list[str]:
-        """Return the names of the queues that may have permits."""
+        """Return the names of the queues that may have permits to receive encrypted messages."""
         return [queue.name for queue in self._all_queues()]
 
     def permits(self, queue: str) -> dict[str, str]:
-        """Return the permits for moves into `queue`, by the name of the source queue."""
+        """Return the permits that let encrypted messages move into `queue`, by source queue."""
         return self._state.permits(queue)
 
     def save_permit(self, queue: str, source: str, permit: str) -> None:
-        """Save or replace the permit for moves from `source` into `queue`."""
+        """Save or replace the permit for moving encrypted messages from `source` to `queue`."""
         self._state.save_permit(queue, source, permit)
 
     def count_possible_messages(self) -> int:
@@ -358,7 +358,7 @@ class RabbitMQQueues(UnsupportedOperations):
         return total or sum(self._state.count_leased(each.name) for each in self._all_queues())
 
     def _all_queues(self) -> list[Declaration]:
-        """Return the declared queues, and the dead-letter queues that no process has opened."""
+        """Return the options of all declared queues and of their dead-letter queues."""
         queues = {name: self.declare(name, {}) for name in self.names()}
         for queue in list(queues.values()):
             if queue.dead_letter is not None:

@@ -17,10 +17,11 @@ _SCRIPT: Final = Path(__file__).parent / "lua" / "replace_ending.lua"
 
 
 class RedisMessageScanner:
-    """Visits every queue of a store, and each queue before its dead-letter queue.
+    """Scans the messages of every queue in a Redis store, for `concord reencrypt`.
 
-    In that order, dead-lettering cannot carry a message past the scan. A move or redrive can, so
-    the messages that are moved during the scan are reported as uninspected.
+    Each queue is scanned before its dead-letter queue, so a message that is dead-lettered meanwhile
+    is not missed. A message that is moved or redriven during the scan can be missed, so such
+    messages are reported as uninspected.
     """
 
     def __init__(self, queues: RedisQueues, store: RedisStore) -> None:
@@ -28,7 +29,7 @@ class RedisMessageScanner:
         self._replace_ending = store.script(_SCRIPT.read_text())
 
     def scan(self, cursor: str | None, rewrite: bool) -> ScannedBatch:
-        """Visit one page of one queue."""
+        """Count the next page of messages by encryption key. With `rewrite`, re-encrypt them."""
         if cursor is None:
             moved, pending, hash_number, position = self._count_moved(), self._in_order(), 0, "0"
         else:

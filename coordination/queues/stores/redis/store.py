@@ -330,16 +330,16 @@ class RedisQueues:
         return sorted(name.decode() for names in replies for name in names)
 
     def permit_targets(self) -> list[str]:
-        """Return the names of the queues that may have permits."""
+        """Return the names of the queues that may have permits to receive encrypted messages."""
         return self.names()
 
     def permits(self, queue: str) -> dict[str, str]:
-        """Return the permits for moves into `queue`, by the name of the source queue."""
+        """Return the permits that let encrypted messages move into `queue`, by source queue."""
         pairs = field_pairs(self._store.call("HGETALL", key_of(queue, "permits")))
         return {source.decode(): permit.decode() for source, permit in pairs}
 
     def save_permit(self, queue: str, source: str, permit: str) -> None:
-        """Save or replace the permit for moves from `source` into `queue`."""
+        """Save or replace the permit for moving encrypted messages from `source` to `queue`."""
         self._store.call("HSET", key_of(queue, "permits"), source, permit)
 
     def _notifier(self, queue: Declaration) -> RedisNotifier:

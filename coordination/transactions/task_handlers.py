@@ -75,7 +75,11 @@ def begin_transaction(
 
 
 def _require_in_scope(participant: str, args: dict[str, Any]) -> None:
-    """Raise NotPermitted unless the caller may use the participant and the objects it names."""
+    """Raise NotPermitted unless the calling service may use this participant.
+
+    For a built-in participant, the service must also be allowed to use the queues or the counter
+    named in `args`.
+    """
     if callers.scope() is None:
         return
     callers.require_name(participant)
@@ -88,7 +92,7 @@ def _require_in_scope(participant: str, args: dict[str, Any]) -> None:
 
 
 def _is_out_of_scope(gid: str) -> bool:
-    """Return whether the transaction has a name that the caller may not use."""
+    """Return whether `SIGNING["CALLERS"]` denies the calling service this transaction's name."""
     if callers.scope() is None:
         return False
     using, name = store().using, None
@@ -104,7 +108,8 @@ def _is_out_of_scope(gid: str) -> bool:
 def transaction_status(gid: str) -> dict[str, Any]:
     """Return a transaction's status and what it waits for.
 
-    Raises InvalidArgument if the transaction is unknown, and NotPermitted if it is out of scope.
+    Raises InvalidArgument if the transaction is unknown, and NotPermitted if `SIGNING["CALLERS"]`
+    does not allow the calling service to use the transaction's name.
     """
     if _is_out_of_scope(gid):
         raise NotPermitted(
@@ -138,7 +143,8 @@ def cancel_transaction(
     """Abort a transaction unless it is already decided, and return its status.
 
     `op_id`, the idempotency key of a task call, is ignored because a cancel is always safe to
-    repeat. Cancelling a transaction outside the caller's scope is an operator action.
+    repeat. If `SIGNING["CALLERS"]` does not allow the calling service to use the transaction's
+    name, the cancel is treated as an operator action.
     """
     if not isinstance(reason, str):
         raise InvalidArgument(f"reason must be a str, not {short_repr(reason)}.")

@@ -67,7 +67,9 @@ class OptimisticFunction:
     """
 
     def __call__(self, name: names.Name, *, retries: int = 3, using: str | None = None) -> Attempts:
-        r"""Return the attempts to update the value `name`. Does no I/O before `with attempt`.
+        r"""Return an iterable of attempts to update the stored value called `name`.
+
+        No I/O happens until the caller enters an attempt with `with attempt`.
 
         Args:
             name: a str, int, UUID or path. Its text is 1 to 200 bytes, without ``{}*\``.

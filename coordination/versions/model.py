@@ -180,7 +180,7 @@ class VersionedModel(GuardedModel):
                 return None
             raise ConflictError(
                 f"{model._meta.label} {short_repr(pk_val)} exists already, and this instance was "
-                "not read from it. Load the row and save that instance.",
+                "not loaded from that row. Load the row, then change and save that instance.",
                 name=f"{model._meta.label} {short_repr(pk_val)}",
                 store=using,
                 reason="it was not read",

@@ -22,9 +22,9 @@ ROWS = 100
 
 
 def locations() -> list[ValueLocation]:
-    """Return a location for each Redis store and each store's database.
+    """Return the Redis stores and databases to scan when re-encrypting `optimistic()` values.
 
-    A rewrite keeps the value's version, so it does not conflict with a running attempt.
+    Re-encrypting a value keeps its version, so it causes no conflict for a concurrent update.
     """
     databases = {
         store.using

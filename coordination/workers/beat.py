@@ -40,11 +40,10 @@ SEND_LOCK_TTL_S = 10
 
 
 class SharedScheduler(Scheduler):
-    """Sends the tasks in `beat_schedule`, coordinating with every other beat that uses this
-    scheduler.
+    """A Celery beat scheduler that lets several beat processes share one `beat_schedule`.
 
-    Nothing is sent while the store is unreachable, because another beat may just have sent the
-    task.
+    Each task's last run time is kept in a Concord counter. No task is sent while that counter's
+    store is unreachable, because another beat process may just have sent the task.
     """
 
     outage_errors: ClassVar[tuple[type[Exception], ...]] = (CoordinationError, OperationalError)
@@ -53,7 +52,7 @@ class SharedScheduler(Scheduler):
     """The former name of `outage_errors`."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
-        """Create the scheduler. The first `tick` contacts the store."""
+        """Create the scheduler. The tasks' last run times are not read until the first `tick`."""
         self._last_runs: dict[str, Any] = {}  # each task's last run, as read from the store
         self._is_paused = False
         super().__init__(*args, **kwargs)

@@ -37,7 +37,11 @@ class ConnectionReuse(threading.local):
         self._reusable_until = 0.0
 
     def before_task(self, sender: Any, **_: Any) -> None:
-        """Close the connections, unless one of Concord's tasks can reuse them."""
+        """Close the database connections before a task, unless the task can reuse them.
+
+        Only Concord's own tasks reuse connections, and only after at most `IDLE_MAX_S` idle
+        seconds.
+        """
         if not _reuses(sender) or clock.monotonic() > self._reusable_until:
             self._fixup.on_task_prerun(sender)
 

@@ -41,10 +41,10 @@ class RowEntry(ModelEntry):
 
 
 class SharedDatabaseScheduler(SharedScheduler, DatabaseScheduler):
-    """Sends the tasks in django-celery-beat's table, coordinating with every other such beat.
+    """A django-celery-beat scheduler that can run in several beat processes at once.
 
-    Each run is saved to its row at once. django-celery-beat's own scheduler saves it minutes later,
-    so it cannot see what another beat has sent.
+    A task's last run time is saved to its `PeriodicTask` row immediately, so that the other
+    processes see that the task was sent. django-celery-beat's own scheduler saves it minutes later.
     """
 
     Entry = RowEntry

@@ -39,8 +39,9 @@ class CacheDetail:
 
 
 def all_caches(now_ms: int) -> tuple[CacheRow, ...]:
-    """Return all caches by name, those with an open violation first. May raise
-    QueryTimeoutError.
+    """Return all caches: those with an unacknowledged guarantee violation first, then by name.
+
+    May raise QueryTimeoutError.
     """
     with query_timeout() as using:
         records = CacheRecord.objects.using(using).values(*_COLUMNS)

@@ -78,7 +78,7 @@ class RingRow:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RingListing:
-    """The rings that were found at one time."""
+    """The result of one search for hash rings, with warnings if it may be incomplete."""
 
     rows: tuple[RingRow, ...]
     warnings: tuple[Text, ...]

@@ -153,7 +153,7 @@ class CounterDisplayRow:
     def fingerprint(self) -> object:
         """A value that changes whenever the displayed row changes.
 
-        The version alone is not enough, because finding a violation does not increase it.
+        `version` is not enough: it stays the same when the counter is found to violate a guarantee.
         """
         return (self.version, self.disputed, self.gap)
 

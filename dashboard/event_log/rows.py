@@ -39,7 +39,10 @@ class EventRow:
         }
 
     def decrypted_data(self) -> Mapping[str, Any]:
-        """Return the data with the branches' arguments decrypted. Secrets are not masked."""
+        """Return the event's data, with the arguments of any transaction branches decrypted.
+
+        Secrets are not masked.
+        """
         if self.object != "transaction" or "branches" not in self.data:
             return self.data
         branches = [

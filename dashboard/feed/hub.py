@@ -147,7 +147,7 @@ class FeedHub:
                 await self._poll_event_log(wait=False)
 
     async def _poll_event_log(self, *, wait: bool = True) -> None:
-        """Poll the event log once. This also finds events that never reached the stream."""
+        """Poll the database's event log once, which also finds events missing from Redis."""
         try:
             position = await stream_reader.position()
         except Exception:

@@ -65,9 +65,10 @@ _STATISTICS: Final = {
 
 
 def read_snapshot(topic: str, filter_text: str, as_of_ms: int) -> dict[str, Any]:
-    """Return the content of a topic's `snap` frame. Only lists use `filter_text`.
+    """Return a feed topic's full current data, as sent to the browser in a `snap` message.
 
-    `as_of_ms` is the time that the observer's records describe.
+    Only list topics use `filter_text`. `as_of_ms` is the time up to which the observer's records
+    are complete.
 
     Raises:
         FilterError: The filter is invalid.

@@ -152,8 +152,9 @@ class DetailTopic(BaseTopic):
 
 
 class DocumentTopic(BaseTopic):
-    """A subscription to the wait-for graph, the workers or the caches, resent in full on a
-    change.
+    """A WebSocket's subscription to the wait-for graph, the workers page or the cache list.
+
+    Whenever the page's data changes, all of it is sent again.
     """
 
     def __init__(self, name: str) -> None:

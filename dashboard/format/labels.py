@@ -168,7 +168,7 @@ The keys are columns of `RollUp`.
 
 
 def for_scripts() -> dict[str, Any]:
-    """Return the label tables as JSON-serializable data."""
+    """Return the display labels and icons that the dashboard's JavaScript needs, as JSON data."""
     return {
         "states": TRANSACTION_STATES,
         "locks": LOCK_STATES,

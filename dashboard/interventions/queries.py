@@ -96,9 +96,10 @@ def _condition(term: FilterTerm) -> Q:
 
 
 def _action(value: str) -> Q:
-    """Match an action by the start of its stored name, such as `purge`, or by its label.
+    """Return a `Q` that matches an action by its label or the start of its name, such as `purge`.
 
-    Earlier releases stored names in the past tense, such as `adjusted`, which links may contain.
+    A trailing "ed" in a name is ignored, because old links may contain the past-tense names that
+    earlier releases stored, such as `adjusted`.
     """
     return Q(action__istartswith=value.removesuffix("ed")) | _labelled(
         lambda label: label == value.casefold()

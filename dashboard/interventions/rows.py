@@ -106,7 +106,7 @@ class InterventionRow:
 
     @property
     def entry_point_label(self) -> Text:
-        """The label of the entry point."""
+        """The label that says where the action was requested, such as "Dashboard" or "Command"."""
         return ENTRY_POINT_LABELS.get(self.entry_point, self.entry_point)
 
     @property
@@ -117,12 +117,12 @@ class InterventionRow:
 
     @property
     def before_text(self) -> str:
-        """The arguments and the earlier state, in one line."""
+        """The action's arguments and the object's state before the action, in one line."""
         return _pairs(self.before)
 
     @property
     def after_text(self) -> str:
-        """The resulting state, in one line."""
+        """The object's state after the action, in one line."""
         return _pairs(self.after)
 
     def to_summary_json(self) -> dict[str, Any]:

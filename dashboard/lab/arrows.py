@@ -111,8 +111,9 @@ def literal_arrows(events: Sequence[DisplayedEvent], scheme: LaneScheme) -> list
 
 
 def textbook_arrows(events: Sequence[DisplayedEvent], protocol: str) -> list[LabArrow]:
-    """Return the textbook view's arrows for a simulated run of one of Concord's protocols.
+    """Return timeline arrows that show a simulated run of one of Concord's protocols.
 
+    The arrows show the protocol's messages as a textbook would, without Concord's internal steps.
     Retries that change nothing are left out.
     """
     reader = _TextbookReader(protocol)

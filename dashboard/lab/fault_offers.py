@@ -17,7 +17,7 @@ LONG_US: Final = 300_000
 
 
 def offered_faults(event: TraceEvent, space: FaultSpace) -> list[tuple[str, str]]:
-    """Return the label and the URL parameter of each fault that applies to an event."""
+    """Return the label and URL parameter of each fault that the user can inject at `event`."""
     if event.at_us >= FAULTS_END_US:
         return []
     return [

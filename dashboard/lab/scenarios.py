@@ -15,7 +15,7 @@ from .shared_faults import SharedFault
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LabScenario:
-    """A comparison with a title, and an explanation of what it shows."""
+    """A preset comparison of two commit protocols, with a title and an explanation."""
 
     title: Text
     description: Text

@@ -91,11 +91,11 @@ def _aim_at_engine(shared: SharedFault, run: SimulationRun) -> Aim:
 
 
 def _aim_at_classic(shared: SharedFault, run: SimulationRun) -> Aim:
-    """Translate a fault that both compared protocols face into one for textbook three-phase commit.
+    """Return the concrete fault that simulates `shared` in textbook three-phase commit.
 
-    Return the fault, and the end time of the transaction stage in which it must occur. `run` is a
-    run without faults. This protocol has no separate log database, so an outage of that database
-    becomes a coordinator crash.
+    Also return the time before which the fault must occur, or 0 if it is not triggered by time.
+    `run` is a run without faults. This protocol's coordinator has no separate database, so an
+    outage of the coordinator's database is simulated as a coordinator crash.
     """
 
     def first(kind: EventKind, who: str, what: str) -> TraceEvent:

@@ -66,7 +66,10 @@ def viewer_zone(request: HttpRequest) -> tzinfo:
 def sort_links(
     address: ListAddress, columns: Sequence[SortColumn], default: SortOrder | None
 ) -> list[dict[str, Any]]:
-    """Return each column's link. Clicks cycle through both directions and the default order."""
+    """Return the sort link for each column's header.
+
+    Repeated clicks sort in one direction, then in the other, then restore the list's default order.
+    """
     current, links = address.sort or default, []
     for column in columns:
         target: SortOrder | None = SortOrder(column=column, descending=column.descending)

@@ -66,7 +66,7 @@ class FilterGrammar:
 
     @property
     def all_keys(self) -> tuple[str, ...]:
-        """The list's own keys, followed by the time keys if it has them."""
+        """The list's own filter keys, then `since` and `until` if it can be filtered by time."""
         return (*self.keys, *TIME_KEYS) if self.time else self.keys
 
 
@@ -165,7 +165,8 @@ def parse_filter(text: str, grammar: FilterGrammar, zone: tzinfo = UTC) -> RowFi
     Args:
         text: The content of the filter box or of the URL's `q` parameter.
         grammar: The filter keys of the list.
-        zone: The zone of times that name none. The canonical text has all times in UTC.
+        zone: The time zone to assume for times written without one. `str()` of the returned filter
+            shows all times in UTC.
 
     Raises:
         FilterError: The text has a mistyped key, an invalid value, an unclosed quote, or too many
@@ -196,7 +197,7 @@ def parse_filter(text: str, grammar: FilterGrammar, zone: tzinfo = UTC) -> RowFi
 
 
 def clean_text(text: str) -> str:
-    """Remove what pasting adds to a text: unusual spaces, line breaks and zero-width characters."""
+    """Clean pasted text: drop zero-width characters, turn whitespace into spaces, and strip it."""
     return re.sub(r"\s", " ", _INVISIBLE.sub("", text)).strip()
 
 

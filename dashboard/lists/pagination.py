@@ -68,7 +68,7 @@ class RowPage(Generic[Row, Cursor]):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ListQueries(Generic[Row, Cursor]):
-    """The queries and cursor conversions of one list."""
+    """The functions that read and count a list's rows, and build and parse its page cursors."""
 
     read: PageQuery[Row, Cursor]
     cursor_of: Callable[[Row], Cursor]

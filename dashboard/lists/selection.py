@@ -19,7 +19,7 @@ def posted_ids(request: HttpRequest) -> list[str]:
     """Return the posted ids in order, without duplicates.
 
     Raises:
-        SelectionError: There are no ids, too many, or one that no row can have.
+        SelectionError: There are no ids, too many, or one that contains a NUL character.
     """
     ids = list(dict.fromkeys(filter(None, request.POST.getlist("id"))))
     if not ids:

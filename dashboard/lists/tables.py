@@ -61,7 +61,7 @@ class RecordTable(Generic[Row]):
     """
 
     def sorted_queries(self, order: SortOrder) -> ListQueries[PositionedRow[Row], ValueCursor]:
-        """Return the queries of the list in the given order."""
+        """Return the `ListQueries` that read the list's rows sorted by `order`."""
         return ListQueries(
             read=partial(self._read, order),
             cursor_of=lambda each: each.cursor,

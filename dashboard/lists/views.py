@@ -62,8 +62,8 @@ class PlainListItem:
 class ListPage(Generic[Row, Cursor]):
     """The configuration and the view logic of one list page.
 
-    A live list has `queries`, and its rows implement `ListRow`. Any other list has a `table` and a
-    `default_sort`, and its rows need only an `id`.
+    A list that updates live in the browser must set `queries`, and its rows must implement
+    `ListRow`. Any other list sets `table` and `default_sort`, and its rows need only an `id`.
     """
 
     name: str

@@ -257,7 +257,7 @@ class _MsUntil(Func):
 
 
 class _ExpiringThresholdMs(_LeaseMs):
-    """SQL for the remaining time in milliseconds below which a lease is expiring."""
+    """SQL for the remaining lease time, in milliseconds, below which a lock shows as expiring."""
 
     template = f"least({ENDING_MS}, {_LeaseMs.template} * {ENDING_SHARE})"
 

@@ -25,7 +25,10 @@ class _RunningRead(Generic[_Value]):
 
 
 class BackgroundReads(Generic[_Value]):
-    """Runs named reads in threads, at most one at a time for each name."""
+    """Runs functions that read data in background threads, with a limit on the caller's wait.
+
+    Each function has a name, and at most one thread runs for each name.
+    """
 
     def __init__(self, timeout_s: float) -> None:
         self._timeout_s = timeout_s

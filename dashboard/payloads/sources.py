@@ -31,7 +31,10 @@ Values = Iterator[tuple[str, Any]]
 
 @dataclass(frozen=True, slots=True)
 class PayloadSource:
-    """One kind of object. `url` and `read` take the object's name."""
+    """Describes how to read the unmasked values of one kind of object, such as locks.
+
+    Given an object's name, `read` yields its values and `url` returns the URL of its page.
+    """
 
     list_title: Text
     list_route: str
@@ -77,7 +80,7 @@ def _message(name: str) -> Values:
 
 
 def _split(name: str) -> tuple[str, str]:
-    """Split the name of a message into its store and its id."""
+    """Split a queue message's `"<store alias> <message id>"` name into those two parts."""
     store, _space, message_id = name.partition(" ")
     return store, message_id
 

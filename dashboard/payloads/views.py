@@ -23,7 +23,7 @@ from .sources import SOURCES, PayloadSource
 
 @action_view(Action.VIEW_PAYLOAD, lambda request, kind: (kind, request.POST.get("name", "")))
 def reveal(request: HttpRequest, attempt: ActionAttempt, kind: str) -> HttpResponse:
-    """Record the request in the audit log, and show every value that has a masked part."""
+    """Show an object's masked values in clear text, and record that access in the audit log."""
     name = attempt.name
     source, url = _find_source(kind, name)
     try:
@@ -48,7 +48,7 @@ def reveal(request: HttpRequest, attempt: ActionAttempt, kind: str) -> HttpRespo
 
 
 def _find_source(kind: str, name: str) -> tuple[PayloadSource, str]:
-    """Return the source of an object's values, and the URL of the object's page."""
+    """Return the `PayloadSource` for this kind of object, and the URL of the object's page."""
     try:
         if name.isprintable():
             return SOURCES[kind], SOURCES[kind].url(name)

@@ -12,7 +12,7 @@ from coordination.security.redaction import redact
 
 
 def masked_message(message: PeekedMessage) -> PeekedMessage:
-    """Return a copy of the message for display or export."""
+    """Return a copy of the message with its secrets masked, for display or export."""
     readable = readable_body(message.body)
     masked = redact(readable)
     return replace(
@@ -24,7 +24,10 @@ def masked_message(message: PeekedMessage) -> PeekedMessage:
 
 
 def readable_body(body: Any) -> Any:
-    """Decode the arguments in a Django task's message, whose keys the encoding would hide."""
+    """Return a message's body, with its arguments decoded if it is a Django task.
+
+    An encoded argument is a single JSON string, in which secret masking cannot see the dict keys.
+    """
     if isinstance(body, dict) and "task" in body:
         with suppress(KeyError, TypeError, ValueError):  # another program's message
             return {name: value_encoding.decode(value) for name, value in body.items()}

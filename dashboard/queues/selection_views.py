@@ -192,7 +192,7 @@ def _posted_verb(request: HttpRequest) -> BulkAction:
 
 
 def _posted_selection(request: HttpRequest, queue: QueueRef) -> Selection:
-    """Return the selection that the form describes. Raises CoordinationError."""
+    """Return the messages selected in the posted form. Raises CoordinationError."""
     scope = request.POST.get("scope", "")
     if scope not in {"messages", "dead_letters", "held_dead_letters"}:
         raise BadRequest("scope must be messages, dead_letters or held_dead_letters.")

@@ -50,7 +50,10 @@ Otherwise an unreachable Redis would delay the results of every keystroke.
 
 
 def find_objects(text: str, limit: int) -> tuple[list[SearchResult], bool]:
-    """Return up to `limit` objects of each kind, and whether every kind could be searched."""
+    """Search for locks, transactions and other objects that match `text`.
+
+    Return up to `limit` results of each kind, and whether every kind could be searched.
+    """
     results: list[SearchResult] = []
     is_complete = True
     for find in _FINDERS if text else ():

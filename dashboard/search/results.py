@@ -22,7 +22,7 @@ class SearchResult:
     """Whether the search text equals the result's whole name or id."""
 
     def to_json(self) -> dict[str, Any]:
-        """Return the result as the palette receives it."""
+        """Return the result as JSON-serializable data for the dashboard's command palette."""
         return {name: getattr(self, name) for name in ("kind", "icon", "name", "url", "detail")}
 
 

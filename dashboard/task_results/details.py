@@ -66,7 +66,7 @@ class TaskValues:
 def find_task_result(backends: TaskBackends, result_id: str) -> TaskResultDetail | None:
     """Return a task's result, or None if it is unknown or was pruned. Raises DatabaseError.
 
-    The task is not imported, so the result of a task that was renamed or removed still opens.
+    The task's function is not imported, so this works even if it was renamed or removed.
     """
     stored = find_stored_task(backends, result_id)
     return None if stored is None else _detail(stored)

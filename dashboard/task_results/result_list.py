@@ -44,7 +44,7 @@ _FACETS: Final = Facets(
 
 
 def list_page(database: str) -> ListPage[TaskResultRow, Any]:
-    """Return the list of the results in one database."""
+    """Return the `ListPage` that shows the task results stored in `database`."""
     return ListPage(
         name="task-results",
         title=_("Task results"),

@@ -183,10 +183,11 @@ def _condition(term: FilterTerm, now_ms: int) -> Q | None:
 
 
 def _free_text(term: FilterTerm) -> Q | None:
-    """Preselect the records for a free-text term, or return None to test it only in memory.
+    """Translate a free-text filter term to a `Q`, or return None if it must be tested in memory.
 
-    The stored reasons are not masked. With a negation, a match inside a masked value would remove
-    the row, and so let a viewer guess that value.
+    While secrets are masked, a negated term (`-text`) is tested only in memory. SQL would search
+    the transactions' unmasked `reason` texts, so a viewer could guess a secret by watching which
+    terms make a row disappear.
     """
     if conf.current().redact is not None and term.negated:
         return None
@@ -224,7 +225,10 @@ def _text(value: str) -> Q:
 
 
 class _Contains(Func):
-    """SQL that tests whether the first text contains the second, ignoring case and wildcards."""
+    """SQL that tests whether the first text contains the second, ignoring case.
+
+    Unlike in `LIKE`, `%` and `_` are ordinary characters.
+    """
 
     template = "position(lower(%(expressions)s)) > 0"
     arg_joiner = ") in lower("

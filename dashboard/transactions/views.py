@@ -270,7 +270,7 @@ class TransactionListItem:
 
     @property
     def doubt(self) -> bool:
-        """Whether the transaction is in doubt, which colours its decision mark amber."""
+        """Whether the transaction is in doubt. Its progress icon then shows amber."""
         return self.state is TransactionDisplayState.IN_DOUBT
 
 

@@ -30,7 +30,10 @@ ActionTarget = Callable[..., tuple[str, str]]
 
 
 class ActionAttempt(RequestedAction):
-    """A permitted action whose form has not been validated yet."""
+    """An operator's request to perform a dashboard action, such as purging a queue.
+
+    A view receives it after the permission check, but before the posted form is validated.
+    """
 
     def form_error(self, *, confirm: str | None = None) -> Text:
         """Return the validation error of the posted form, or an empty string if it is valid.
@@ -46,7 +49,7 @@ class ActionAttempt(RequestedAction):
         return format_lazy(message, minimum=REASON_LENGTH_MIN, maximum=REASON_LENGTH_MAX)
 
     def refuse(self, url: str, cause: Text | Exception) -> HttpResponse:
-        """Record the refusal, and redirect to `url` with its cause."""
+        """Record in the audit log that the action was rejected, and show `cause` at `url`."""
         self.record_refusal(cause)
         return redirect_with_message(self.request, url, str(cause), failed=True)
 
@@ -75,11 +78,11 @@ class ActionAttempt(RequestedAction):
 def action_view(
     action: Action | Callable[[HttpRequest], Action], target: ActionTarget
 ) -> Callable[[Callable[..., HttpResponse]], ViewFunction[...]]:
-    """Decorate a POST view that performs `action`, or the action that a function reads from the
-    form.
+    """Decorate a POST view so that it runs only if the user may perform `action`.
 
-    The view runs only if the user may perform the action, and gets an `ActionAttempt` after the
-    request. A signed-in user's refusal is recorded in the audit log.
+    `action` may be a function that picks the action from the request. The view receives an
+    `ActionAttempt` as its second argument. If a signed-in user's request is rejected, the audit log
+    records that, with the object that `target` returns.
     """
 
     def decorate(view: Callable[..., HttpResponse]) -> ViewFunction[...]:
@@ -112,17 +115,24 @@ def action_view(
 
 
 def named(kind: str, argument: str = "name") -> ActionTarget:
-    """Return the target of a route that names its object in the path or in the query string."""
+    """Return a `target` function for `action_view` that reads the object's name from the URL.
+
+    The name is the path argument or query parameter called `argument`.
+    """
     return lambda request, **route: (kind, route.get(argument) or request.GET.get(argument, ""))
 
 
 def selected(kind: str) -> ActionTarget:
-    """Return the target of an action on the rows that are selected in a list."""
+    """Return a `target` function for `action_view` that reads the selected rows' posted ids."""
     return lambda request: (kind, ", ".join(request.POST.getlist("id")))
 
 
 def disabled_reason(request: HttpRequest, action: Action, otherwise: str = "") -> str:
-    """Return why an action's button is disabled: READ_ONLY, a permission, or else `otherwise`."""
+    """Return the text that explains why an action's button is disabled.
+
+    If neither the READ_ONLY setting nor a missing permission forbids the action, return
+    `otherwise`.
+    """
     return str(refusal_cause(request.user, action)) or otherwise
 
 

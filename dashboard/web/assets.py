@@ -38,7 +38,7 @@ _FOREVER: Final = "public, max-age=31536000, immutable"
 
 @dataclass(frozen=True, slots=True)
 class AssetBundle:
-    """The content of each file by its static name, and a digest of all of them."""
+    """The contents of the dashboard's static files, keyed by path, and one hash of them all."""
 
     files: Mapping[str, bytes]
     digest: str
@@ -79,7 +79,7 @@ def asset_url(name: str) -> str:
 @require_safe
 @gzip_page
 def asset(request: HttpRequest, digest: str, name: str) -> HttpResponse:
-    """Return one file. The login page needs these files, so they are public."""
+    """Serve a static file of the dashboard. No login is required, as the login page uses them."""
     current = bundle()
     if name not in current.files:
         raise Http404("The dashboard has no such file.")

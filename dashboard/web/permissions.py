@@ -91,7 +91,7 @@ def may(user: Any, action: Action) -> bool:
 
 
 def allowed_actions(user: Any) -> dict[str, bool]:
-    """Return the actions that a viewer may perform, keyed by the names that the scripts use."""
+    """Return whether `user` may perform each action, keyed by the action's name in JavaScript."""
     actions = {
         "resolve": Action.RESOLVE_TRANSACTION,
         "retry": Action.RETRY_TRANSACTION,
@@ -135,7 +135,7 @@ def sign_in_required(view: ViewFunction[_Params]) -> ViewFunction[_Params]:
 
 
 def viewer_required(view: ViewFunction[_Params]) -> ViewFunction[_Params]:
-    """Decorate a view like `sign_in_required`, and to require the view permission."""
+    """Decorate a view like `sign_in_required`, and also require permission to see the dashboard."""
 
     @wraps(view)
     def guarded(

@@ -13,7 +13,7 @@ from .page import render_page
 
 
 def render_timeout(request: HttpRequest, *, title: Text, current: str) -> HttpResponse:
-    """Respond with 503 and say that the database was too slow, not that the object is missing."""
+    """Render the 503 page for a query timeout, so that it is not mistaken for a missing object."""
     response = render_page(
         request,
         "timeout.html",

@@ -139,8 +139,10 @@ def celery_queue_rows(
     waiting: Mapping[str, int] | None,
     missing_workers: Collection[str] = (),
 ) -> tuple[CeleryQueueRow, ...]:
-    """Return a row for each Celery queue in `names` or in a heartbeat, those with no worker
-    first. `missing_workers` names the queues whose worker is reported as missing.
+    """Return a row for each Celery queue that is in `names` or that one of `workers` consumes.
+
+    Queues that need a worker but have none come first. `missing_workers` names the queues whose
+    worker the health assessment reports as missing.
     """
     workers = tuple(workers)
     queue_names = dict.fromkeys(

@@ -65,7 +65,7 @@ BY_TIME = (
 class Fault:
     """One failure that the simulator plans to inject, such as a crash or a lost message.
 
-    The fault does not occur if the run ends before reaching `at`.
+    The fault does not occur if the simulation ends before the message, step or time given by `at`.
     """
 
     kind: FaultKind

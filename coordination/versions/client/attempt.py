@@ -60,7 +60,7 @@ class Attempt:
     def value(self) -> Any:
         """The value that was read, or None if it was never written. `set` does not change it.
 
-        Raises DecryptionFailed if the value's key is missing or the value is damaged.
+        Raises DecryptionFailed if the encryption key is missing or the encrypted value is damaged.
         """
         self._require_open("value")
         return self._value

@@ -42,11 +42,10 @@ def note_inserted(rows: Iterable[models.Model], using: str) -> None:
 
 
 def note_updated(model: type[models.Model], using: str) -> None:
-    """Record that the open transaction incremented the versions of unknown rows in the model's
-    table.
+    """Record that the open transaction incremented the versions of some of the model's rows.
 
-    Any instance that the transaction loads from that table afterwards may have an uncommitted
-    version.
+    It is not known which rows, so any instance that the transaction loads from that table
+    afterwards may have an uncommitted version.
     """
     if (log := open_log(using)) is not None:
         log.note(table_of(model, FIELD), None)

@@ -54,9 +54,11 @@ def bump(model: type[models.Model], using: str, rows: Iterable[models.Model]) ->
 def version_read(row: models.Model, using: str) -> int:
     """Return the version that this instance was read with.
 
-    Raises InvalidArgument if the instance was read without its version. Raises ConflictError if the
-    instance may have read a version that was rolled back, and the row no longer has that version
-    with the same field values.
+    Raises InvalidArgument if the instance was read without its version.
+
+    If that version may have been rolled back, another writer could have reused its number. The row
+    is then read again, and ConflictError is raised unless its version and field values match those
+    that the instance read.
     """
     last_read_state.resolve(row)
     if FIELD not in row.__dict__:

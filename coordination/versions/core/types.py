@@ -28,5 +28,8 @@ class AttemptConflict(Exception):
 
 
 def optimistic_context(name: str) -> str:
-    """Return the context to which an encrypted value is bound."""
+    """Return the encryption context of the `optimistic()` value called `name`.
+
+    Decryption needs the same context, so a ciphertext copied to another name cannot be read.
+    """
     return f"optimistic:{name}"

@@ -14,7 +14,7 @@ the branch's sequence number as its key.
 
 
 class SimulatedBroker:
-    """Receives tasks and counts how often each was sent."""
+    """A simulated message broker that counts how often each follow-up task was sent to it."""
 
     def __init__(self, sim: Simulation) -> None:
         self.sim = sim

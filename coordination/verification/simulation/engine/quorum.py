@@ -33,7 +33,7 @@ PAUSE_US = 20_000
 
 @dataclass(slots=True)
 class SimulatedAcceptor:
-    """One acceptor. Its state is durable before it replies."""
+    """One simulated Paxos acceptor. It saves its state durably before it replies."""
 
     server: SimulatedServer
     accepted: Callable[[int, BallotNumber, str], None]

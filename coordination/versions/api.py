@@ -82,7 +82,7 @@ class OptimisticFunction:
         name = names.validate_name(name, what="optimistic name")
         if isinstance(retries, bool) or not isinstance(retries, int):
             raise InvalidArgument(
-                f"retries must be a number, not {short_repr(retries)}.", name=name
+                f"retries must be an integer, not {short_repr(retries)}.", name=name
             )
         if not 0 <= retries <= RETRIES_MAX:
             raise InvalidArgument(

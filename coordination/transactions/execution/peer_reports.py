@@ -87,8 +87,8 @@ def _node(snapshot: TransactionSnapshot, seq: int) -> str | None:
 def _should_advance(status: TransactionStatus, kind: str) -> bool:
     """Return whether to advance the transaction after a message from another project.
 
-    `kind` says whether the message reports a branch's vote or its final result. Only a vote
-    advances the transaction, and only if the transaction is now decided or all votes are in.
+    `kind` says what the message reports. A branch's final result never advances the transaction.
+    A vote or a precommit does, if the transaction is now decided or no reply is pending.
     """
     if kind == "result":
         return False

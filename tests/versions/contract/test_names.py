@@ -200,8 +200,8 @@ def test_non_json_value_is_rejected_immediately(store: str, name: str) -> None:
         (("a*",), {}, "optimistic name"),
         ((None,), {}, "optimistic name"),
         (("a",), {"retries": -1}, "from 0 to 10000, not -1"),
-        (("a",), {"retries": 1.5}, "must be a number, not 1.5"),
-        (("a",), {"retries": True}, "must be a number"),
+        (("a",), {"retries": 1.5}, "must be an integer, not 1.5"),
+        (("a",), {"retries": True}, "must be an integer"),
         (("a",), {"using": "reddis"}, "Did you mean 'redis'"),
     ],
 )

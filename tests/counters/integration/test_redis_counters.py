@@ -222,7 +222,10 @@ def test_event_stream_is_trimmed(own: OwnRedis) -> None:
 
 
 @pytest.mark.parametrize("names", [1, 500])
-def test_stored_result_is_small_and_expires(own: OwnRedis, names: int) -> None:
+def test_stored_result_is_small_and_expires(
+    own: OwnRedis, use: Callable[..., None], names: int
+) -> None:
+    use(own.url, deadline_s=20)
     with own.client() as client:
         client.flushall()
         for name in range(names):

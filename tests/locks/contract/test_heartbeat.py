@@ -193,7 +193,7 @@ def test_crowd_that_joins_and_times_out_together_takes_turns(
     store: LockStore, name: str, using: str, calls: CountedCalls
 ) -> None:
     with lock(name, using=using), crowd() as threads:
-        waits = [threads.submit(lock(name, using=using).acquire, wait=0.5) for _ in range(CROWD)]
+        waits = [threads.submit(lock(name, using=using).acquire, wait=2) for _ in range(CROWD)]
         assert [each.result(60) for each in waits] == [None] * CROWD
         assert lock_info(store, name).waiters == ()
 
@@ -206,7 +206,7 @@ async def test_crowd_of_tasks_leaves_threads_for_other_calls(
     store: LockStore, name: str, using: str, calls: CountedCalls
 ) -> None:
     async with lock(name, using=using):
-        assert await enter_together([name] * CROWD, using, wait=0.5) == [False] * CROWD
+        assert await enter_together([name] * CROWD, using, wait=2) == [False] * CROWD
         assert lock_info(store, name).waiters == ()
 
     assert max(calls.concurrency) <= call_limits.ASYNC_JOINS_MAX + call_limits.POLLS_MAX

@@ -19,8 +19,8 @@ from coordination.observing.rebuild import rebuild
 from coordination.observing.records import Verdict
 from coordination.observing.tables import Event
 from coordination.observing.work_share import WorkShare
-from tests.support.connections.own_redis import OwnRedis, own_redis
-from tests.support.locks.observers import audit, kinds, observe, own, records, use
+from tests.support.connections.own_redis import OwnRedis, as_only_store, own_redis
+from tests.support.locks.observers import audit, kinds, observe, records, use
 from tests.support.observing.observer_steps import (
     committer_of,
     observe_once,
@@ -29,11 +29,16 @@ from tests.support.observing.observer_steps import (
 )
 from tests.support.transactions.crashes.outages import DieAt, die_at
 
-__all__ = ["die_at", "own", "own_redis"]
+__all__ = ["die_at", "own_redis"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
 NAMES = [f"n{number}" for number in range(40)]
+
+
+@pytest.fixture
+def own(own_redis: OwnRedis, settings) -> OwnRedis:
+    return as_only_store(own_redis, settings, deadline_s=20, FAILPOINTS=True)
 
 
 def two_shares() -> tuple[WorkShare, WorkShare]:

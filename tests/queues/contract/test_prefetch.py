@@ -88,7 +88,7 @@ def test_slow_message_in_a_fast_stream_holds_back_no_other(
             assert slow.wait(DEADLINE_S)
             until(lambda: len(calls.held()) == 1)
             until(lambda: q.stats().ready == 100 - len(done))
-            rest = drained(q)
+            rest = drained(q, at_least=100 - len(done))
         finally:
             go_on.set()
     assert done + [each.body for each in rest] == list(range(100))
@@ -101,7 +101,8 @@ def test_stop_releases_prefetched_messages_without_an_attempt(q: Queue) -> None:
     q.publish_many(range(40))
     run_until(q, lambda _: None, calls=14)
     assert q.stats().in_flight == 0
-    assert [(each.body, each.attempts) for each in drained(q)] == [(n, 1) for n in range(14, 40)]
+    rest = drained(q, at_least=26)
+    assert [(each.body, each.attempts) for each in rest] == [(n, 1) for n in range(14, 40)]
     balanced(q)
 
 

@@ -16,10 +16,10 @@ def one(q: Queue) -> Delivery:
     return message
 
 
-def drained(q: Queue) -> list[Delivery]:
-    """Reserve and ack every ready message, and return them."""
+def drained(q: Queue, *, at_least: int = 0) -> list[Delivery]:
+    """Reserve and ack every ready message, and return them. Wait for the first `at_least`."""
     found: list[Delivery] = []
-    while taken := q.reserve(batch=100):
+    while taken := q.reserve(batch=100, wait=DEADLINE_S if len(found) < at_least else 0):
         q.ack(taken)
         found += taken
     return found

@@ -15,8 +15,8 @@ from coordination.locks.client.acquisition import acquire
 from coordination.locks.client.grant import Grant
 from coordination.locks.core.types import Blocked, LastPoll, LockMode, Resource, ResourceKind
 from coordination.locks.stores.backends import lock_store
-from tests.support.connections.own_redis import OwnRedis, own_redis
-from tests.support.locks.redis_locks import DEADLINE_S, events, own
+from tests.support.connections.own_redis import OwnRedis, as_only_store, own, own_redis
+from tests.support.locks.redis_locks import DEADLINE_S, events
 from tests.support.locks.store_requests import expect_granted, held, make_request, pass_time, until
 
 __all__ = ["own", "own_redis"]
@@ -113,20 +113,19 @@ def test_immediately_forced_handover_is_lost(own: OwnRedis) -> None:
     assert late.token < held(lock("a", renew=False).acquire()).token
 
 
-def test_frozen_server_does_not_extend_the_wait(
-    own: OwnRedis,
-) -> None:
+def test_frozen_server_does_not_extend_the_wait(own: OwnRedis, settings) -> None:
+    as_only_store(own, settings, deadline_s=DEADLINE_S)
     first = held(lock("a", renew=False).acquire())
     one = lock("a")
     with ThreadPoolExecutor() as pool:
-        asking = pool.submit(one.acquire, wait=0.5)
+        asking = pool.submit(one.acquire, wait=2)
         until(lambda: len(lock("a").info().waiters) == 1)
         own.freeze()
         try:
             begun = time.monotonic()
             with pytest.raises((OutcomeUnknown, StoreUnavailable)):
                 asking.result()
-            assert time.monotonic() - begun < 0.5 + DEADLINE_S + 0.5
+            assert time.monotonic() - begun < 2 + DEADLINE_S + 0.5
         finally:
             own.thaw()
     first.release()

@@ -12,7 +12,7 @@ from coordination import lock, multilock
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.locks.client import outages, thread_pool
 from coordination.locks.client.grant import Grant
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis, as_only_store, own_redis
 from tests.support.deadlines import within
 from tests.support.locks.redis_locks import DEADLINE_S, durable, own
 from tests.support.locks.store_requests import held, pass_time, until
@@ -166,8 +166,9 @@ def test_unlimited_wait_fails_after_the_maximum_outage(
 
 @pytest.mark.parametrize("acquire", [waits, waits_in_loop])
 def test_waiter_notices_that_redis_lost_its_data(
-    own: OwnRedis, acquire: Callable[[float], object]
+    own: OwnRedis, settings, acquire: Callable[[float], object]
 ) -> None:
+    as_only_store(own, settings, deadline_s=5)
     held(lock("a", ttl=600, renew=False).acquire())
     with ThreadPoolExecutor(1) as thread:
         waiter = thread.submit(acquire, 600)

@@ -140,8 +140,10 @@ def test_waiter_reads_only_one_other_claim(own: ZooKeeperLocks) -> None:
 
 
 def test_full_segment_removes_all_results_that_exited_processes_left(
-    own: ZooKeeperLocks, own_zookeeper: OwnZooKeeper, root: str, monkeypatch: pytest.MonkeyPatch
+    use, own_zookeeper: OwnZooKeeper, root: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    own = use(f"{own_zookeeper.hosts}{root}", deadline_s=20, session_s=10)
+    own.raise_tokens(0)  # Creates the store's nodes.
     monkeypatch.setattr(event_log, "SEGMENT_EVENTS", 2)
     results = f"{root}/concord/done"
     own._shared.start_operation(20_000).commit(

@@ -132,7 +132,7 @@ class PostgresLocks:
             # The lock was not granted. The deadline has passed, so report this like any other
             # timeout.
             raise OutcomeUnknown(
-                f"{request.resource} was not acquired: the call passed its deadline while waiting "
+                f"{request.resource}: the acquire passed its deadline while waiting "
                 f"for the lock's database row. Try again. PostgreSQL reported: {error}.",
                 name=request.name,
                 store=self.alias,

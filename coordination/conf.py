@@ -41,7 +41,7 @@ def is_silenced(name: str) -> bool:
 
 
 def _cache_server(alias: str, database: int | None) -> tuple[str, Mapping[str, object]]:
-    """Return the Redis URL and options of a `CACHES` entry, for a store that uses its server.
+    """Return the Redis URL and options for a store that shares the server of the cache `alias`.
 
     The cache's timeouts are left out, because a lock needs longer ones.
     """

@@ -19,7 +19,7 @@ from coordination.doctor import redis as redis_probe
 def check_servers(
     app_configs: object, databases: Sequence[str] | None = None, **_: Any
 ) -> list[CheckMessage]:
-    """Connect to the named databases, the Redis stores and the acceptors, and check their setup."""
+    """Connect to `databases`, the Redis stores and the Paxos acceptors, and check their setup."""
     try:
         settings = conf.current()
     except ImproperlyConfigured:

@@ -62,7 +62,7 @@ def on_switch(reset: Callable[[], object]) -> None:
 
 
 def switch(namespace: Namespace | None) -> None:
-    """Send the requests of all threads to `namespace` from now on."""
+    """Make all threads use this test namespace for their store requests. None turns it off."""
     global current  # noqa: PLW0603
     for reset in _resets:
         reset()

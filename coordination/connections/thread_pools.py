@@ -116,7 +116,10 @@ class StoreThreadPools:
         runtime.register(after_fork=self._drop_executors, pause=self._shut_down)
 
     async def run(self, call: Callable[[], T], *, store: StoreWithDeadline, calls: int = 1) -> T:
-        """Await `call()` in a thread. Its time limit is the store's deadline multiplied by `calls`.
+        """Run the blocking `call` in the store's thread pool, and await its result.
+
+        `calls` is the number of store requests to allow time for: the time limit is that many times
+        the store's deadline.
 
         Raises StoreUnavailable if no thread became free in time, OutcomeUnknown if the call did not
         finish, and any error of the call itself.

@@ -51,7 +51,7 @@ from coordination.runtime import clock
 def retire(
     registers: PaxosRegisters, alias: str, *, deadline_ms: int, reason: str = ""
 ) -> QuorumView:
-    """Remove an acceptor's vote, for example before it is restored from a backup.
+    """Stop a Paxos acceptor from voting, for example before it is restored from a backup.
 
     Raises:
         InvalidArgument: `alias` is not an acceptor.
@@ -186,7 +186,8 @@ def admit(
         if info.incarnation and info.incarnation == view.incarnation(alias) and not info.error:
             raise InvalidArgument(
                 f"The Paxos acceptor {alias!r} need not be admitted: it has its data and can "
-                "already vote. If it was restored from a backup, retire it first.",
+                "already vote. If it was restored from a backup, retire it first with "
+                "`manage.py concord acceptors --retire STORE`.",
                 store=alias,
             )
         view = retire(registers, alias, deadline_ms=deadline_ms)
@@ -280,15 +281,15 @@ def _choose_view(registers: PaxosRegisters, new_view: QuorumView, deadline_ms: i
     )
     if chosen != new_view.to_json():
         raise ConflictError(
-            "Another process changed the acceptors concurrently. Check their status, then try "
-            "again."
+            "Another process changed the Paxos quorum's membership concurrently. Check the "
+            "acceptors with `manage.py concord acceptors`, then try again."
         )
 
 
 def _install_view(registers: PaxosRegisters, view: QuorumView, deadline_ms: int) -> None:
     """Install a new quorum membership on a majority of the acceptors.
 
-    After that, requests that carry an earlier membership cannot decide anything.
+    After that, no value can be written by a client that still uses an earlier membership.
     """
 
     def install(acceptor: Acceptor, left_ms: int) -> bool:

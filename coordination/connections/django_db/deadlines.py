@@ -122,8 +122,8 @@ def custom_deadline(
 ) -> AbstractContextManager[None]:
     """Like `statement_deadline`, with a limit of `limit_s` seconds for each query.
 
-    The waiting thread calls `on_slow` after `SLOW_AFTER_S`, and again each time the wait has
-    doubled.
+    While a query is pending, the waiting thread calls `on_slow` after `SLOW_AFTER_S` seconds, and
+    again each time the total wait has doubled.
     """
     return _replace_wait(connection, partial(_wait_with_limit, limit_s=limit_s, on_slow=on_slow))
 

@@ -47,7 +47,10 @@ def raise_if_conflict(error: StatementError, *, store: str, using: str) -> None:
 
 @contextmanager
 def read_committed(using: str) -> Iterator[None]:
-    """Like `atomic()`, at READ COMMITTED unless the caller's transaction is already open."""
+    """Run the block in `atomic()`, at the READ COMMITTED isolation level on PostgreSQL.
+
+    If the caller already has a transaction open, its isolation level stays as it is.
+    """
     connection = connections[using]
     begins = connection.vendor == "postgresql" and not in_transaction(using)
     with transaction.atomic(using=using):

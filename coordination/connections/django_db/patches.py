@@ -217,7 +217,7 @@ def detach_inherited_pool(connection: Any, inherited: Container[object]) -> Any 
 def make_connections_greenlet_local() -> None:
     """Give each greenlet its own Django database connections.
 
-    This has the effect that gevent's `patch_all()` has when it runs before any import.
+    gevent's `patch_all()` has the same effect, but only if it runs before Django is imported.
     """
     existing = connections.all(initialized_only=True)
     connections._connections = Local(thread_critical=True)  # type: ignore[attr-defined]

@@ -105,8 +105,7 @@ def _thread_tenants() -> Tenants:
 
 @contextmanager
 def activated(tenants: Tenants) -> Iterator[None]:
-    """Activate these django-tenants tenants in this thread, and restore the previous ones
-    afterwards.
+    """Activate these django-tenants tenants during the block, then restore the previous ones.
 
     A database alias that is not in `tenants` uses the public schema during the block.
     """
@@ -144,17 +143,17 @@ def resolve(stored: Mapping[str, str]) -> Tenants:
 def _load(alias: str, schema: str) -> Any:
     if alias not in aliases():
         raise InvalidArgument(
-            f"This work belongs to tenant {schema!r}, but database {alias!r} does not use the "
-            "backend of django-tenants here, so this process cannot select the tenant's schema. "
-            "Give this process the settings of the web servers.",
+            f"Cannot run a task or transaction for tenant {schema!r}: in this process, database "
+            f"{alias!r} does not use the backend of django-tenants. Give this process the same "
+            "DATABASES setting as the web servers.",
             store=alias,
         )
     with connections[alias].cursor() as cursor:
         cursor.execute("SELECT 1 FROM pg_namespace WHERE nspname = %s", [schema])
         if cursor.fetchone() is None:
             raise InvalidArgument(
-                f"This work belongs to tenant {schema!r}, but database {alias!r} has no such "
-                "schema. Restore the schema, or discard the work.",
+                f"Cannot run a task or transaction for tenant {schema!r}: database {alias!r} has "
+                "no such schema. Restore the schema, or discard the task or transaction.",
                 store=alias,
             )
     utils = import_module("django_tenants.utils")

@@ -70,7 +70,7 @@ class PostgreSQLListener:
         """Store the callbacks. No connection is opened before `start`.
 
         Args:
-            pool: the pool that opens the connection and sends the probes.
+            pool: the pool that opens the connection and sends test notifications to it.
             on_notify: called with each payload.
             on_missed: called when notifications may have been missed.
             waiter_count: returns the number of waiters in this process.

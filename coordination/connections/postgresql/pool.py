@@ -208,7 +208,7 @@ class PostgreSQLPool(IdlePool[PostgreSQLConnection, "PendingStatement"]):
         self._slots = SignalSafeSemaphore(OPEN_MAX)
 
     def _follow_settings(self) -> None:
-        """Close the idle connections if the alias's settings now name another database."""
+        """Close the idle connections if the pool's DATABASES entry now names another database."""
         settings = connections.settings[self._alias]
         target = tuple(settings[key] for key in ("NAME", "HOST", "PORT", "USER"))
         target += (settings["OPTIONS"].get("prepare_threshold"),)
@@ -305,7 +305,7 @@ class PendingStatement:
         self._slots.release()
 
     def __del__(self) -> None:
-        """Free the pool's slot if the caller was interrupted before reading the rows."""
+        """Free the connection's slot in the pool if an interrupted caller never read the rows."""
         if not self._is_done and self._pid == os.getpid():
             self.drop()
 

@@ -89,7 +89,9 @@ def address_of(url: str) -> RabbitMQAddress:
     if not url.lower().startswith(("amqp://", "amqps://")):
         raise ValueError("The location must be an amqp:// or amqps:// URL.")
     if re.search(r"[;,]\s*(?:py)?amqps?://", url, re.IGNORECASE):
-        raise ValueError("The location must be one URL. For a cluster, name its load balancer.")
+        raise ValueError(
+            "The location must be one URL. For a cluster, use the URL of its load balancer."
+        )
     if not is_well_formed(url):
         raise ValueError(MALFORMED)
     parts = urlsplit(url)
@@ -131,9 +133,9 @@ def _uses_tls(scheme: str, query: dict[str, str]) -> bool:
 def _tls_options(query: dict[str, str]) -> dict[str, Any]:
     if names := sorted(query.keys() & {"password", "ssl_password"}):
         raise ValueError(
-            f"The parameter {names[0]!r} is not supported. Use a key file that is not encrypted, "
-            "so that TLS needs no password. To log in, put the user's password before the host in "
-            "the URL."
+            f"The parameter {names[0]!r} is not supported. If it is the password of a TLS key, "
+            "use a key file that is not encrypted. If it is the login password, put it before the "
+            "host in the URL."
         )
     verify = "verify" if "verify" in query else "ssl_cert_reqs"
     mode = _choice(query, verify, _VERIFY_MODES, default=ssl.CERT_REQUIRED)

@@ -77,7 +77,7 @@ class _ConfirmBatch:
 
 
 class Channel:
-    """An AMQP channel. Use it only in the I/O thread."""
+    """An AMQP channel. Only the I/O thread of its `RabbitMQStore` may use it."""
 
     def __init__(self, connection: ChannelTransport, number: int) -> None:
         self.number = number
@@ -170,7 +170,7 @@ class Channel:
         return self.request(spec.Queue.Unbind, "BsssF", 0, queue, exchange, key, {})
 
     def set_prefetch(self, count: int) -> AmqpReply:
-        """Set how many unacked messages the next consumer may hold."""
+        """Limit the unacked messages of the next consumer that is started on this channel."""
         return self.request(spec.Basic.Qos, "lBb", 0, count, False)
 
     def consume(self, queue: str, tag: str) -> AmqpReply:
@@ -182,7 +182,7 @@ class Channel:
         return self.request(spec.Basic.Cancel, "sb", tag, False)
 
     def get(self, queue: str) -> AmqpReply:
-        """Fetch one message. The reply is an `AmqpDelivery`, or None if the queue is empty."""
+        """Request one message. Return a future for its `AmqpDelivery`, or None if there is none."""
         return self.request(spec.Basic.Get, "Bsb", 0, queue, False)
 
     def ack(self, tag: int, *, multiple: bool = False) -> None:
@@ -194,7 +194,7 @@ class Channel:
     def publish(
         self, exchange: str, messages: Sequence[AmqpMessage], statuses: list[ConfirmStatus | None]
     ) -> AmqpReply:
-        """Publish the messages. The reply arrives once the server has confirmed or rejected each.
+        """Publish the messages, and return a future that resolves once each is acked or rejected.
 
         `statuses` has one entry for each message and is filled in as confirms arrive, so it holds
         the partial result if the connection is lost.

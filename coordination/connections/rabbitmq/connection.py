@@ -35,7 +35,7 @@ _CONNECTION_ERRORS = (OSError, amqp.AMQPError, ssl.SSLError, UnicodeError)
 
 
 class RabbitMQConnection:
-    """A connection to RabbitMQ. Use it only in the I/O thread."""
+    """A connection to RabbitMQ. Only the I/O thread of its `RabbitMQStore` may use it."""
 
     def __init__(self, address: RabbitMQAddress, *, connect_s: float) -> None:
         """Connect, or raise RabbitMQLost."""
@@ -184,8 +184,9 @@ class RabbitMQConnection:
         args: bytes = b"",
         content: Any = None,
     ) -> None:
-        """Buffer an AMQP method for channel number `data`. If `method` is None, `data` is raw
-        bytes.
+        """Append an AMQP method, or raw bytes, to the write buffer.
+
+        If `method` is given, `data` is the channel number. Otherwise `data` is the bytes to send.
         """
         if method is None:
             # py-amqp's frame writer calls its transport this way.

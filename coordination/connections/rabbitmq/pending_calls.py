@@ -27,7 +27,7 @@ class AmqpReply:
         self._error: Exception | None = None
 
     def resolve(self, value: Any = None, error: Exception | None = None) -> None:
-        """Set the reply, or the error that replaces it. Only the first call counts."""
+        """Complete this future with `value` or `error`. Later calls do nothing."""
         if self._is_done:
             return
         self._is_done, self._value, self._error = True, value, error

@@ -215,7 +215,7 @@ class RabbitMQStore:
             self._submit(action)
 
     def close(self) -> None:
-        """Send the submitted calls and close the connections. The store stays usable."""
+        """Send any queued requests, then close the connections. A later call reconnects."""
         runtime.check_fork()
         with self._mutex:
             thread, self._closing = self._thread, True

@@ -125,7 +125,10 @@ class AsyncRedisConnection:
         return connection
 
     def _resolve(self, key: Argument) -> tuple[ConnectionOptions, tuple[str, ...]]:
-        """Return the options and the current credentials for the key's server. May block."""
+        """Return the connection options and credentials for the server that holds `key`.
+
+        This may block.
+        """
         options = parse_options(self._location_of(key), self._objects)
         if problem := options.tls_file_problem():
             raise RedisError(problem)

@@ -96,7 +96,11 @@ def connection_of(
 
 
 def locations_of(entry: Mapping[str, Any]) -> Sequence[str]:
-    """Return the Redis URLs of any entry of CACHES, with the database that its OPTIONS select."""
+    """Return the Redis URLs in a CACHES entry, whatever its backend.
+
+    If Concord supports the entry's OPTIONS, they are merged into the first URL, because they may
+    select the database number.
+    """
     written = redis_urls_in(entry.get("LOCATION") or ())
     try:
         return [connection_of(entry, where="CACHES").location, *written[1:]] if written else []

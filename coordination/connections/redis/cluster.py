@@ -116,7 +116,7 @@ class ClusterRouter:
         return replies
 
     def server_of(self, slot: int | None) -> RedisServer:
-        """Return the last known server of a slot, or any server if `slot` is None."""
+        """Return the server last known to hold this hash slot, or any server if `slot` is None."""
         owner = self._map.owners[slot] if slot is not None else None
         if owner is not None:
             return self._server_at(owner)

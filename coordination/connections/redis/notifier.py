@@ -95,9 +95,10 @@ class RedisNotifier:
 
     @contextmanager
     def register(self, id_: str) -> Iterator[Wakeup]:
-        """Yield a `Wakeup` on which the caller can wait for the notification of request `id_`.
+        """Register a waiter during the block, and yield the `Wakeup` on which it can wait.
 
-        The waiter is also woken at once if notifications may have been missed.
+        The waiter is woken when a Pub/Sub notification for `id_` arrives, and also whenever
+        notifications may have been missed.
         """
         runtime.check_fork()
         wakeup = RedisWakeup(self, id_)

@@ -7,7 +7,10 @@ INCLUDE_LINE = "--#op_id_results\n"
 
 
 def with_op_id_results(source: str) -> str:
-    """Return the Lua script `source` with `op_id_results.lua` in place of its `INCLUDE_LINE`."""
+    """Insert the shared Lua helpers for idempotent retries into the script `source`.
+
+    Return `source` with its `INCLUDE_LINE` marker replaced by the text of `op_id_results.lua`.
+    """
     return source.replace(INCLUDE_LINE, _shared_source())
 
 

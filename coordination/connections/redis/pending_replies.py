@@ -102,7 +102,7 @@ class PendingCommands:
 
 
 class PendingScript:
-    """A script that was sent and whose reply can be read once."""
+    """A Lua script call that was sent to Redis and whose reply is still to be read, only once."""
 
     def __init__(self, pool: RedisPool, connection: RedisConnection) -> None:
         self._pool = pool

@@ -63,7 +63,7 @@ def redirection(message: str, *, default_host: str) -> NodeAddress:
 
 
 def slot_of(command: Sequence[Any]) -> int | None:
-    """Return the slot of a command, or None if any server can run it."""
+    """Return the Redis Cluster hash slot of a command's key, or None if any server can run it."""
     key = key_of(command)
     return None if key is None else slot_of_key(key)
 

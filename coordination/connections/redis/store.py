@@ -212,7 +212,7 @@ class RedisStore:
         return RedisSubscription(connection)
 
     def close(self) -> None:
-        """Close the idle connections. The store stays usable."""
+        """Close the idle connections. A later command opens a new one."""
         self._server.pool.drop()
         if self._cluster is not None:
             self._cluster.drop()
@@ -254,9 +254,9 @@ class RedisStore:
     ) -> list[Any]:
         """Detect whether the server is part of a cluster, and resend any redirected commands.
 
-        Return the updated replies. The cluster's slot map is loaded on the first call, while the
-        configured server is still up. Without the map, the client would know no other server to
-        query if the configured one failed.
+        Return the updated replies. The cluster's slot map is loaded as early as the store's first
+        command, so that the client already knows the other servers if the configured one later
+        fails.
         """
         try:
             cluster = ClusterRouter(self._server, until)

@@ -49,9 +49,7 @@ class DjangoFile:
 
     @property
     def joined(self) -> bool:
-        """Whether the caller has a transaction open on this database, which calls would then
-        join.
-        """
+        """Whether Concord's SQL would run inside a transaction that the caller has opened."""
         return database.in_transaction(self._using)
 
     @contextmanager

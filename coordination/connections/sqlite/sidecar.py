@@ -119,7 +119,7 @@ class Sidecar:
         Raises:
             StoreUnavailable: the transaction was not applied.
             OutcomeUnknown: the commit failed in a way that leaves its outcome unknown.
-            NotSupportedByStore: the file cannot be at its configured path.
+            NotSupportedByStore: the file has no usable path, for example on a network filesystem.
         """
         runtime.check_fork()
         # Garbage collection can finalize a generator anywhere, and that may release a lock. SQLite

@@ -30,7 +30,7 @@ _READ_BYTES = 65_536
 
 
 class WakeupPipe:
-    """This process's named pipe and the thread that reads it."""
+    """A named pipe through which other processes wake this one's waiters, and its reader thread."""
 
     def __init__(
         self,
@@ -118,7 +118,7 @@ class WakeupPipe:
                     return
 
     def delete(self) -> None:
-        """Delete the pipe when the process exits."""
+        """Delete the named pipe's file. This is called when the process exits."""
         if self._pipe is not None and self._path is not None:
             self._path.unlink(missing_ok=True)
 

@@ -22,7 +22,7 @@ _NO_VERSION = -2
 
 @dataclass(frozen=True, slots=True)
 class AclChange:
-    """The result of `apply_acl`."""
+    """The result of `apply_acl`: how many nodes got the ACL, and which ancestors were skipped."""
 
     nodes: int
     """How many nodes now have the store's ACL."""
@@ -38,8 +38,8 @@ def apply_acl(store: ZooKeeperStore) -> AclChange:
     """
     if not store.security.username and not store.security.acl:
         raise InvalidArgument(
-            f"ZooKeeper store {store.alias!r} has no identity to grant access to. Set USERNAME "
-            "and PASSWORD, or ACL, in its OPTIONS.",
+            f"ZooKeeper store {store.alias!r}: cannot apply an ACL, because no identity (user) is "
+            "configured for it to allow. Set USERNAME and PASSWORD, or ACL, in its OPTIONS.",
             store=store.alias,
         )
     *ancestors, top = with_ancestors(f"{store.root}/concord")

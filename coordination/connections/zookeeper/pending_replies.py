@@ -55,7 +55,7 @@ class BlockingReplySlot(ReplySlot):
         super().__init__(self._release)
 
     def wait(self, seconds: float) -> bool:
-        """Return whether the reply, or the end of the connection, came within `seconds`."""
+        """Wait up to `seconds` for the reply or a connection error. Return whether one arrived."""
         return self._ready or self._arrived.acquire(timeout=max(0.0, seconds))
 
     def has_server_reply(self) -> bool:

@@ -64,7 +64,7 @@ def login_arguments(security: ZooKeeperSecurity) -> dict[str, Any]:
 
 
 def has_no_credentials(record: logging.LogRecord) -> bool:
-    """Return False for kazoo's debug messages that show a request with a password or its hash."""
+    """Filter kazoo's log: return False for a record that could show a password or its hash."""
     secret = wire.Auth | wire.SASL | wire.SetACL | wire.Connect
     return not any(isinstance(argument, secret) for argument in record.args or ())
 
@@ -79,7 +79,9 @@ class ZooKeeperConnector:
     def __init__(
         self, client: KazooClient, security: ZooKeeperSecurity, timeout_s: Callable[[], float]
     ) -> None:
-        """Patch the client, which must not have been started yet.
+        """Patch the kazoo `client` so that it opens its connections through this object.
+
+        The client must not have been started yet.
 
         `timeout_s` returns how long opening a socket, or its TLS handshake, may take.
         """

@@ -243,7 +243,7 @@ class ZooKeeperStore:
             session_client.check_silence()
 
     def close(self) -> None:
-        """End the session. The store stays usable."""
+        """End the ZooKeeper session. A later request can start a new one."""
         runtime.check_fork()
         with self._mutex:
             session_client, self._client = self._client, None
@@ -461,8 +461,8 @@ class _SessionClient:
     def check_silence(self) -> None:
         """Break the connection if the server has stopped replying, so that kazoo reconnects.
 
-        Under load, kazoo does not notice such a server: it sends no pings while it sends requests,
-        and it waits for replies forever.
+        A busy kazoo client does not notice this by itself: it skips its pings while it has requests
+        to send, and it waits for replies forever.
 
         The connection is broken once two thirds of the session timeout have passed since the last
         contact. A lock holder therefore learns of the problem before the server expires its
@@ -489,7 +489,8 @@ class _SessionClient:
 
         An unreachable server never accepts a connection, and one that is starting up can accept it
         and never reply. kazoo would wait for up to a whole session timeout, and the session would
-        expire before the next attempt. A long CONNECT option is capped for the same reason.
+        expire before the next attempt. The result is therefore at most half the session timeout,
+        even if the store's CONNECT option is longer.
         """
         return min(max(self._connect_s, self._session_s / 3), self._session_s / 2)
 

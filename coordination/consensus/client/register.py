@@ -6,10 +6,10 @@ from coordination.kernel.durations import Seconds, to_ms
 
 
 class WriteOnce:
-    """A write-once register. It is thread-safe.
+    """A thread-safe write-once register: a named value that only the first writer can set.
 
-    Each method can raise RegisterForgotten, or, within `deadline` seconds, StoreUnavailable (not
-    applied) or OutcomeUnknown.
+    Each method returns or raises within `deadline` seconds. It can raise RegisterForgotten (the
+    register was deleted), StoreUnavailable (nothing was written) or OutcomeUnknown.
     """
 
     def __init__(self, register: Register, *, using: str, deadline: Seconds | None = None) -> None:
@@ -22,7 +22,7 @@ class WriteOnce:
         )
 
     def decide(self, value: str) -> str:
-        """Propose `value` and return the register's permanent value, which may be an earlier one.
+        """Write `value` unless the register already has a value. Return the value that it holds.
 
         After OutcomeUnknown, `value` may still be written later. To find out what the register
         holds, call `read`, or call `decide` again with any value.

@@ -40,8 +40,8 @@ class RegisterGroup:
     ) -> dict[str, RegisterResult]:
         """Propose a value for each key. A key that already has a value keeps it.
 
-        Writing the group's fast-path value (`opening`) takes one round trip for all keys. Any other
-        value takes two.
+        With Paxos, writing the value that was passed to `register_group` as `opening` takes one
+        round trip for all keys. Any other value takes two.
         """
         check_batch_size(len(values))
         proposals: dict[Register, str | None] = {}

@@ -99,7 +99,7 @@ class RegisterProposal:
         return proposer.begin(ballot, acceptors=acceptors, proposed_value=self.proposed_value)
 
     def handle_reply(self, alias: str, reply: AcceptorReply, *, acceptors: int) -> None:
-        """Process one acceptor's reply to this round's request."""
+        """Update the proposal with the reply of the acceptor `alias` to the last Paxos request."""
         if self.advanced:
             return
         if self.reads_first:

@@ -39,7 +39,7 @@ class ProposerPhase(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BallotAttempt:
-    """One proposer's attempt with one ballot."""
+    """The state of one Paxos attempt to get a value accepted, using a single ballot number."""
 
     ballot: BallotNumber
     acceptors: int
@@ -60,14 +60,14 @@ class BallotAttempt:
 
     @property
     def majority(self) -> int:
-        """The number of acceptors needed to choose a value."""
+        """The number of Paxos acceptors that must accept a value to make it permanent."""
         return self.acceptors // 2 + 1
 
 
 def begin(ballot: BallotNumber, *, acceptors: int, proposed_value: str | None) -> BallotAttempt:
     """Return a new attempt that starts with the Paxos prepare phase."""
     if ballot <= OPENING_BALLOT:
-        raise ValueError("Paxos ballot 0 skips the prepare phase, so it cannot be prepared")
+        raise ValueError("begin() needs a Paxos ballot above 0. Use begin_opening() for ballot 0.")
     return BallotAttempt(
         ballot=ballot,
         acceptors=acceptors,

@@ -87,14 +87,14 @@ class Register:
             validate_identifier(self.opening, what=f"the opening of register {self.name!r}")
             if len(self.opening.encode()) > OPENING_BYTES_MAX:
                 raise InvalidArgument(
-                    f"The opening of register {self.name!r} (the value declared in advance as "
-                    f"`opening`) must not be longer than {OPENING_BYTES_MAX} bytes.",
+                    f"The `opening` argument of register {self.name!r} must not be longer than "
+                    f"{OPENING_BYTES_MAX} bytes.",
                     name=self.name,
                 )
 
     @property
     def key(self) -> str:
-        """The key under which this register is stored: its name, and its `opening` if it has one.
+        """The register's storage key: its name, plus its fast-path value (`opening`) if any.
 
         The key does not include `period`, so it is unique only among the registers of one period.
         """
@@ -268,8 +268,7 @@ class QuorumView:
         return next((each.incarnation for each in self.members if each.alias == alias), "")
 
     def with_member(self, alias: str, incarnation: str) -> Self:
-        """Return the next version of the quorum's membership, with a new id for the acceptor
-        `alias`.
+        """Return the quorum's next membership, in which the acceptor `alias` has a new id.
 
         `incarnation` is the random id that an acceptor gets each time it is initialized. An empty
         `incarnation` removes that acceptor's vote.

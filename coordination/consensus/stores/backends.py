@@ -50,7 +50,7 @@ _open_quorums: list[PaxosRegisters] = []
 
 
 def _technology(settings: StoreSettings) -> str:
-    """Return a store's technology: its key in `REGISTER_STORES` and `ACCEPTORS`.
+    """Return the kind of server that a store uses, as a key of `REGISTER_STORES` or `ACCEPTORS`.
 
     For a database store, this is the database vendor. A BACKEND that is a dotted path counts as
     Redis, because it names a subclass of RedisStore.
@@ -97,7 +97,7 @@ def quorum() -> PaxosRegisters:
 
 @conf.cached
 def registers_of(using: str) -> RegisterStore:
-    """Return the register store for a store alias, or the quorum for "paxos".
+    """Return the `RegisterStore` that `using` names: a store alias, or "paxos" for the quorum.
 
     Raises InvalidArgument or NotSupportedByStore before any I/O.
     """

@@ -44,7 +44,9 @@ class RegisterStore(Protocol):
     def decide_many(
         self, proposals: Mapping[Register, str | None], *, deadline_ms: int | None = None
     ) -> dict[Register, RegisterResult]:
-        """Propose a value for each register, or read the register if its value is None.
+        """Write each proposed value to its register, unless the register already has a value.
+
+        A register that `proposals` maps to None is only read. Return each register's result.
 
         Failures are returned as results instead of raised.
         """
@@ -76,7 +78,8 @@ class PendingAcceptorRequest(Protocol):
     def fileno(self) -> int:
         """Return the file descriptor to poll for replies.
 
-        Return -1 if there is none, and the `notify` callback signals the replies instead.
+        Return -1 if there is nothing to poll. In that case, the `notify` callback that was passed
+        to `Acceptor.start_request` is called when replies arrive.
         """
 
     def advance(self) -> bool:
@@ -108,7 +111,7 @@ class Acceptor(Protocol):
     def request(
         self, stamp: RequestStamp, messages: Sequence[AcceptorRequest], *, deadline_ms: int
     ) -> list[AcceptorReply]:
-        """Return one reply for each request, usually in one round trip.
+        """Send Paxos requests to this acceptor, usually in one round trip. Return a reply for each.
 
         No two requests may be for the same register.
         """

@@ -98,7 +98,8 @@ class QuorumViewCache:
         else:
             reason = format_errors(errors)
         raise StoreUnavailable(
-            f"The Paxos acceptors cannot decide registers (write-once values): {reason}.",
+            "Cannot read or write registers (write-once values), because the stores that hold "
+            f"them (the Paxos acceptors) are not available: {reason}.",
             reason=reason,
         )
 

@@ -66,11 +66,11 @@ class PaxosRegisters:
         return self._closed
 
     def close(self) -> None:
-        """Stop sending. Requests that are still queued for slow acceptors are dropped."""
+        """Stop sending Paxos requests, and drop those that are still queued for slow acceptors."""
         self._closed = True
 
     def decide(self, register: Register, value: str, *, deadline_ms: int | None = None) -> str:
-        """Propose `value` and return the register's permanent value."""
+        """Write `value` unless the register already has a value. Return the value that it holds."""
         proposed_value = validate_value(value, register=register)
         result = self.decide_many({register: proposed_value}, deadline_ms=deadline_ms)[register]
         chosen = value_of(result, register, store=self.alias)
@@ -193,7 +193,7 @@ class _PaxosCall:
         """Whether the last round ended early because an acceptor rejected a ballot."""
 
     def run(self) -> None:
-        """Run rounds until every register has a result."""
+        """Send rounds of Paxos requests to the acceptors until every register has a result."""
         previous_view: QuorumView | None = None
         while unresolved := [each for each in self._proposals if each.result is None]:
             try:
@@ -326,7 +326,10 @@ class _PaxosCall:
                     yield response.alias, response.result
 
     def _back_off(self, proposals: Sequence[RegisterProposal]) -> None:
-        """Back off so that competing proposers can finish. Fail if that would pass the deadline."""
+        """Sleep before the next Paxos attempt, so that competing writers can finish.
+
+        If the sleep would pass the deadline, mark the `proposals` as failed instead.
+        """
         self._failures += 1
         wait_ms = pause_ms(self._failures, base_ms=BASE_MS, cap_ms=CAP_MS)
         if clock.monotonic() + wait_ms / 1000 >= self._until:

@@ -36,9 +36,10 @@ class WakeupSocket:
             return self._pair[0].fileno()
 
     def clear(self) -> None:
-        """Reset the notification.
+        """Discard any pending wakeup, so that the next poll blocks until `notify` is called again.
 
-        Call this before checking for new responses, so none is missed.
+        Call this before checking for the acceptors' responses. In the other order, the wakeup for a
+        response that arrives in between would be lost.
         """
         with self._mutex:
             if self._notified and self._pair is not None:

@@ -79,7 +79,10 @@ class PostgresAcceptor:
         *,
         notify: Callable[[], None],
     ) -> PendingAcceptorRequest | None:
-        """Send the requests without waiting, if a connection is idle."""
+        """Send the Paxos requests without waiting for the replies.
+
+        Return None, and send nothing, if no idle connection can send them without blocking.
+        """
         sent = self._pool.begin(REQUEST_SQL, _parameters(stamp, messages))
         return None if sent is None else _PendingPostgresRequest(sent, messages)
 

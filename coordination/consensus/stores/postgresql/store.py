@@ -55,7 +55,9 @@ class PostgresRegisters:
     def decide_many(
         self, proposals: Mapping[Register, str | None], *, deadline_ms: int | None = None
     ) -> dict[Register, RegisterResult]:
-        """Propose a value for each register, or read the register if its value is None.
+        """Write each proposed value to its register, unless the register already has a value.
+
+        A register that `proposals` maps to None is only read. Return each register's result.
 
         All registers are handled in one database transaction, in key order to avoid deadlocks.
         """

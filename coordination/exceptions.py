@@ -112,7 +112,7 @@ class StaleToken(CoordinationError, RuntimeError):
         token: int | None = None,
         newer: int | None = None,
     ) -> None:
-        """Record the rejected fencing token, `token`, and the `newer` one of the earlier write."""
+        """Record the rejected fencing `token`, and the `newer` token that is already stored."""
         super().__init__(message, name=name, store=store, reason=reason)
         self.token = token
         self.newer = newer
@@ -148,7 +148,8 @@ class StaleReceipt(CoordinationError, RuntimeError):
     ) -> None:
         """Record the `receipts` (delivery handles) that were no longer valid.
 
-        The call still took effect for its other receipts.
+        If the failed operation covered several messages, it still took effect for those with valid
+        receipts.
         """
         super().__init__(message, name=name, store=store, reason=reason)
         self.receipts = tuple(receipts)

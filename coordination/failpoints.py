@@ -32,7 +32,11 @@ class FailpointRaised(RuntimeError):
 
 
 def hit(name: str) -> None:
-    """Record that the named point was reached, and perform its action if a test has armed it."""
+    """Mark a place in the code (a failpoint) where a test can inject a crash, pause or error.
+
+    If failpoints are enabled, record that `name` was reached, and perform the action that a test
+    has set for it, if any.
+    """
     if _directory is None:
         return
     _reach(_directory, name)
@@ -45,7 +49,9 @@ def enabled() -> bool:
 
 def _reach(directory: str, name: str) -> None:
     if _NAME.fullmatch(name) is None:
-        raise ValueError(f"{name!r} is not a failpoint name ({_NAME.pattern})")
+        raise ValueError(
+            f"{name!r} is not a failpoint name: it must match the pattern {_NAME.pattern}"
+        )
     path = f"{directory}/{name}"
     pid = os.getpid()
     if (pid, name) not in _recorded:

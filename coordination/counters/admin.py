@@ -55,7 +55,7 @@ COUNTER = AdminColumns(
 
 
 class CounterStatusFilter(StatusFilter):
-    """Filters counters that have a violation, lost events, or several shards."""
+    """An admin list filter for counters with an audit violation, lost events or several shards."""
 
     CHOICES = {
         "disputed": (_("with a violation"), {"disputed__gt": ""}),

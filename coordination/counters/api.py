@@ -129,9 +129,10 @@ class Counter:
         return self._change(CounterOperation.RESET, self._rules.initial, op_id).value
 
     def adjust(self, amount: int, *, actor: str, reason: str, op_id: Name | None = None) -> int:
-        """Add `amount` as a manual correction. The event records `actor` and `reason`.
+        """Add `amount` as a manual correction, and return the new value.
 
-        Raises InvalidArgument if either is missing.
+        The counter's history records `actor` and `reason`. Raises InvalidArgument if either is
+        missing.
         """
         before = {"store": self.store, "amount": amount, "op_id": op_id}
         with intervention(
@@ -310,9 +311,10 @@ def _actor_and_reason(actor: str, reason: str) -> tuple[str, str]:
 
 
 class CounterFunction:
-    """The type of `counter`.
+    """The type of the public `counter` object.
 
-    Call it for a counter, or use its `window` and `rate_limit` methods.
+    `counter(name)` returns a counter, `counter.window()` a counter over a time window, and
+    `counter.rate_limit()` a rate limiter.
     """
 
     def __call__(
@@ -325,7 +327,7 @@ class CounterFunction:
         shards: int = 1,
         using: str | None = None,
     ) -> Counter:
-        r"""Return the counter `name`. Does no I/O.
+        r"""Return the counter called `name`. Does no I/O.
 
         Args:
             name: a str, int, UUID or path. Its text is 1 to 200 bytes, without ``{}*\``.
@@ -365,10 +367,10 @@ class CounterFunction:
         sliding: bool = False,
         using: str | None = None,
     ) -> RateLimit:
-        """Return a rate limiter that allows `limit` hits per `per` seconds. Redis only.
+        """Return a rate limiter that allows `limit` hits every `per` seconds. Redis only.
 
-        The windows are as for `window`. A sliding limiter allows at most `limit` in any interval of
-        `per` seconds.
+        By default, the count restarts at each multiple of `per` on the store's clock. A `sliding`
+        limiter allows at most `limit` hits in any interval of `per` seconds.
         """
         name, store = self._route(name, using)
         return make_rate_limit(name, limit=limit, per=per, sliding=sliding, store=store)

@@ -32,7 +32,8 @@ class CounterEffects:
         target: Counter = name_or_counter if is_counter else counter(name_or_counter, **options)
         if is_counter and options:
             raise InvalidArgument(
-                "options cannot be combined with a Counter object: pass them to counter() instead.",
+                "Counter options in tx.add() cannot be combined with a Counter object: pass them "
+                "to counter() instead.",
                 name=target.name,
             )
         _, initial, minimum, maximum, shards = target.rules

@@ -114,9 +114,10 @@ def ended(ctx: Context, store: str, rules: list[Any], amount: int) -> None:
 
 
 def _add(ctx: Context, store: str, rules: CounterRules, amount: int) -> None:
-    """Add inside the branch's PostgreSQL transaction, which keeps the counter's row locked.
+    """Add `amount` to the counter inside the branch's PostgreSQL transaction.
 
-    No op id is needed. The same transaction inserts a row that records the branch's commit (its
+    The counter's row stays locked until that transaction ends. No op id is needed to make the
+    addition idempotent: the transaction also inserts a row that records the branch's commit (its
     witness row), and that row prevents a second commit.
     """
     change = CounterChange(CounterOperation.ADD, ctx.branch, amount)

@@ -65,9 +65,9 @@ def compare_and_set(  # noqa: PLR0913
     using: str | None = None,
     **unknown: object,
 ) -> dict[str, Any]:
-    """Set the value to `new` if it equals `expected`, and return whether it was `written`.
+    """Set the counter to `new` if it equals `expected`. Idempotent per `op_id`.
 
-    The call is idempotent per `op_id`.
+    Return a dict whose key `written` says whether the counter was set.
     """
     _reject_unknown_options(unknown, "op_id")
     target = counter(

@@ -75,7 +75,10 @@ class QueueBackend(BaseTaskBackend):
 
     @cached_property
     def store(self) -> str:
-        """The alias of the store of all task queues. Raises InvalidArgument if it is unknown."""
+        """The alias of the store that holds this backend's task queues.
+
+        Raises InvalidArgument if no store with that alias is configured.
+        """
         default_queue = PREFIX + DEFAULT_TASK_QUEUE_NAME
         return registry.route("queue", default_queue, using=self.options.get("USING"))
 
@@ -104,8 +107,8 @@ class QueueBackend(BaseTaskBackend):
         self.validate_task(task)
         if import_task(task.module_path).func is not task.func:
             raise InvalidTask(
-                f"{task.module_path!r} resolves to another task, so no worker would find this "
-                "one. Give each task a unique module-level name."
+                f"Importing {task.module_path!r} gives another task, so no worker would find the "
+                "one being enqueued. Give each task a unique module-level name."
             )
         call = serialize_call(task, args, kwargs)
         open_aliases, using = atomic_blocks.open_aliases(), self.database

@@ -37,7 +37,7 @@ class ResultMaintainer:
         self._stopped = threading.Event()
 
     def running(self) -> AbstractContextManager[None]:
-        """Run the maintenance thread during the block."""
+        """Send heartbeats and delete expired results in a thread, during the `with` block."""
         return background_thread(self._run, name="concord-task-results", stop=self._stopped)
 
     @contextmanager

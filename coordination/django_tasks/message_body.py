@@ -31,8 +31,9 @@ to import the task, so the message is retried until a newer worker receives it.
 def serialize_call(
     task: Task[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]
 ) -> TaskCall:
-    """Return the message body. Raises TypeError or ValueError if Django cannot serialize an
-    argument.
+    """Return the body of the queue message that asks a worker to run `task` with these arguments.
+
+    Raises TypeError or ValueError if Django cannot serialize an argument.
     """
     arguments = normalize_json(list(args)), normalize_json(dict(kwargs))
     return {

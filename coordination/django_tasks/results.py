@@ -74,7 +74,7 @@ def new_row(id_: str, call: TaskCall) -> TaskRow:
 
 
 def insert(row: TaskRow, *, using: str) -> TaskRow:
-    """Insert a READY row, unless a concurrent process has already inserted the same one."""
+    """Insert a new task's result row, unless a concurrent process has already inserted it."""
     row.call = converted(row, "call", with_current_key)
     # Inside the enqueuing transaction no worker has the task yet, so this cannot break the
     # transaction.

@@ -17,7 +17,10 @@ HINT = (
 
 
 def probe() -> Probe:
-    """Check which Paxos acceptors can vote, based on their identity and durability settings."""
+    """Check which Paxos acceptors (the stores in the CONSENSUS setting) can vote.
+
+    This depends on the id that each acceptor has stored, and on its server's durability settings.
+    """
     statuses = operations.acceptor_statuses(quorum(), deadline_ms=DEADLINE_MS)
     voters = sum(can_vote for _, can_vote, _ in statuses)
     labels = [alias if can_vote else f"{alias} ({detail})" for alias, can_vote, detail in statuses]

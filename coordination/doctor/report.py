@@ -37,13 +37,17 @@ class DoctorFindings:
 
     @property
     def is_good(self) -> bool:
-        """Whether every server responded, and no message is an error."""
+        """Whether every server responded and no check reported an error."""
         answered = all(probe.answered for probe in self.probes)
         return answered and not any(map(_is_error, self.messages))
 
 
 def as_text(findings: DoctorFindings) -> str:
-    """Return one line for each server and process, then the messages, the health and a summary."""
+    """Format the report of `concord doctor` as text.
+
+    It has one line for each server and process, followed by the check messages, the system's health
+    status and a summary.
+    """
     names = [_display_name(probe) for probe in findings.probes]
     width = max(map(len, names), default=0)
     lines = [

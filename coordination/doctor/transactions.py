@@ -202,7 +202,10 @@ def _timeout_warnings(count: int, reason: str | None) -> Iterator[CheckMessage]:
 
 
 def _retention_warnings(overdue: Sequence[PruneCandidate]) -> Iterator[CheckMessage]:
-    """Report the transactions that are past the retention period but not pruned, by reason."""
+    """Warn about transactions that are past the retention period but cannot be pruned.
+
+    Yield one warning for each reason that prevents pruning.
+    """
     if conf.is_silenced("concord.W141.retention"):
         return
     blocked = [

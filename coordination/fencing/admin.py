@@ -114,12 +114,12 @@ class FencedAdmin:
         formset.save_m2m()
 
     def delete_model(self, request: HttpRequest, obj: Model) -> None:
-        """Delete the object and everything that cascades from it."""
+        """Delete the object and the rows that cascade from it, without checking fencing tokens."""
         with cascading(UNFENCED):
             _delete(obj)
 
     def delete_queryset(self, request: HttpRequest, queryset: QuerySet[Model]) -> None:
-        """Delete the selected objects and everything that cascades from them."""
+        """Delete the selected objects, with cascades, without checking fencing tokens."""
         with cascading(UNFENCED):
             if issubclass(queryset.model, FencedModel):
                 queryset = queryset.fenced(UNFENCED)  # type: ignore[attr-defined]

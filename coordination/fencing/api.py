@@ -45,7 +45,7 @@ class FencedValue:
         return self.read().value
 
     def read(self) -> FencedReading:
-        """Return the value and its token.
+        """Return the value and the newest fencing token that wrote it.
 
         Raises StoreUnavailable, OutcomeUnknown or DecryptionFailed.
         """
@@ -156,7 +156,7 @@ def _call(op_id: str | None) -> FencedWriteId:
 
 
 def fenced_value(name: names.Name, *, using: str | None = None) -> FencedValue:
-    r"""Return the fenced value `name`. Does no I/O.
+    r"""Return the `FencedValue` called `name`, which rejects stale fencing tokens. Does no I/O.
 
     Args:
         name: a str, int, UUID or path. Its text is 1 to 200 bytes, without ``{}*\``.

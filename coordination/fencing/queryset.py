@@ -64,7 +64,7 @@ class FencedQuerySet(models.QuerySet[M]):
     claim.alters_data = aclaim.alters_data = True  # type: ignore[attr-defined]
 
     def create(self, **kwargs: Any) -> M:
-        """Insert a row with the queryset's token."""
+        """Insert a row with the fencing token that was passed to `fenced()`."""
         self._fence("create()")
         row = self.model(**kwargs)
         self._for_write = True
@@ -74,7 +74,7 @@ class FencedQuerySet(models.QuerySet[M]):
     def get_or_create(
         self, defaults: Mapping[str, Any] | None = None, **kwargs: Any
     ) -> tuple[M, bool]:
-        """Get or create a row. Needs a token even if the row exists."""
+        """Get or create a row. `fenced(token)` must be called first, even if the row exists."""
         self._fence("get_or_create()")
         self._for_write = True
         with translate_timeouts(self.db):
@@ -110,7 +110,10 @@ class FencedQuerySet(models.QuerySet[M]):
         update_fields: Any = None,
         unique_fields: Any = None,
     ) -> list[M]:
-        """Insert rows with the queryset's token. `update_conflicts` is not supported."""
+        """Insert rows with the fencing token that was passed to `fenced()`.
+
+        `update_conflicts` is not supported.
+        """
         fence = self._fence("bulk_create()")
         if update_conflicts:
             raise InvalidArgument(

@@ -49,7 +49,7 @@ Fence = int | Way
 
 
 def validate_token(token: Token | None, *, what: str) -> int | Literal[Way.UNFENCED]:
-    """Return the token's number, or UNFENCED.
+    """Return the fencing token's number, or UNFENCED if `token` is UNFENCED.
 
     Raises InvalidArgument for an invalid token, and LockLost for a grant that is already lost.
     """

@@ -42,7 +42,7 @@ def extend_fieldsets(fieldsets: Any, field_name: str) -> list[Any]:
 
 
 def conflict_message(instance: Any) -> str:
-    """Return the text of the form error for a row that was changed."""
+    """Return the form error to show when the row was changed after the form was opened."""
     return gettext(
         "Nothing was saved: this {name} was changed after you opened the page. Open the page again "
         "and repeat your changes."

@@ -109,8 +109,9 @@ def resolve(instance: models.Model) -> None:
     if write.outcome is WriteOutcome.PREPARED:
         row = f"{instance._meta.label} {short_repr(instance.pk)}"
         raise ConflictError(
-            f"{row} was saved in a distributed transaction that has not finished; nothing was "
-            "written. Try again when it has.",
+            f"{row} was saved in a distributed transaction that has not finished, so it cannot be "
+            "changed again yet; nothing was written. Try again after that transaction commits or "
+            "rolls back.",
             name=row,
             store=write.using,
             reason="prepared",

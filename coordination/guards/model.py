@@ -70,11 +70,11 @@ class GuardedModel(models.Model):
         return instance
 
     def _refreshed(self, fresh: "GuardedModel") -> None:
-        """Update the row state that this instance remembers, after `refresh_from_db`.
+        """Update the column values remembered for conflict detection, after `refresh_from_db`.
 
-        `fresh` is the temporary instance that Django loaded. After a full reload, this instance
-        takes over the column values that `fresh` remembers, and the state to restore after a
-        rollback. After a partial reload, only the reloaded columns are updated.
+        `fresh` is the temporary instance that Django loaded. A full reload copies all its
+        remembered values, and also its record of what to restore if a save is rolled back. A
+        partial reload updates only the reloaded columns.
         """
         baseline, theirs = last_read_state.of(self), last_read_state.of(fresh)
         if self.get_deferred_fields() >= fresh.get_deferred_fields():

@@ -65,7 +65,7 @@ def reset_health() -> None:
 
 
 def read_observer_progress() -> ObserverProgress:
-    """Return how current the observer's records are, with one small query.
+    """Return how up to date the observer process's monitoring records are, with one small query.
 
     If the coordinator's database cannot be read, the observer counts as stopped.
     """

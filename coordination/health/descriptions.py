@@ -38,7 +38,10 @@ def describe(cause: Cause, subject: str, params: Params) -> ProblemDescription:
 
 
 def with_symptoms(effect: Text, titles: Sequence[Text]) -> Text:
-    """Append the titles of a problem's symptoms to its effect."""
+    """Return the text `effect`, followed by the `titles` of the problem's symptoms.
+
+    `effect` says what a health problem breaks. Its symptoms are the other problems that it causes.
+    """
     return _sentences(effect, *(format_lazy(_("{title}."), title=title) for title in titles))
 
 

@@ -69,7 +69,7 @@ class ObjectSample:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RecentOutcomes:
-    """The outcomes of the transactions that were decided recently."""
+    """Statistics on the distributed transactions that recently committed or aborted."""
 
     committed: int = 0
     aborted: ObjectSample = ObjectSample()
@@ -88,7 +88,10 @@ class RecentOutcomes:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueueFacts:
-    """The latest sample and the recent traffic of a queue with ready messages or dead letters."""
+    """The latest message counts and recent traffic of one queue, for the health check.
+
+    They are collected for queues that have ready messages or dead letters.
+    """
 
     store: str
     name: str
@@ -115,7 +118,8 @@ class QueueFacts:
 class CoordinatorFacts:
     """The health data that is read from the transaction coordinator's database.
 
-    The fields from `queues` on come from records that the observer process writes.
+    The field `queues` and the fields declared after it come from records that the observer process
+    writes.
     """
 
     now_ms: int
@@ -154,7 +158,7 @@ class CoordinatorFacts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HealthFacts:
-    """All the evidence for one assessment."""
+    """All the data from which the system's health status and problems are computed."""
 
     now_ms: int
     needs: ProjectNeeds

@@ -298,7 +298,10 @@ def read_coordinator(
 
 
 def _read_open_incidents(pool: PostgreSQLPool, deadline_ms: int) -> frozenset[ProblemKey]:
-    """Return the ongoing queue problems, including those that began before this process did."""
+    """Return the cause and subject of each queue problem that has an open `Incident` row.
+
+    These rows also cover problems that began before this process started.
+    """
     rows = pool.run(_OPEN_INCIDENTS, (), deadline_ms=deadline_ms)
     return frozenset((Cause(cause or ""), subject or "") for cause, subject in rows)
 

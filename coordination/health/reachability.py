@@ -22,7 +22,7 @@ class ProbeHistory:
     is_down: bool = False
 
     def after_success(self, result: Any, now: float) -> Self:
-        """Return the history after a successful attempt."""
+        """Return a copy of this history, updated with a successful health check of the server."""
         return type(self)(result=result, succeeded_at=now)
 
     def after_failure(self, error: str, started_at: float, now: float) -> Self:

@@ -184,7 +184,7 @@ class IncidentTracker:
 
 
 def make_tracker_loop(using: str) -> ObserverLoop:
-    """Return the loop that tracks incidents. Does no I/O."""
+    """Return the background loop that records health problems as `Incident` rows. Does no I/O."""
     return ObserverLoop("incident tracker", LoopRole.TRACKER, IncidentTracker(using).step)
 
 

@@ -53,7 +53,10 @@ class Problem:
 
     @property
     def key(self) -> ProblemKey:
-        """The cause and the subject, which identify the problem over time."""
+        """The pair that identifies this problem across health checks: its cause and its subject.
+
+        The subject is what the problem concerns, such as a store or a queue.
+        """
         return self.cause, self.subject
 
     @property
@@ -63,7 +66,10 @@ class Problem:
 
     @property
     def effect(self) -> Text:
-        """What does not work, in whole sentences that include the titles of `symptoms`."""
+        """A text for the operator that says what does not work because of this problem.
+
+        It also names the other problems that this one causes (`symptoms`).
+        """
         titles = [symptom.title for symptom in self.symptoms]
         return descriptions.with_symptoms(self._description.effect, titles)
 
@@ -122,7 +128,7 @@ class Health:
 
     @property
     def problems_and_symptoms(self) -> tuple[Problem, ...]:
-        """The problems, each followed by the symptoms that it explains."""
+        """A flat sequence of all problems: each root cause, then the problems that it causes."""
         return tuple(each for problem in self.problems for each in (problem, *problem.symptoms))
 
 

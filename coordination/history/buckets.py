@@ -74,7 +74,7 @@ def round_down(seconds: int, length_s: int = BUCKET_S) -> int:
 
 
 def merge(first: Measurements, second: Measurements) -> Measurements:
-    """Return the measurements of two periods taken together."""
+    """Combine the chart measurements of two time periods into one set of measurements."""
     merged = dict(first)
     for name, value in second.items():
         known = merged.get(name, 0)

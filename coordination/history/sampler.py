@@ -126,7 +126,10 @@ class HistorySampler:
         self._due_at = 0.0
 
     def step(self) -> int:
-        """Add a batch of measurements if a time bucket has ended or the history is lagging.
+        """Save the next batch of measurements for the history charts, if one is due.
+
+        A batch is due when a time bucket has ended, or when older data is still waiting to be
+        added.
 
         Return the number of batches added, 0 or 1. Raises the errors of `database.run`.
         """
@@ -141,7 +144,7 @@ class HistorySampler:
         return 0
 
     def is_due(self) -> bool:
-        """Return whether `step` has a batch to add."""
+        """Return whether the next batch of measurements for the history charts is due."""
         return clock.monotonic() >= self._due_at
 
     def read_position(self) -> HistoryPosition:
@@ -160,7 +163,9 @@ class HistorySampler:
         )
 
     def add_batch(self, position: HistoryPosition) -> bool:
-        """Add the next measurements after `position`. Return whether the history has caught up.
+        """Save the next batch of chart measurements, starting after `position`.
+
+        Return whether the charts have caught up with the newest data.
 
         Raises CursorMoved if another observer has already added this batch. Also raises the errors
         of `database.run`.

@@ -197,11 +197,11 @@ def _with_sampled_time(values: dict[str, int]) -> dict[str, int]:
 
 
 def read_current(using: str, recent: Sequence[int]) -> Parts:
-    """Yield measurements for the latest time buckets: zero event counts, and the current number of
-    in-doubt (prepared but undecided) transactions.
+    """Yield the current number of in-doubt transactions for each of the latest time buckets.
 
-    `recent` holds the buckets' start times. The zeros show that a period was observed even if it
-    had no events. Call this only while `concord observe` has the monitoring tables up to date.
+    `recent` holds the buckets' start times. Also yield event counts of zero for them, so that the
+    charts can tell a period without events from one that was not observed. Call this only while
+    `concord observe` has the monitoring tables up to date.
     """
     *in_use, in_doubt = database.run(using, Statement(_IN_USE))[0].rows[0]
     for (primitive, columns), is_used in zip(_COUNTED.items(), in_use, strict=True):

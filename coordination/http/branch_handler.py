@@ -48,7 +48,7 @@ RETRY_AFTER_S = 1
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BranchResponse:
-    """The response to a branch request, before it is signed."""
+    """The HTTP response to a prepare, commit or cancel request, before it is signed."""
 
     status: int
     body: Mapping[str, Any] = field(default_factory=dict)
@@ -70,7 +70,10 @@ class MalformedRequest(Exception):
 def handle_request(
     request: SignedRequest, caller: HttpCaller, *, traceparent: str | None = None
 ) -> BranchResponse:
-    """Prepare, commit or cancel a branch as a verified request asks, and return the response."""
+    """Handle a request to prepare, commit or cancel a transaction branch, and return the response.
+
+    The request's signature must already have been verified.
+    """
     try:
         call = _parse_body(request.body)
     except MalformedRequest as error:

@@ -19,12 +19,13 @@ def require_sync_function(function: Callable[..., Any], *, what: str) -> None:
     label = f"{what} {getattr(function, '__qualname__', repr(function))!s:.80}"
     if inspect.iscoroutinefunction(function):
         raise InvalidArgument(
-            f"{label} is an async function, which is not awaited here. Pass a sync function, or "
-            "wrap it in asgiref's async_to_sync."
+            f"{label} is an async function, but Concord would call it without awaiting it. Pass a "
+            "sync function, or wrap it in asgiref's async_to_sync."
         )
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
         raise InvalidArgument(
-            f"{label} is a generator, which is not iterated here. Pass a function without yield."
+            f"{label} is a generator, but Concord would not iterate over it, so its code would "
+            "never run. Pass a function without yield."
         )
 
 

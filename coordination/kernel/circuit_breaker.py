@@ -30,7 +30,7 @@ class BreakerState(StrEnum):
 
 
 class BreakerEvent(StrEnum):
-    """An input to the breaker."""
+    """An event that can change a circuit breaker's state, such as a failed call."""
 
     REQUESTED = "asked"
     """A caller wants to make a call."""

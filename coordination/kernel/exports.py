@@ -21,7 +21,7 @@ def lazy_exports(package: str, modules: Mapping[str, str]) -> Callable[[str], An
 
 
 def link_former_names(cls: type, former_names: Mapping[str, str]) -> None:
-    """Keep the current and former names of a renamed class attribute equal in a subclass.
+    """Let a subclass override a renamed class attribute under either its old or its new name.
 
     If the subclass overrides either name, the other name gets the same value. Call this from
     `__init_subclass__`. `former_names` maps each current name to the former one.

@@ -57,7 +57,7 @@ class SignedRequest:
         }
 
     def signature(self, secret: str) -> str:
-        """Return the request's signature, prefixed with the version."""
+        """Return the request's signature, prefixed with the version of the signature format."""
         return _signature(
             secret,
             *(_REQUEST, self.method, self.target, self.sender, self.key, self.nonce),

@@ -87,7 +87,10 @@ class RateLimit(Window):
         self.limit = limit
 
     def hit(self, amount: int = 1, *, op_id: Name | None = None) -> Admission:
-        """Count `amount` hits if the limit allows it. A repeated `op_id` gets the first result."""
+        """Count `amount` hits if the limit allows them, and return whether they were allowed.
+
+        A retry with the same `op_id` counts nothing and returns the first call's result.
+        """
         _positive(amount, self.name)
         if amount > self.limit:
             raise InvalidArgument(

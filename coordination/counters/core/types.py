@@ -99,7 +99,7 @@ class ChangeStatus(StrEnum):
 
 
 class ChangeResult(NamedTuple):
-    """A store's response to a change. A retry gets the same response."""
+    """The result of a counter change. A retry with the same op id gets the same result."""
 
     status: ChangeStatus
     value: int
@@ -166,7 +166,7 @@ class WindowSpec(NamedTuple):
 
 
 class WindowResult(NamedTuple):
-    """A store's response to counting an amount in a window."""
+    """The result of adding an amount to a windowed counter or a rate limiter."""
 
     passed: bool
     counted: int

@@ -81,7 +81,7 @@ class CounterAuditor(HistoryAuditor[CounterAuditState]):
         events: Sequence[StoreEvent],
         states: dict[str, CounterAuditState],
     ) -> PassResult[CounterAuditState]:
-        """Check the events for violations.
+        """Check the counter events for violations, such as a change that was applied twice.
 
         If the auditor has caught up with all events, also compare some counters with their values
         in the stores.

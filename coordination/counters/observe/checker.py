@@ -57,7 +57,7 @@ class CounterAuditCounts:
 
 @dataclass(slots=True)
 class CounterAuditState:
-    """What the checker knows about one shard of a counter.
+    """What the audit has learned about one shard of a counter from its events so far.
 
     The field names are stored as JSON keys.
     """

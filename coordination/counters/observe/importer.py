@@ -57,8 +57,8 @@ class CounterImporter(EventImporter[CounterChangeEvent]):
     def step(self) -> int:
         """Import one batch of counter events from each store.
 
-        First drop the op ids remembered for event streams that another observer process now
-        imports.
+        The importer remembers op ids to detect duplicate changes. Before importing, it drops the op
+        ids of any event stream that another observer process has taken over.
         """
         for store in self._stores:
             self._op_ids[store.source.alias].keep_only(self._share.shards(store.source.shards))
@@ -72,10 +72,11 @@ class CounterImporter(EventImporter[CounterChangeEvent]):
     def after_commit(
         self, batch: ShardBatch[CounterChangeEvent], events: Sequence[StoreEvent]
     ) -> None:
-        """Remember the batch's op ids if any of its changes were merged, and drop expired op ids.
+        """Remember the imported batch's op ids, to detect duplicates, and drop expired op ids.
 
-        A merged event keeps only its last op id, so the importer must detect duplicates of the
-        others itself.
+        They are remembered only if the import merged several counter changes into one event. Such
+        an event stores only its last op id, so the stored events cannot reveal a duplicate of the
+        others.
         """
         op_ids = self._op_ids[batch.alias]
         if len(events) < len(batch.events):

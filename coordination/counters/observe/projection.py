@@ -109,7 +109,10 @@ class CounterRecordState:
         return 0 if self.shard else self.initial
 
     def add_changes(self, at_us: int, count: int) -> None:
-        """Add `count` changes, made at the time `at_us`, to the total and to their time bucket."""
+        """Record that the counter changed `count` times at the time `at_us`.
+
+        This updates the total number of changes, and the counts per time interval in `rates`.
+        """
         bucket = at_us // 1_000_000 // BUCKET_S * BUCKET_S
         self.changes += count
         self.rates[bucket] = self.rates.get(bucket, 0) + count
@@ -174,7 +177,7 @@ class CounterRecordState:
 
 
 def new_record(first: StoreEvent) -> CounterRecordState:
-    """Return an empty record, to which the counter's `first` event can be applied."""
+    """Return an empty read model for the counter that the event `first` belongs to."""
     return CounterRecordState(
         key=first.name, changed_us=first.at_us, version=first.version - 1, era=first.era
     )

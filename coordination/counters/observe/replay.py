@@ -15,9 +15,9 @@ OP_IDS_REMEMBERED = 2_000_000
 
 
 def replay(using: str) -> ReplayResult:
-    """Check the retained events of all counters again, and return the result without saving it.
+    """Audit the retained events of all counters again, and return the result without saving it.
 
-    Events that the observer process has not yet numbered for the dashboard's feed are skipped.
+    Events that the observer process has not yet given a sequence number are skipped.
     """
     counts, findings = CounterAuditCounts(), list[Finding]()
     states: dict[str, CounterAuditState] = {}

@@ -19,7 +19,7 @@ class CounterShardKey(NamedTuple):
 
 @dataclass(slots=True)
 class CounterChangeEvent:
-    """One change as its store recorded it."""
+    """One change of a counter, as its store recorded it."""
 
     kind: str
     name: str

@@ -39,7 +39,7 @@ class StoredCounter(Protocol):
     ) -> list[ChangeResult | CoordinationError]:
         """Apply the changes independently and in order, in one round trip if the store allows.
 
-        An exception takes the place of a change that failed.
+        Return one item per change: its result, or the exception if it failed.
         """
 
     def history(self, limit: int) -> list[CounterHistoryEntry]:

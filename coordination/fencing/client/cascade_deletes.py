@@ -20,7 +20,7 @@ from coordination.kernel.reprs import short_repr
 
 
 class _Deletion:
-    """The token of a delete in progress, and the rows that have already been checked against it."""
+    """The fencing token of a cascading delete, and the rows already checked against that token."""
 
     def __init__(self, token: Token) -> None:
         self.token = token

@@ -59,8 +59,9 @@ def write(
         if current_token > fence:
             raise stale_token_error(model, using, pk, fence=fence, current_token=current_token)
     raise ConflictError(
-        f"{_row_label(model, pk)} was not written, although it has no newer token. Check whether a "
-        "database trigger skips the update.",
+        f"{_row_label(model, pk)} was not written: the UPDATE changed no row, although the row "
+        "exists and the fencing token is not stale. Check whether a database trigger skips the "
+        "update.",
         name=_row_label(model, pk),
         store=using,
     )

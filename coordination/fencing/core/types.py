@@ -36,7 +36,7 @@ class FencedWriteResult:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class FencedWriteId:
-    """Identifies one write. A retry with the same id gets the first result."""
+    """The idempotency key of a write to a fenced value. A retry gets the first write's result."""
 
     id: str
     result_ttl_ms: int

@@ -18,7 +18,10 @@ _ESCAPE = re.compile(r"%[0-9A-Fa-f]{2}")
 
 
 def in_settings(settings: Settings) -> Iterator[str]:
-    """Yield a message, with its cause and fix, for each ambiguous value of COORDINATION."""
+    """Yield a warning for each COORDINATION value that is valid but may not mean what was intended.
+
+    An example is a name pattern that ends with a space. Each warning gives the cause and the fix.
+    """
     for store in settings.stores.values():
         where = f"COORDINATION['STORES'][{store.alias!r}]"
         yield from (f"{where}{message}" for message in _in_store(store))
@@ -54,7 +57,10 @@ def _in_store(store: StoreSettings) -> Iterator[str]:
 
 
 def in_url(url: str) -> Iterator[str]:
-    """Yield a message for each ambiguous part of a Redis or RabbitMQ URL, without its password."""
+    """Yield a warning for each part of a Redis or RabbitMQ URL that may not be read as intended.
+
+    The warnings never include the password.
+    """
     address, _, query = url.partition("://")[2].partition("?")
     netloc, _, path = address.partition("/")
     password = netloc.rpartition("@")[0].partition(":")[2]

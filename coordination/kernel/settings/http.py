@@ -72,8 +72,8 @@ def _caller(raw: object, where: str) -> HttpCaller:
     patterns = texts(options.get("PARTICIPANTS", ()), f"{where}['PARTICIPANTS']")
     if not patterns:
         raise SettingsError(
-            f"{where}['PARTICIPANTS'] must be a list of name patterns: the participants that "
-            "this node may call."
+            f"{where}['PARTICIPANTS'] must be a list of name patterns, with at least one entry. "
+            "They select the participants that the calling service may use."
         )
     return HttpCaller(keys=_keys(options, where), participants=patterns)
 

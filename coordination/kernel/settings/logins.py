@@ -7,7 +7,10 @@ from coordination.kernel.settings.validators import SettingsError
 
 
 def login_part(options: Mapping[str, object], key: str, where: str) -> str:
-    """Return a store's USERNAME or PASSWORD unchanged, or "". An error does not show the value."""
+    """Validate and return a store's USERNAME or PASSWORD option, or "" if it is not set.
+
+    The value is returned unchanged, and error messages never include it.
+    """
     value = options.get(key, "")
     if not isinstance(value, str):
         raise SettingsError(f"{where}[{key!r}] must be a str, not a {type(value).__name__}.")

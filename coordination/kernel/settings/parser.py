@@ -132,7 +132,7 @@ def _default(top: Mapping[str, object], stores: Mapping[str, StoreSettings]) -> 
     if stores[alias].backend == RABBITMQ:
         raise SettingsError(
             f"{_ROOT}['DEFAULT'] names the RabbitMQ store {alias!r}, which serves queues only. "
-            "Route queues to it in 'ROUTES'."
+            "Make another store the default, and use 'ROUTES' to put queues on RabbitMQ."
         )
     return alias
 
@@ -321,8 +321,9 @@ def _consensus(
             alias_by_server[server] = alias
     if aliases and (len(aliases) < 3 or len(aliases) % 2 == 0):
         raise SettingsError(
-            f"{where}['ACCEPTORS'] must be 3, 5, 7… stores, not {len(aliases)}. An even number "
-            "tolerates no more failures than the odd number below it."
+            f"{where}['ACCEPTORS'] must be 3, 5, 7… stores, not {len(aliases)}. Paxos needs a "
+            "majority of them, so fewer than 3 tolerate no failure, and an even number tolerates "
+            "no more failures than the odd number below it."
         )
     if aliases and "paxos" in stores:
         raise SettingsError(

@@ -42,7 +42,7 @@ def _encrypted_peers(top: Mapping[str, object], raw: object, root: str) -> froze
     if unknown := sorted(peers - known.keys()):
         raise SettingsError(
             f"{where} names {safe_repr(unknown[0])}, which {root}['PEERS'] does not list. Add the "
-            "peer there, or remove it."
+            f"peer to {root}['PEERS'], or remove it from {where}."
         )
     return peers
 

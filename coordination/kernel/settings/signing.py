@@ -14,7 +14,10 @@ FORCE_RELEASE_LOCK, RESOLVE_TRANSACTION = ACTIONS = ("force_release_lock", "reso
 
 
 def parse_signing(top: Mapping[str, object], root: str, *, own: str) -> SigningSettings | None:
-    """Parse COORDINATION["SIGNING"] of the node `own`. Return None if it is missing or empty."""
+    """Parse COORDINATION["SIGNING"]. Return None if it is missing or empty.
+
+    `own` is this service's node name.
+    """
     where, raw = f"{root}['SIGNING']", validators.optional(top, "SIGNING", None)
     if raw is None or not (options := _table(raw, where, SIGNING_KEYS)):
         return None
@@ -68,7 +71,8 @@ def check_signing(settings: Settings, root: str) -> None:
         raise SettingsError(
             f"{root}['ENVELOPE_TTL'] ({settings.envelope_ttl_ms / 1000:g} s) is longer than "
             f"'OP_ID_TTL' ({settings.op_id_ttl_ms / 1000:g} s), so a signed task would stay valid "
-            "after its op id has expired. Lower ENVELOPE_TTL or raise OP_ID_TTL."
+            "after its op id (idempotency key) has expired, and could be applied twice. Lower "
+            "ENVELOPE_TTL or raise OP_ID_TTL."
         )
     own = f"{root}['SIGNING']['KEYS']"
     owner_by_secret = dict.fromkeys(settings.signing.keys.values(), own)

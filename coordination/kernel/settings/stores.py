@@ -57,8 +57,8 @@ def parse_stores(
         for key, value in entries.items()
     ):
         raise SettingsError(
-            f"{where} holds the keys of one store. Put them under an alias: "
-            "{'redis': {'BACKEND': …}}."
+            f"{where} must map aliases to stores, but it directly holds the keys of one store. "
+            f"Put them under an alias: {{'redis': {{'BACKEND': …}}}}."
         )
     stores = {}
     for typed, entry in entries.items():
@@ -90,9 +90,9 @@ def _store(
         return _store_on_cache_server(alias, table, where, cache_server)
     if "USING" in table and backend != DATABASE:
         raise SettingsError(
-            f"{where}['USING'] is for the database backend, or names a cache for the redis "
-            "backend. Neither applies to this store. Remove 'USING', and put this store's address "
-            "in 'LOCATION'."
+            f"{where}['USING'] is for the database backend (an alias in DATABASES) or the redis "
+            "backend (an alias in CACHES), and this store cannot use it. Remove 'USING', and put "
+            "this store's address in 'LOCATION'."
         )
     if "LOCATION" in table and backend == DATABASE:
         raise SettingsError(
@@ -138,7 +138,7 @@ def _backend(table: Mapping[str, object], where: str) -> str:
     if _DATABASE_BACKEND.fullmatch(backend):
         raise SettingsError(
             f"{where} is {safe_repr(backend)}. Write 'database' for PostgreSQL and SQLite, and "
-            "name the alias of DATABASES in 'USING'."
+            "set 'USING' to the database's alias in DATABASES."
         )
     if "." not in backend or not all(part.isidentifier() for part in backend.split(".")):
         name = _SYNONYMS.get(backend.lower(), backend)
@@ -172,7 +172,7 @@ def _custom_store(
 def _store_on_cache_server(
     alias: str, table: Mapping[str, object], where: str, cache_server: CacheServer
 ) -> StoreSettings:
-    """Return a Redis store with the server and credentials of an alias in CACHES."""
+    """Return the settings of a Redis store that reuses the server and login of a Django cache."""
     if "LOCATION" in table:
         raise SettingsError(f"{where} has both 'USING' and 'LOCATION'; remove one of them.")
     cache = validators.text(table, "USING", None, where)
@@ -217,8 +217,8 @@ def _url(table: Mapping[str, object], backend: str, where: str) -> str:
     if isinstance(typed, list | tuple) and len(typed) > 1:
         fix = "its primary, its Sentinels or one node of its cluster"
         raise SettingsError(
-            f"{where}['LOCATION'] must be one URL, not a list of {len(typed)}. Name "
-            f"{fix if backend == REDIS else 'its load balancer'}."
+            f"{where}['LOCATION'] must be one URL, not a list of {len(typed)}. If the store has "
+            f"several servers, give the URL of {fix if backend == REDIS else 'its load balancer'}."
         )
     url = canonical(validators.text(table, "LOCATION", None, where))
     if backend == REDIS and not url.startswith(REDIS_SCHEMES):
@@ -227,7 +227,7 @@ def _url(table: Mapping[str, object], backend: str, where: str) -> str:
 
 
 def _with_login(url: str, options: Mapping[str, object], where: str) -> str:
-    """Return the URL with USERNAME and PASSWORD of the options in it, percent-encoded."""
+    """Return `url` with the USERNAME and PASSWORD from `options` inserted, percent-encoded."""
     scheme, separator, rest = url.partition("://")
     netloc = re.split("[/?#]", rest, maxsplit=1)[0]
     login, _, hosts = netloc.rpartition("@")

@@ -107,7 +107,7 @@ class RedisAcceptor:
         return None if sent is None else _PendingRedisRequest(sent, messages)
 
     def read_info(self, *, deadline_ms: int) -> AcceptorInfo:
-        """Return the acceptor's identity and health."""
+        """Return this Paxos acceptor's id, its quorum membership and its health."""
         fields, *durability = self._store.pipeline(
             [
                 ("HMGET", IDENTITY_KEY, "incarnation", "view", "floor"),
@@ -236,7 +236,10 @@ def _cluster_error(info: bytes) -> str:
 
 
 def _aof_error(info: bytes) -> str:
-    """Return why the append-only file is incomplete, or an empty string if it is complete."""
+    """Return why Redis's append-only file (AOF) is incomplete, or "" if it is complete.
+
+    `info` is the output of the INFO command.
+    """
     # If appendonly is turned on at runtime, Redis logs nothing until its first rewrite finishes.
     for line in (b"aof_rewrite_in_progress:1", b"aof_rewrite_scheduled:1", b"aof_enabled:0"):
         if line in info:

@@ -73,7 +73,7 @@ CACHE_SIZE = 1_000
 
 
 class _RegisterNode(NamedTuple):
-    """A register's state and the version of its node, which is -1 if the node does not exist."""
+    """A register's Paxos state and the version of its znode (-1 if the znode does not exist)."""
 
     state: AcceptorState
     version: int
@@ -188,7 +188,7 @@ class ZooKeeperAcceptor:
             self._identity.cached = None
 
     def read_info(self, *, deadline_ms: int) -> AcceptorInfo:
-        """Return the acceptor's identity and health."""
+        """Return this Paxos acceptor's id, its quorum membership and its health."""
         self._identity.cached = None
         read = self._identity.read(self._with_deadline(deadline_ms))
         if read is None:
@@ -197,7 +197,10 @@ class ZooKeeperAcceptor:
         return AcceptorInfo(identity.incarnation, QuorumView.parse(identity.view), identity.floor)
 
     def initialize(self, incarnation: str, view: QuorumView, *, deadline_ms: int) -> bool:
-        """Initialize an empty acceptor. Return False if it is already initialized."""
+        """Make this store a Paxos acceptor with the id `incarnation`, in the quorum `view`.
+
+        Return False if it is already an acceptor.
+        """
         send = self._with_deadline(deadline_ms)
         self._identity.cached = None
         if self._identity.read(send) is not None:
@@ -220,8 +223,9 @@ class ZooKeeperAcceptor:
         self._identity.update(incarnation, newer, self._with_deadline(deadline_ms))
 
     def raise_floor(self, incarnation: str, period: int, *, deadline_ms: int) -> None:
-        """Delete the registers of retention periods below `period`, and reject requests for
-        them.
+        """Delete the write-once registers whose retention period number is below `period`.
+
+        The acceptor rejects later requests for them.
         """
         send = self._with_deadline(deadline_ms)
 
@@ -345,7 +349,10 @@ class _PendingZooKeeperRequest:
         self.advance = sent.advance
 
     def fileno(self) -> int:
-        """Return -1. There is no socket to poll, because kazoo's thread calls `notify`."""
+        """Return -1, because there is no socket to poll.
+
+        Instead, the thread of the ZooKeeper client (kazoo) reports replies through a callback.
+        """
         return -1
 
     def replies(self) -> list[AcceptorReply] | None:

@@ -48,8 +48,10 @@ class AcceptorIdentity:
     floor: int = 0
 
     def encode(self) -> bytes:
-        """Return `version`, `view` and `floor` as the JSON to store in the acceptor's ZooKeeper
-        node.
+        """Return the JSON to store in the acceptor's ZooKeeper node.
+
+        It holds the quorum's membership (`view`), the membership's `version`, and the oldest
+        retention period still kept (`floor`).
         """
         return json.dumps([self.version, self.view, self.floor]).encode()
 
@@ -75,7 +77,10 @@ class IdentityNodes:
         self.cached: VersionedIdentity | None = None
 
     def read(self, send: SendRequests) -> VersionedIdentity | None:
-        """Return the cached identity or read it. Return None if the acceptor is not initialized."""
+        """Return the acceptor's id and quorum membership, from the cache or else from ZooKeeper.
+
+        Return None if the acceptor is not initialized.
+        """
         if (cached := self.cached) is not None:
             return cached
         while True:

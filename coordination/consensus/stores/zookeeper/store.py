@@ -50,20 +50,22 @@ class ZooKeeperRegisters:
         """The oldest retention period still kept, and the version of the node that stores it."""
 
     def decide(self, register: Register, value: str, *, deadline_ms: int | None = None) -> str:
-        """Propose `value` and return the register's permanent value."""
+        """Write `value` unless the write-once register is already set, and return its value."""
         proposed_value = validate_value(value, register=register)
         chosen = _ZooKeeperRegisterCall(self, register, deadline_ms).run(proposed_value)
         assert chosen is not None
         return chosen
 
     def read(self, register: Register, *, deadline_ms: int | None = None) -> str | None:
-        """Return the register's value, or None."""
+        """Return the value of the write-once register, or None if it has not been set."""
         return _ZooKeeperRegisterCall(self, register, deadline_ms).run(None)
 
     def decide_many(
         self, proposals: Mapping[Register, str | None], *, deadline_ms: int | None = None
     ) -> dict[Register, RegisterResult]:
-        """Propose a value for each register, or read the register if its value is None.
+        """Write each proposed value to its register, unless the register is already set.
+
+        A proposal of None only reads the register.
 
         The registers are handled one at a time, under one shared deadline.
         """
@@ -95,7 +97,10 @@ class ZooKeeperRegisters:
         return self.decide_many(dict.fromkeys(registers), deadline_ms=deadline_ms)
 
     def forget_before(self, period: int, *, deadline_ms: int | None = None) -> None:
-        """Delete the registers of retention periods below `period`, and reject calls on them."""
+        """Delete the write-once registers whose retention period number is below `period`.
+
+        Later reads and writes of those registers are rejected.
+        """
         limit = self.deadline_ms if deadline_ms is None else deadline_ms
 
         def send(*requests: Any) -> list[Any]:
@@ -135,7 +140,7 @@ class ZooKeeperRegisters:
 
 
 class _ZooKeeperRegisterCall:
-    """One call on one register, with its deadline."""
+    """One read or write of a write-once register in ZooKeeper, with a deadline."""
 
     def __init__(
         self, registers: ZooKeeperRegisters, register: Register, deadline_ms: int | None

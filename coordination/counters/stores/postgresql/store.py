@@ -114,7 +114,11 @@ class PostgresCounterStore:
         )
 
     def tidy(self) -> None:
-        """Delete a batch of expired results and excess events, on a separate connection."""
+        """Delete a batch of expired op id results and excess counter events.
+
+        An op id result is the result of a change, saved for retries. The cleanup runs on a separate
+        connection, outside the caller's transaction.
+        """
         # The caller's change has succeeded. If the cleanup fails, a later call repeats it.
         with suppress(CoordinationError):
             self._pool.run(CLEAN_UP, (), deadline_ms=self.deadline_ms)
@@ -180,7 +184,10 @@ class PostgresCounter:
     def change_many(
         self, changes: Sequence[CounterChange]
     ) -> list[ChangeResult | CoordinationError]:
-        """Apply the changes independently in one statement, in order within each shard."""
+        """Apply the changes in one SQL statement. Each succeeds or is rejected on its own.
+
+        Changes that go to the same row (shard) of the counter are applied in order.
+        """
         joined = self._store.joined
         requests = [
             (index, self._arguments(each, joined=joined)) for index, each in enumerate(changes)
@@ -239,8 +246,9 @@ class PostgresCounter:
         status, value, version, signature = row
         if status == SHARDED:
             raise InvalidArgument(
-                f"Counter {self._rules.name!r} is sharded. Declare it with the same shards= as "
-                "its other callers. Nothing was written.",
+                f"Counter {self._rules.name!r} is sharded in the store, but was declared here "
+                "without shards. Pass the same shards= to counter() everywhere. "
+                "Nothing was written.",
                 name=self._rules.name,
                 store=self._store.alias,
             )

@@ -198,9 +198,9 @@ class RedisCounter:
         status, value, version, signature = reply.split(b" ", 3)
         if status == UNKNOWN:
             raise OutcomeUnknown(
-                f"Store {self._store.alias!r}: it is unknown whether counter "
-                f"{self._rules.name!r} was changed. The reply was lost, and the store's history "
-                "no longer reaches back to the call. Pass an op_id to make retries safe.",
+                f"Store {self._store.alias!r}: it is unknown whether counter {self._rules.name!r} "
+                "was changed. The reply was lost, and the store's history of changes no longer "
+                "goes back far enough to check. Pass an op_id to make retries safe.",
                 name=self._rules.name,
                 store=self._store.alias,
             )

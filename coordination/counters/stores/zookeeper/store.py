@@ -96,7 +96,7 @@ class CounterNode:
 
 
 class CounterNodeSnapshot(NamedTuple):
-    """A counter's node as it was read."""
+    """The contents of a counter's ZooKeeper node at the time it was read."""
 
     state: CounterNode
     version: int
@@ -225,7 +225,7 @@ class CounterCall:
         return CounterNodeSnapshot(state, stat.version, stat.mtime_ms)
 
     def event(self, version: int) -> CounterHistoryEntry | None:
-        """Return the change that created a version, or None if its event is no longer retained."""
+        """Return the change that brought the counter to `version`, or None if it is not stored."""
         (reply,) = self._execute(GetData(f"{self._path}/e/{version}"))
         if isinstance(reply, ZooKeeperRefused):
             return None
@@ -312,11 +312,10 @@ class CounterCall:
         return steps
 
     def _applied(self, change: CounterChange, snapshot: CounterNodeSnapshot) -> ChangeResult | None:
-        """Check whether an earlier write whose reply was lost was applied, and if so return its
-        result.
+        """Return the result of an earlier attempt at `change` whose reply was lost.
 
-        Return None if no such write has been applied. Raises OutcomeUnknown if the event that would
-        show this has been deleted.
+        Return None if no such attempt has been applied. Raises OutcomeUnknown if that cannot be
+        determined, because the counter event that would show it has been deleted.
         """
         for version, result in list(self._in_doubt.items()):
             if version > snapshot.state.version:
@@ -368,7 +367,7 @@ class CounterCall:
                 self._execute(Multi((Delete(path),)))
 
     def _children(self, path: str) -> list[str]:
-        """Return the children's names; none if another process has just removed the node."""
+        """Return the names of a znode's children, or [] if another process deleted the znode."""
         (listed,) = self._execute(GetChildren(path))
         return [] if isinstance(listed, ZooKeeperRefused) else list(listed[0])
 

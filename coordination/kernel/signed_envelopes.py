@@ -58,7 +58,7 @@ class Envelope:
 
 
 def seal(envelope: Envelope, keys: Keys) -> dict[str, str]:
-    """Sign an envelope with the first key, and return the message to send."""
+    """Sign an envelope with the first of the signing `keys`, and return the message to send."""
     key = next(iter(keys))
     text = json.dumps(
         {
@@ -136,7 +136,10 @@ def read_unverified(message: Mapping[str, str]) -> Envelope:
     if not isinstance(fields, dict):
         raise BadSignature(f"the text of {subject} must be a JSON object.")
     if (version := fields.get("version")) != _VERSION:
-        raise BadSignature(f"{subject} has version {short_repr(version, 20)}, not {_VERSION}.")
+        raise BadSignature(
+            f"{subject} has version {short_repr(version, 20)} of the signed message format, "
+            f"but only version {_VERSION} is supported."
+        )
     for field, kind in _FIELD_TYPES.items():
         value = fields.get(field)
         if type(value) is not kind:

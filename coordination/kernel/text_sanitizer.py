@@ -44,7 +44,7 @@ def note_text(value: object, *, what: str) -> str:
     """Return the user name or reason that an operator gave, as text that every store accepts.
 
     NUL characters and lone surrogates are replaced, not rejected, so that they cannot make the
-    operator's action fail. Raises like `bounded_text`.
+    operator's action fail. Raises InvalidArgument if `value` is a collection or `str` fails on it.
     """
     return storable(bounded_text(value, what=what))
 

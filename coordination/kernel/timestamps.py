@@ -7,22 +7,31 @@ _MICROSECOND = timedelta(microseconds=1)
 
 
 def from_us(microseconds: int) -> datetime:
-    """Return the UTC datetime of a timestamp. Raises OverflowError after the year 9999."""
+    """Convert microseconds since 1970 to a UTC datetime.
+
+    Raises OverflowError for a time after the year 9999.
+    """
     return _EPOCH + _MICROSECOND * microseconds
 
 
 def to_us(at: datetime) -> int:
-    """Return the exact timestamp of an aware datetime. This is the inverse of `from_us`."""
+    """Convert an aware datetime to exact microseconds since 1970. The inverse of `from_us`."""
     return (at - _EPOCH) // _MICROSECOND
 
 
 def us_to_iso(microseconds: int) -> str:
-    """Return a timestamp in ISO 8601, with the offset of UTC. Raises like `from_us`."""
+    """Format microseconds since 1970 as an ISO 8601 string in UTC.
+
+    Raises OverflowError for a time after the year 9999.
+    """
     return from_us(microseconds).isoformat()
 
 
 def iso_to_us(text: str) -> int:
-    """Return the timestamp of a time in ISO 8601 with an offset. Raises ValueError or TypeError."""
+    """Convert an ISO 8601 string that has a UTC offset to microseconds since 1970.
+
+    Raises ValueError or TypeError for any other input.
+    """
     return to_us(datetime.fromisoformat(text))
 
 

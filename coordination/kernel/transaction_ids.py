@@ -120,4 +120,6 @@ def quorum_spec_of(branch_gid: str) -> QuorumSpec | None:
 
 def _require_node(node: str) -> None:
     if NODE_PATTERN.fullmatch(node) is None:
-        raise InvalidArgument(f"{short_repr(node)} is not a node name ({NODE_PATTERN.pattern}).")
+        raise InvalidArgument(
+            f"{short_repr(node)} is not a node name. It must match {NODE_PATTERN.pattern}."
+        )

@@ -33,9 +33,9 @@ _SCHEME_SYNONYMS = {
 
 
 def canonical(url: str) -> str:
-    """Return a server's URL with its standard scheme, and without stray spaces, quotes and commas.
+    """Normalize a server's URL: standardize its scheme and remove stray spaces, quotes and commas.
 
-    The login and the query are not changed.
+    The user name, password and query string are not changed.
     """
     url = url.strip()
     if url[:1] in ("'", '"') and url.endswith(url[0]):
@@ -78,7 +78,7 @@ def is_well_formed(url: str) -> bool:
 
 
 def validate_host(host: str | None) -> None:
-    """Raise ValueError for a URL's host that no resolver could look up."""
+    """Raise ValueError if a URL's host contains an invalid character, such as a space or quote."""
     if host and re.search(r"[\s,;'\"<>{}$]", host):
         # The host is not quoted: without an @, it is the start of the login.
         raise ValueError(

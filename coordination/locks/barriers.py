@@ -83,7 +83,7 @@ class Barrier:
         return held.index
 
     def info(self) -> LockInfo:
-        """Return the parties that have arrived, in order."""
+        """Return the barrier's state, which lists the callers that have reached it in order."""
         return self._locks.info(self.resource)
 
     def _require_granted(self, acquired: AcquiredLease | None, wait_s: float | None) -> Granted:

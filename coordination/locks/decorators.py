@@ -314,8 +314,8 @@ def _check_lockable(function: Callable[..., Any]) -> str:
     """
     if not callable(function):
         raise InvalidArgument(
-            f"locked decorates a function, not a {type(function).__name__}. Put @locked beneath "
-            "the other decorator, next to the function."
+            f"@locked decorates a function, not a {type(function).__name__}. If another decorator "
+            "produced that object, put @locked beneath that decorator, next to the function."
         )
     bodies = {id(each.body) for each in registered().values()}
     for layer in layers(function, decorators=True):

@@ -173,8 +173,9 @@ class MultiLock:
                 raise
 
     def _check_not_held(self) -> None:
-        """Raise InvalidArgument on a nested `with`: only one of the blocks could release the
-        locks.
+        """Raise InvalidArgument if this object already holds its locks, as in a nested `with`.
+
+        Nesting is rejected because only one of the two blocks could release the locks.
         """
         if self._grant is not None and self._grant.lost is None:
             raise InvalidArgument(

@@ -51,7 +51,7 @@ def read_lock(kind: str, name: str, *, store: str) -> LockInfo:
 
 
 def request_revoke(expected: ExpectedLockState, *, actor: str, reason: str) -> int:
-    """Ask the expected holders to release the lock, and return how many were asked.
+    """Ask the lock holders listed in `expected` to release the lock. Return how many were asked.
 
     Renewals stop after `GRACE_S` seconds. Raises NotOwner if the holders have changed,
     StoreUnavailable if they could not be checked (nothing was done), OutcomeUnknown if the request
@@ -78,7 +78,7 @@ def request_revoke(expected: ExpectedLockState, *, actor: str, reason: str) -> i
 
 
 def force_release(expected: ExpectedLockState, *, actor: str, reason: str) -> list[int]:
-    """Take the lock away from the expected holders and return their tokens.
+    """Take the lock away from the holders listed in `expected`, and return their fencing tokens.
 
     Raises NotOwner if the holders have changed, StoreUnavailable if they could not be checked
     (nothing was done), OutcomeUnknown if the release got no response, and InvalidArgument if the
@@ -103,7 +103,10 @@ def force_release(expected: ExpectedLockState, *, actor: str, reason: str) -> li
 def _checked_intervention(
     action: Action, expected: ExpectedLockState, actor: str, reason: str
 ) -> Iterator[RunningIntervention]:
-    """Record the action in the audit log, and refuse it if the holders have changed."""
+    """Wrap an operator's action on a lock, and record the action in the audit log.
+
+    Raises NotOwner before the action runs if the lock's holders differ from those in `expected`.
+    """
     before = {"store": expected.store, "kind": expected.kind, "tokens": sorted(expected.tokens)}
     with intervention(
         action, object="lock", name=expected.name, actor=actor, reason=reason, before=before
@@ -197,11 +200,13 @@ def raise_floor(to: str, *, sources: tuple[str, ...] = (), reason: str = "") -> 
         source_aliases = sources or tuple(sorted(aliases_in_use() - {to}))
         if to in source_aliases:
             raise InvalidArgument(
-                f"Store {to!r} cannot be both the source and the target of a move.", store=to
+                f"Store {to!r} cannot be both the source and the target when moving locks.",
+                store=to,
             )
         if not source_aliases:
             raise InvalidArgument(
-                f"No store other than {to!r} is in use. Name the source store with --from."
+                f"No store other than {to!r} is in use for locks. Use --from to name the store "
+                "that the locks are moving from."
             )
         target = lock_store(to)
         floor = max(lock_store(each).highest_token() for each in source_aliases) + MOVE_MARGIN_US

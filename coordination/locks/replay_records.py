@@ -20,8 +20,9 @@ LOCK_NAME: Final = "concord:signed-tasks"
 class LockReplayRecord:
     """Prevents a signed Celery message from running again, by recording it in the lock store.
 
-    The message holds a shared lock while its task runs. The store remembers the released request's
-    id and does not grant it again. Implements `celery_support.replays.ReplayRecord`.
+    While the task runs, the worker holds a shared lock under a request id that identifies the
+    message. The store remembers released request ids and refuses to grant them again, which reveals
+    a replayed message. Implements `celery_support.replays.ReplayRecord`.
     """
 
     def __init__(self, id_: str, *, ttl_ms: int) -> None:
@@ -36,7 +37,10 @@ class LockReplayRecord:
         )
 
     def start(self) -> bool:
-        """Acquire the message's shared lock. Return False if the message was already handled."""
+        """Mark a signed Celery message as running, by acquiring a shared lock under its id.
+
+        Return False if the message was already handled.
+        """
         result = self._store.acquire(self._request, waiter_ttl_ms=0)
         if isinstance(result, Blocked):
             raise StoreUnavailable(
@@ -47,5 +51,5 @@ class LockReplayRecord:
         return isinstance(result, Granted)
 
     def finish(self) -> None:
-        """Release the shared lock, which records the message as handled."""
+        """Record the signed Celery message as handled, by releasing the lock from `start()`."""
         self._store.release(self._request)

@@ -203,8 +203,8 @@ def tuples(raw: object, where: str, size: int) -> list[tuple[str, tuple[str, ...
         return []
     if isinstance(raw, set | frozenset) and len(raw) > 1:
         raise SettingsError(
-            f"{where} is a set, which has no order, but the first match wins. Use a list, so that "
-            "the entries are tried in a fixed order."
+            f"{where} is a set, which has no order, but its entries are tried in order and the "
+            "first match wins. Use a list."
         )
     if not isinstance(raw, list | tuple | set | frozenset):
         raise SettingsError(f"{where} must be a list of tuples or a dict, not {safe_repr(raw)}.")
@@ -252,7 +252,8 @@ def text(table: Mapping[str, object], key: str, default: str | None, where: str)
         raise SettingsError(f"{where}[{key!r}] must be a str, not {shape(value)}.")
     if is_blank(value):
         raise SettingsError(
-            f"{where}[{key!r}] is empty. If it comes from an environment variable, set that."
+            f"{where}[{key!r}] is empty. If it comes from an environment variable, set that "
+            "variable."
         )
     return value.strip()
 
@@ -288,14 +289,14 @@ def node(value: object, where: str) -> str:
         cause = f" It has {len(name)} characters, and is part of every transaction id. Shorten it."
     raise SettingsError(
         f"{where}: a node is 1 to {_NODE_CHARS_MAX} characters from a-z, 0-9, '_' and '-', and "
-        f"starts with a letter or digit; not {safe_repr(value)}.{cause}"
+        f"starts with a letter or digit. {safe_repr(value)} is not a valid node name.{cause}"
     )
 
 
 def duration(
     table: Mapping[str, object], key: str, default_s: float, where: str, *, zero: bool = False
 ) -> int:
-    """Validate seconds or a timedelta, and return milliseconds."""
+    """Read the setting `table[key]`, given as seconds or a timedelta, and return milliseconds."""
     value = as_number(optional(table, key, default_s))
     if isinstance(value, str):
         raise SettingsError(

@@ -51,7 +51,10 @@ def parse_security(options: Mapping[str, object], where: str) -> ZooKeeperSecuri
         validators.text(given, name, None, where) if name in given else "" for name in _FILES
     )
     if key and not certificate:
-        raise SettingsError(f"{where}['KEY'] needs 'CERTIFICATE' as well.")
+        raise SettingsError(
+            f"{where}['KEY'] needs 'CERTIFICATE' as well. Set it to the path of the TLS client "
+            "certificate that belongs to this private key."
+        )
     tls = validators.flag(given, "TLS", default=bool(ca or certificate), where=where)
     if not tls and (ca or certificate):
         raise SettingsError(

@@ -189,7 +189,7 @@ def require_active(
 def wait_span(
     store: LockStore, request: LockRequest
 ) -> AbstractContextManager[RecordedSpan | None]:
-    """Return a tracing span for the wait, if the caller is being traced."""
+    """Return a tracing span for the time spent waiting for a lock, if the caller is traced."""
     if not tracing.traceparent():
         return nullcontext()
     attributes = {"concord.lock": str(request.resource), "concord.store": store.alias}
@@ -213,7 +213,7 @@ def cancel_request(
 
 @contextmanager
 def logging_cancel_errors(request: LockRequest) -> Iterator[None]:
-    """Log and suppress a store error from the block, which cancels the request."""
+    """Wrap code that cancels a lock request, so that store errors are logged instead of raised."""
     try:
         yield
     except CoordinationError as error:
@@ -225,7 +225,7 @@ def logging_cancel_errors(request: LockRequest) -> Iterator[None]:
 
 
 def deadlock_error(cycle: DeadlockCycle, request: LockRequest) -> Deadlock:
-    """Return the exception that the victim of a deadlock raises."""
+    """Return the `Deadlock` exception for the lock request that is aborted to break `cycle`."""
     return Deadlock(
         f"Deadlock while waiting for {request.resource}: {cycle.describe()}. This wait was "
         "aborted because it is the newest.",

@@ -94,7 +94,10 @@ async def _wait(
 
 
 async def cancel(store: LockStore, request: LockRequest) -> None:
-    """Async version of `cancel_request()`."""
+    """Remove the request from the lock's wait queue, or release the lock if it was just granted.
+
+    This is the async version of `cancel_request()`.
+    """
     with logging_cancel_errors(request):
         await limits_of(store).polls.arun(
             lambda left_ms: store.release(request, deadline_ms=left_ms), store=store

@@ -44,9 +44,10 @@ class CallLimit:
     def run(self, call: Callable[[int], T], *, deadline_ms: int, until: float = math.inf) -> T:
         """Wait until the concurrency limit allows another call, then return `call(timeout_ms)`.
 
-        The wait and the call share a timeout of `deadline_ms`. It restarts whenever the store
-        answers an earlier call, but not after the monotonic time `until`. Raises StoreUnavailable
-        if the timeout passes during the wait.
+        The wait and the call together may take `deadline_ms`. While this call waits, that timeout
+        restarts each time the store answers another call, because the store is then busy rather
+        than down. It no longer restarts after the monotonic time `until`. Raises StoreUnavailable
+        if the timeout expires during the wait.
         """
         turns, left_ms = self._threads, deadline_ms
         # The main thread takes no turn, because an exception from a signal handler could leak it.
@@ -67,7 +68,10 @@ class CallLimit:
     async def arun(
         self, call: Callable[[int], T], *, store: LockStore, until: float = math.inf
     ) -> T:
-        """Async version of `run()`, with the store's deadline. `call` runs in the thread pool."""
+        """Wait until the concurrency limit allows another call, then run `call` in a thread pool.
+
+        This is the async version of `run()`, with `store.deadline_ms` as the timeout.
+        """
         since, left_ms = clock.monotonic(), store.deadline_ms
         turns = self._tasks.setdefault(
             asyncio.get_running_loop(), asyncio.Semaphore(self._tasks_max)
@@ -86,7 +90,7 @@ class CallLimit:
         if left_ms <= 0:
             reason = "it has not answered the earlier lock calls of this process in time"
             raise StoreUnavailable(
-                f"Store {self._alias!r}: nothing was sent: {reason}.",
+                f"Store {self._alias!r}: nothing was sent to the store, because {reason}.",
                 store=self._alias,
                 reason=reason,
             )

@@ -76,7 +76,7 @@ class DeadlockDetector:
 
     @contextmanager
     def monitor(self, request: LockRequest, wakeup: Wakeup) -> Iterator[MonitoredWaiter]:
-        """Check a waiting lock request for deadlocks during the block.
+        """Include a waiting lock request in the deadlock scans while the `with` block runs.
 
         If the request is chosen as the victim to abort, its thread or task is woken through
         `wakeup`.
@@ -121,7 +121,8 @@ class DeadlockDetector:
         """Return whether it is time to scan for deadlocks.
 
         A scan is needed only while a thread or task of this process holds one lock and waits for
-        another. Scans become less frequent once all such waits are long.
+        another. Scans become less frequent once all of those threads and tasks have waited a long
+        time.
         """
         now, holding = clock.monotonic(), grant.holding_contexts()
         ages = [
@@ -155,10 +156,10 @@ class DeadlockDetector:
         )
 
     def _without_abandoned(self, info: LockInfo) -> LockInfo:
-        """Return `info` without this process's entries that no thread or task is still using.
+        """Return a lock's `info` without the holders and waiters that this process has abandoned.
 
-        These are holders and waiters that the store still lists, for example after a failed
-        release. They expire by themselves, so they cannot cause a deadlock.
+        The store still lists them, for example after a failed release, but no thread or task uses
+        them. They expire by themselves, so they cannot cause a deadlock.
         """
         active_ids = grant.held_request_ids() | self._waiters.keys()
         local_prefixes = tuple(f"{each}:{identity()}:" for each in ("thread", "async"))

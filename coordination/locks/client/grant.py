@@ -329,7 +329,10 @@ class Grant:
     gone = mark_removed
 
     def hear(self, *, patience_s: float) -> bool:
-        """Alias of `read_confirmation()`, which waits for the store to extend a new lease."""
+        """Wait up to `patience_s` seconds for the store to extend this grant's short first lease.
+
+        This is an alias of `read_confirmation()`.
+        """
         return self.read_confirmation(timeout_s=patience_s)
 
     def _not_owner_error(self, problem: str) -> NotOwner:

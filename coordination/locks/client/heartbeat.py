@@ -133,7 +133,8 @@ class Heartbeat:
     def schedule(self, resource: Resource, *, after_ms: int) -> None:
         """Schedule a heartbeat for the resource's waiters in `after_ms`, unless one is due sooner.
 
-        `EXPIRY_MARGIN_S` is added, so that the store sees a lease that ends then as expired.
+        The delay is lengthened by `EXPIRY_MARGIN_S`. If the holder's lease runs out in `after_ms`,
+        the heartbeat thus arrives just after the expiry rather than just before it.
         """
         due_at = clock.monotonic() + after_ms / 1000 + EXPIRY_MARGIN_S
         with self._mutex:

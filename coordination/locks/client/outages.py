@@ -54,8 +54,9 @@ class OutageTracker:
         A quick failure means a broken connection, and the store may already have queued the
         request. Return a `Blocked` result in that case, so that the caller keeps polling.
 
-        Raise `error` if the wait has timed out, or if the call used at least half of the store's
-        deadline. Such a store is unresponsive, and the caller must learn that within the deadline.
+        Raise `error` if the wait for the lock has timed out. Also raise it if the failed call took
+        at least half of `store.deadline_ms`: the store is then unresponsive, and a retry could
+        delay the error beyond that deadline.
         """
         now = clock.monotonic()
         if now >= self._until or now - sent_at >= store.deadline_ms / 1000 / 2:

@@ -39,8 +39,8 @@ logger = logging.getLogger(__name__)
 def release_after_commit(grant: Grant, *, did_work: bool = True) -> None:
     """Release the grant now, or after this thread's open transactions finish.
 
-    Pass `did_work=False` if nothing was done under the lock. Open transactions then delay the
-    release only if an earlier `with` block used the grant in them.
+    Pass `did_work=False` if nothing was done under the lock. The release is then immediate, unless
+    an earlier `with` block used the same grant in a transaction that is still open.
 
     Raises LockLost if the grant is released now and the lock was lost. A delayed release raises
     nothing: a loss noticed after the commit is logged and available as `grant.lost`.
@@ -201,7 +201,7 @@ class _PendingRelease:
 
 
 class _CommitHook:
-    """The `on_commit` callback for one database alias."""
+    """An `on_commit` callback that tells a delayed lock release that one database has committed."""
 
     def __init__(self, pending: _PendingRelease) -> None:
         self.transaction = object()
@@ -215,7 +215,10 @@ class _CommitHook:
 
 
 class _ThreadReleases:
-    """The pending releases of each thread. Django's transactions are also per thread."""
+    """The lock releases that are delayed until a database transaction finishes.
+
+    They are stored per thread, as Django's transactions are.
+    """
 
     def __init__(self) -> None:
         self._local = threading.local()

@@ -11,19 +11,19 @@ from coordination.locks.continuations.types import ContinuationState
 
 
 def mark_granted(row: Continuation, token: int) -> None:
-    """Record that the lock was granted, and send the message that starts the task."""
+    """Record that a waiting Celery task was granted its lock, and send the message to start it."""
     if repository.transition(row, ContinuationState.GRANTED, token=token):
         send(row)
 
 
 def mark_timed_out(row: Continuation) -> None:
-    """Record that the wait timed out, and send the `on_timeout` task."""
+    """Record that a Celery task timed out waiting for its lock, and send any `on_timeout` task."""
     if repository.transition(row, ContinuationState.TIMED_OUT):
         send(row)
 
 
 def send(row: Continuation) -> None:
-    """Send the Celery message for a continuation whose wait has ended, and mark it as sent.
+    """Send the Celery message for a task whose wait for a lock has ended, and mark it as sent.
 
     If the lock was granted, the message starts the task. Otherwise it starts the `on_timeout` task,
     if there is one.

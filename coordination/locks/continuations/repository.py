@@ -81,7 +81,10 @@ def requeue(row: Continuation, reason: str) -> bool:
 
 
 def postpone(row: Continuation, reason: str) -> bool:
-    """Like `requeue`, but wait `RESEND_S` seconds first, and never mark the continuation FAILED."""
+    """Make a Celery task (continuation) queue for its lock again in `RESEND_S` seconds.
+
+    Unlike `requeue`, this never marks the continuation FAILED.
+    """
     return _wait_again(row, reason, keeper="", keeper_until=Now() + timedelta(seconds=RESEND_S))
 
 
@@ -114,7 +117,7 @@ def claim(scheduler: str, *, limit: int = 2_000) -> list[Continuation]:
 
 
 def release_claims(scheduler: str) -> None:
-    """Unassign the tasks for which `scheduler` waits for locks, so that others can take over."""
+    """Unassign all tasks (continuations) from `scheduler`, so that other schedulers take over."""
     _update(all_rows().filter(keeper=scheduler), keeper="", keeper_until=Now())
 
 

@@ -127,7 +127,10 @@ async def _wait_for_lock(row: Continuation) -> None:
 
 
 async def _wait_in_queue(row: Continuation, store: LockStore) -> Granted | RequestFinished | None:
-    """Keep the continuation in the lock's wait queue. Return None if its deadline passes."""
+    """Wait in the lock's queue on behalf of a Celery task (continuation).
+
+    Return the store's reply once the request is no longer blocked, or None if the wait times out.
+    """
     request = row.request()
 
     def poll(deadline_ms: int) -> AcquireResult:

@@ -7,7 +7,7 @@ from enum import StrEnum
 
 
 class ContinuationForm(StrEnum):
-    """How a task that waited for a lock is run, and whether the worker or the task releases it."""
+    """How a task that waited for a lock is run, and whether it must release the lock itself."""
 
     RUN = "run"
     """The worker runs the task, renews the lease while it runs, and releases the lock

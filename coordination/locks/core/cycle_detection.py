@@ -85,7 +85,8 @@ def _cycle_members(
 ) -> Iterator[set[str]]:
     """Yield the node sets of disjoint cycles within `group`, a strongly connected component.
 
-    Each walk follows the smallest successor, so the result is deterministic.
+    Cycles are found by always moving to the successor that sorts first, so the result is
+    deterministic.
     """
     done: set[str] = set()
     for start in sorted(group):

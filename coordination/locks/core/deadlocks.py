@@ -94,8 +94,9 @@ def collect_waits(infos: Iterable[LockInfo]) -> list[BlockedRequest]:
 def _held_by_waiters(infos: list[LockInfo]) -> list[LockInfo]:
     """Return only the locks that may be deadlocked, because one of their holders is waiting too.
 
-    A holder that waits only for locks that were already ruled out does not count. This filter takes
-    linear time in a queue's length, whereas building the wait-for graph takes quadratic time.
+    The filter repeats on the remaining locks until it removes no more, so waiting for a removed
+    lock does not count. It runs before the wait-for graph is built because it is cheaper: linear
+    rather than quadratic in the length of a wait queue.
     """
     while True:
         waiting = {waiter.context for info in infos for waiter in info.waiters}

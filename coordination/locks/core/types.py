@@ -235,7 +235,10 @@ class AcquiredLease(NamedTuple):
 
 
 class LastPoll(NamedTuple):
-    """A waiter's latest poll: the store's reply, and the monotonic time just before the poll."""
+    """The store's reply to a lock waiter's latest acquire call (poll), and when the call was sent.
+
+    The time is monotonic, and is measured just before the call.
+    """
 
     result: Blocked
     sent_at: float

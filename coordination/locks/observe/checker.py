@@ -62,7 +62,10 @@ _COLUMNS = ("id", "token", "mode", "limit", "owner", "since_us", "until_us", "ef
 
 @dataclass(slots=True, kw_only=True)
 class LockAuditCounts:
-    """Totals of the checked events. The field names are stored in the verdict's evidence."""
+    """Counts of the lock events, such as grants and releases, that the checker has examined.
+
+    The field names are stored as JSON keys in the check's result (the verdict).
+    """
 
     grants: int = 0
     released: int = 0

@@ -37,9 +37,10 @@ The dashboard's rate of grants is averaged over whole periods, so it stays exact
 def grant_rows(grants: GrantChanges) -> list[dict[str, Any]]:
     """Return `LockGrant` rows for the grants in a batch of events, sorted by lock and token.
 
-    A grant is routine if it was acquired and released within the batch, with no renewal or revoke
-    request. If there are many routine grants, only each lock's latest ones in each sample period
-    get a row. The `omitted` column of the first such row counts the grants that were left out.
+    Routine grants are sampled if there are many. A grant is routine if it was acquired and released
+    within the batch, with no renewal or revoke request. They are grouped by lock and by time window
+    (`SAMPLE_PERIOD_US`), and only the latest of each group get a row. The `omitted` column of a
+    group's first row counts the grants that got none.
     """
     omitted: dict[tuple[str, int], int] = {}
     routine: dict[tuple[str, int], list[int]] = defaultdict(list)

@@ -76,7 +76,7 @@ class LockResync(SnapshotResync[Resource, LockSnapshot]):
 
 
 class LockImporter(EventImporter[LockEvent]):
-    """Imports lock events from the stores' own streams (`sources`)."""
+    """Copies lock events into the database from stores that keep their own event stream."""
 
     object_type = OBJECT
     checker_table = "concord_lock_watch"
@@ -91,7 +91,7 @@ class LockImporter(EventImporter[LockEvent]):
         super().__init__(committer, share, sources, self._resyncs)
 
     def convert(self, batch: ShardBatch[LockEvent]) -> list[StoreEvent]:
-        """Convert the new lock events of one stream shard."""
+        """Convert a batch of lock events from one of a store's streams to `StoreEvent` objects."""
         return [_convert(batch.alias, each) for each in batch.events]
 
     def resync(self, alias: str, resources: Iterable[Resource]) -> None:

@@ -58,9 +58,9 @@ class PostgresLockResync:
         self._pending: list[tuple[str, ...]] = []
 
     def step(self) -> int:
-        """Write a snapshot event for each lock in the next batch, and return how many.
+        """Write snapshot events, which replace lost events, for up to `PAGE` locks.
 
-        Raises the errors of `database.run`.
+        Return the number of locks handled. Raises the errors of `database.run`.
         """
         if self._aliases and not self._pending and clock.monotonic() >= self._next_pass_at:
             self._begin_pass()

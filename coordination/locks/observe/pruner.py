@@ -60,7 +60,7 @@ class LockPruner:
     """Compacts the stored lock events and deletes old lock history in the database `using`."""
 
     def __init__(self, using: str) -> None:
-        """Use COORDINATION["HISTORY"] as the retention period."""
+        """Set up the pruning of lock history, which is retained for COORDINATION["HISTORY"]."""
         self._using, self._days = using, conf.current().history_days
         self._after = ""
         history = HistoryCompactor(using, OBJECT, audit_cursor=AUDIT, summarize=_snapshots)

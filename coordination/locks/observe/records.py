@@ -16,7 +16,8 @@ from coordination.locks.core.types import ResourceKind
 class LockRecord(models.Model):
     """The state of one lock, semaphore, election or barrier (a resource), built from its events.
 
-    Times use the store's clock. A lease ends at `until` even if no event says so.
+    Times use the store's clock. A holder's lease is over once its `until` time has passed, even if
+    no expiry event has been recorded yet.
     """
 
     key = models.TextField(primary_key=True)
@@ -193,7 +194,7 @@ class LockDeadlock(models.Model):
 class LockWatch(models.Model):
     """The mutual exclusion checker's state for one resource, kept independently of LockRecord.
 
-    Rebuilding the records does not touch this table, so events are not checked twice.
+    Rebuilding the `LockRecord` rows does not touch this table, so events are not checked twice.
     """
 
     key = models.TextField(primary_key=True)

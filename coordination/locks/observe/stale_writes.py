@@ -106,7 +106,7 @@ class StaleWriteThrottle:
         return True
 
     def failed(self, write: StaleWrite, now: float) -> None:
-        """Note that the write could not be recorded, and pause recording."""
+        """Note that saving the history row for a rejected write failed, and pause further saves."""
         self._recorded_at.pop((write.what, write.token), None)
         self._not_before = now + PAUSE_S
 

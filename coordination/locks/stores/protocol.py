@@ -79,15 +79,16 @@ class LockStore(Protocol):
     def force_release(
         self, resource: Resource, *, call: str, result_ttl_ms: int, actor: str, reason: str
     ) -> list[int]:
-        """Remove all holders and return their tokens. Every later token is greater.
+        """Remove all holders and return their fencing tokens. Later grants get greater tokens.
 
         A retry with the same `call` id within `result_ttl_ms` gets the first result and does not
         affect the next holder.
         """
 
     def request_revoke(self, resource: Resource, *, grace_ms: int, actor: str, reason: str) -> int:
-        """Ask the holders to release, and return how many there are. Renewals stop after
-        `grace_ms`.
+        """Ask the holders to release the lock, and return the number of holders.
+
+        After `grace_ms`, their leases can no longer be renewed.
         """
 
     def info(self, resource: Resource) -> LockInfo:

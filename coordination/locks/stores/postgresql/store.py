@@ -211,7 +211,7 @@ class PostgresLocks:
     def force_release(
         self, resource: Resource, *, call: str, result_ttl_ms: int, actor: str, reason: str
     ) -> list[int]:
-        """Remove all holders and return their tokens. Every later token is greater."""
+        """Remove all holders and return their fencing tokens. Later grants get greater tokens."""
         statement = (
             FORCE,
             *_kind_and_name(resource),
@@ -228,8 +228,9 @@ class PostgresLocks:
         return [_int(token) for (token,) in rows]
 
     def request_revoke(self, resource: Resource, *, grace_ms: int, actor: str, reason: str) -> int:
-        """Ask the holders to release, and return how many there are. Renewals stop after
-        `grace_ms`.
+        """Ask the holders to release the lock, and return the number of holders.
+
+        After `grace_ms`, their leases can no longer be renewed.
         """
         ((count,),) = self._run(
             REVOKE, *_kind_and_name(resource), grace_ms, actor, reason, self._node

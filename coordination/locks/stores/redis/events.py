@@ -94,7 +94,7 @@ def _event(packed: bytes, position: int) -> LockEvent | None:
 
 
 def _resource_of(key: bytes) -> Resource | None:
-    """Return the resource for the key of a holders or waiters hash, or None for any other key."""
+    """Return the resource whose holders or waiters the Redis `key` stores, or else None."""
     parts = key.decode(errors="replace").partition("}:")[2].split(":", 2)
     if len(parts) < 3 or parts[0] not in ("held", "waiting") or parts[1] not in set(ResourceKind):
         return None

@@ -68,10 +68,10 @@ OPERATIONS = ("acquire", "release", "renew", "force", "revoke", "info", "heartbe
 
 @cache
 def script_source(operation: str, *, op_id: bool = False) -> str:
-    """Return the complete Lua source of an operation, including the shared files.
+    """Return the Lua script of a lock operation, combined with the helper scripts that it uses.
 
-    With `op_id`, include `op_id.lua`. That variant is for calls whose result must be kept for
-    retries for longer than `RESULT_TTL_MS`.
+    With `op_id`, also include `op_id.lua`. A call needs it if Redis must keep the call's result for
+    longer than `RESULT_TTL_MS`, so that a late retry still gets that result.
     """
     prelude, wait_queue, own = (
         (_HERE / f"{name}.lua").read_text() for name in ("prelude", "wait_queue", operation)
@@ -213,7 +213,7 @@ class RedisLocks:
     def force_release(
         self, resource: Resource, *, call: str, result_ttl_ms: int, actor: str, reason: str
     ) -> list[int]:
-        """Remove all holders and return their tokens. Every later token is greater."""
+        """Remove all holders and return their fencing tokens. Later grants get greater tokens."""
         details = json.dumps({"actor": actor, "reason": reason})
 
         def force(deadline_ms: int) -> Any:
@@ -226,8 +226,9 @@ class RedisLocks:
         return [int(token) for token in retry_if_unknown(force, deadline_ms=self.deadline_ms)]
 
     def request_revoke(self, resource: Resource, *, grace_ms: int, actor: str, reason: str) -> int:
-        """Ask the holders to release, and return how many there are. Renewals stop after
-        `grace_ms`.
+        """Ask the holders to release the lock, and return the number of holders.
+
+        After `grace_ms`, their leases can no longer be renewed.
         """
         details = json.dumps({"actor": actor, "reason": reason})
         count: int = self._run("revoke", resource, "", grace_ms, details)
@@ -351,7 +352,8 @@ _SHARDS = tuple(shard_prefix(number) for number in range(SHARDS))
 def keys_of(resource: Resource) -> tuple[str, ...]:
     """Return a resource's Redis keys in the order that `prelude.lua` expects.
 
-    The caller must append the request id to the fourth key, which stores that request's result.
+    The fourth key is only a prefix. The caller appends a request id to get the key that stores that
+    request's result.
     """
     shard = _SHARDS[shard_of(resource.name)]
     name = f"{resource.kind}:{resource.name}"

@@ -62,10 +62,9 @@ class SqliteLockEvents:
         return SHARD
 
     def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, LockEventPage]:
-        """Return a page of lock events, starting at the position that `after` gives for the only
-        shard.
+        """Return a page of lock events, read in one SQLite transaction.
 
-        The page is read in one SQLite transaction.
+        `after` maps this store's single event stream (shard) to the position where the page starts.
         """
         with self._sidecar.transaction(self._deadline_ms, reads=True) as db:
             rows = db.execute(SELECT_EVENTS, (after[SHARD], limit + 1)).fetchall()

@@ -185,8 +185,9 @@ class SqliteLockState:
     def blocked_until_us(self) -> int | None:
         """Return when the exclusive holder's lease expires.
 
-        Return None if there is no exclusive holder, or if any holder or waiter has expired. Any
-        other result thus tells the caller that there is nothing to remove or to grant.
+        Return None if there is no exclusive holder, or if any holder or waiter has expired. So if a
+        time is returned, the caller can skip removing expired requests and granting the lock to
+        waiters.
         """
         row = self.db.execute(BLOCKED_UNTIL, (*self._key, self.now_us)).fetchone()
         return None if row is None else row[0]

@@ -80,8 +80,8 @@ def _merge(source: Path, target: Path, shared: sqlite3.Connection, until: float)
             _copy_rows(old, shared)
         elif old.execute("SELECT 1 FROM sqlite_master").fetchone():
             raise sqlite3.DatabaseError(
-                f"{source} is in the place of Concord's SQLite lock file (the sidecar), but "
-                "Concord did not create it. Move the file away."
+                f"Concord needs the path {source} for its SQLite lock file (the sidecar), but a "
+                "file is already there and Concord did not create it. Move the file away."
             )
         shared.execute("COMMIT")
         # A call that already waits for this file must fail, and not grant a lock in it.

@@ -237,7 +237,7 @@ class SqliteLocks:
     def force_release(
         self, resource: Resource, *, call: str, result_ttl_ms: int, actor: str, reason: str
     ) -> list[int]:
-        """Remove all holders and return their tokens. Every later token is greater."""
+        """Remove all holders and return their fencing tokens. Later grants get greater tokens."""
         details = {"actor": replace_surrogates(actor), "reason": replace_surrogates(reason)}
 
         def force(deadline_ms: int) -> list[int]:
@@ -264,8 +264,9 @@ class SqliteLocks:
         return retry_if_unknown(force, deadline_ms=self.deadline_ms)
 
     def request_revoke(self, resource: Resource, *, grace_ms: int, actor: str, reason: str) -> int:
-        """Ask the holders to release, and return how many there are. Renewals stop after
-        `grace_ms`.
+        """Ask the holders to release the lock, and return the number of holders.
+
+        After `grace_ms`, their leases can no longer be renewed.
         """
         details = {"actor": replace_surrogates(actor), "reason": replace_surrogates(reason)}
         with self._open_lock(resource) as lock:

@@ -192,12 +192,14 @@ class AcquireOperation:
         return self._wait(own_claim.claim, joined)
 
     def _create_claim(self, guard: Step, *, holding: bool) -> AcquireResult | None:
-        """Create the request's ephemeral node, as a holder or a waiter, together with its event.
+        """Create the request's ephemeral holder or waiter node, and log an event, atomically.
 
-        `guard` is a step in the same transaction that creates or updates the parent node. If it
-        fails because another client changed the queue, ZooKeeperRefused is raised. Return the lease
-        of a holder, `RequestFinished` if the request id was already used, or None if the acquire
-        must continue, as it must for a waiter.
+        `guard` is the step of that ZooKeeper transaction that creates or updates the parent node.
+        If it fails because another client changed the queue, ZooKeeperRefused is raised.
+
+        Return the lease for a holder, or `RequestFinished` if the request id was already used.
+        Return None if the acquire has no result yet, for example because the request is now
+        waiting.
         """
         request, shared = self._request, self._shared
         call = shared.tree.result(request.id)
@@ -298,9 +300,10 @@ class AcquireOperation:
     def _follow(self, own_claim: OwnClaim, path: str, *, position: int | None) -> Blocked | None:
         """Set a data watch on `path`, the node directly ahead of this waiter in the lock's queue.
 
-        `position` is this waiter's index in the queue, or None if unknown. Return `Blocked`, or
-        None if the caller must read the queue again: the node ahead is gone, or it is also a waiter
-        and `position` is unknown. See `predecessor_watch`.
+        `position` is this waiter's index in the queue, or None if unknown. Return `Blocked` if the
+        waiter can now sleep. Return None if the caller must read the queue again, either because
+        the node ahead is gone, or because that node is still waiting and `position` is unknown. See
+        `predecessor_watch`.
         """
         request, shared = self._request, self._shared
         watch = PredecessorWatch(path, partial(shared.wakeups.notify, request.id))
@@ -352,9 +355,10 @@ class AcquireOperation:
     def _finish_grant(self, claim: ClaimNode) -> AcquireResult | None:
         """Return the lease of a request whose node was just marked as holding the lock.
 
-        The fencing token is a base number plus a counter from that write's zxid (ZooKeeper
-        transaction id). Each ZooKeeper leader needs its own base. If a new leader has none yet, set
-        the base and write the node again to get a token.
+        The fencing token is a base number plus a counter from the zxid (ZooKeeper transaction id)
+        of the write that marked the node. The counter restarts after a ZooKeeper leader election,
+        so a new base is needed. If the write used an outdated base, update the base and write the
+        node again.
         """
         if claim.token is None:
             self._shared.event_log.begin_epoch(self._op, epoch_of(claim.stat.mzxid))

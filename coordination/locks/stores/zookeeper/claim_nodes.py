@@ -75,7 +75,7 @@ def decode_record(data: bytes) -> ClaimRecord:
 
 
 def waiter_record(request: LockRequest, *, waiter_ttl_ms: int) -> ClaimRecord:
-    """Return the record for a new waiter."""
+    """Return the data to store in the ZooKeeper node of a new lock waiter."""
     return ClaimRecord(
         id=request.id,
         mode=request.mode,

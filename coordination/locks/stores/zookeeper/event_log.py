@@ -67,8 +67,9 @@ RawEvent = tuple[int, bytes, Stat]
 class LogHeader:
     """The data in the event log's header node. The field names are stored as JSON keys.
 
-    Fencing tokens are computed from `base` during the ZooKeeper leader's term `epoch`. `segment`
-    numbers the node under which new events are created.
+    `epoch` identifies the term of a ZooKeeper leader. During that term, a fencing token is `base`
+    plus the leader's transaction counter. `segment` is the number of the parent node under which
+    new events are created.
     """
 
     epoch: int
@@ -291,9 +292,9 @@ class LockEventLog:
     # Segments
 
     def close_segment(self, op: ZooKeeperOperation) -> bool:
-        """Rotate the event log: if the current segment is full, close it and start the next.
+        """Rotate the event log: if its current segment (batch of events) is full, start a new one.
 
-        Return whether this call closed the segment. Every process that writes to it may try.
+        Several processes may try this at once. Return whether this call closed the full segment.
         """
         log = self.load(op)
         _, stat = op.send_one(GetData(self._tree.segment(log.segment)))

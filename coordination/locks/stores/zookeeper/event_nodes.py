@@ -34,13 +34,13 @@ class LockLogEvent:
 
 
 def encode_event(kind: str, resource: Resource, id_: str, /, *, node: str, **fields: Any) -> bytes:
-    """Encode an event as node data."""
+    """Encode a lock event as the bytes to store in a ZooKeeper node."""
     event = {"kind": kind, "of": resource.kind, "name": resource.name, "id": id_, "node": node}
     return json.dumps(event | fields, separators=(",", ":")).encode()
 
 
 def decode_event(position: int, data: bytes, stat: Stat) -> LockLogEvent:
-    """Decode an event node."""
+    """Decode the lock event that is stored in a ZooKeeper node."""
     fields = json.loads(data)
     token, epoch, base = (fields.pop(each, None) for each in ("token", "epoch", "base"))
     if base is not None:

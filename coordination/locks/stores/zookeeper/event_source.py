@@ -77,8 +77,9 @@ class ZooKeeperLockEvents:
         return {SHARD: page}
 
     def _reconcile(self) -> None:
-        """Record events for holders and waiters whose session expired. The next read returns
-        them.
+        """Record events for the lock holders and waiters whose ZooKeeper session expired.
+
+        The next call to `read()` returns those events.
         """
         started_at = clock.monotonic()
         if started_at < self._reconcile_at:
@@ -184,7 +185,8 @@ def _event_type(kind: str, token: int | None) -> str:
     """Return the type under which an event is imported.
 
     This is `kind`, except that a `lock.granted` event without a fencing token becomes `lock.handed`
-    (handed to a waiter but not yet confirmed). Such a grant was written just after a ZooKeeper
-    leader election, and is written again before the caller gets the lock.
+    (handed to a waiter but not yet confirmed). A grant has no token if it was written just after a
+    ZooKeeper leader election. The client then writes the grant again, and only that second write
+    gives it the lock.
     """
     return "lock.handed" if kind == "lock.granted" and token is None else kind

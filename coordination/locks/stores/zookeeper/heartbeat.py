@@ -79,9 +79,10 @@ class HeartbeatOperation:
         return [each for each in cached if each is not None and not each.stale]
 
     def _refresh(self, blocked: Sequence[OwnClaim]) -> None:
-        """Restart the TTL of the waiters that are due for it, by rewriting their nodes.
+        """Restart the TTL of the blocked lock waiters by rewriting their ZooKeeper nodes.
 
-        If ZooKeeper rejects a write, the cached node is marked stale so that it is read again.
+        A waiter whose TTL was restarted recently is skipped. If ZooKeeper rejects a write, the
+        cached node is marked stale so that it is read again.
         """
         now_ms = self._op.now().at_most()
         # A waiter's own thread may replace its cached claim at any time, so read that only once.

@@ -167,10 +167,11 @@ class ReleaseOperation:
 
 
 def serve_soon(shared: SharedStoreState, resource: Resource, mode: LockMode | None) -> None:
-    """Schedule a background job that offers the lock to the next waiter if it has not taken it yet.
+    """Schedule a background job that offers a free lock to the next waiter, if that one is slow.
 
-    A waiter that does not accept the offer expires, so a stalled waiter cannot block the queue. If
-    the resource has no holders or waiters left, the job deletes the resource's ZooKeeper node.
+    Normally the waiter takes the lock without an offer. A waiter that does not accept the offer
+    expires, so a stalled waiter cannot block the queue. If the resource has no holders or waiters
+    left, the job deletes the resource's ZooKeeper node.
     """
 
     def serve(op: ZooKeeperOperation) -> float | None:
@@ -184,7 +185,10 @@ def serve_soon(shared: SharedStoreState, resource: Resource, mode: LockMode | No
 
 
 def delete_if_idle(shared: SharedStoreState, op: ZooKeeperOperation, resource: Resource) -> None:
-    """Delete the node of an idle resource. ZooKeeper would otherwise take minutes to do so."""
+    """Delete a lock's ZooKeeper node if the lock has no holders or waiters.
+
+    ZooKeeper removes such an empty node by itself, but may take minutes to do so.
+    """
     path = shared.tree.name(resource)
     (names,) = op.send(GetChildren(path))
     if not isinstance(names, ZooKeeperRefused) and not names[0]:

@@ -29,8 +29,8 @@ class RenewOperation:
     def renew(self, requests: Sequence[LockRequest]) -> list[RenewResult]:
         """Renew the lease of each request, and return the results in the same order.
 
-        A result is None if the lease was lost. Raises StoreUnavailable or OutcomeUnknown if a
-        failure leaves every request without a result.
+        A result is None if the lease was lost. Raises StoreUnavailable or OutcomeUnknown if
+        ZooKeeper fails before any of the requests has a result.
         """
         outcomes: dict[int, RenewResult] = {}
         claims = {at: self._claim(request) for at, request in enumerate(requests)}

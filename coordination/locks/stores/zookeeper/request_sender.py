@@ -99,7 +99,7 @@ class ZooKeeperOperation:
     def now(self) -> LeaderClock:
         """Return the estimate of the ZooKeeper leader's time, which decides when leases expire.
 
-        If there is no recent estimate, first write to the clock node to get a new timestamp.
+        If there is no recent estimate, first make an empty write, which the leader timestamps.
         """
         if not self.clock.known:
             applied = self._applied

@@ -32,7 +32,8 @@ class SessionReconciler:
     def reconcile(self) -> int:
         """Record an event for each holder or waiter whose node has disappeared. Return how many.
 
-        Raises StoreUnavailable or OutcomeUnknown. The progress made so far is kept.
+        Raises StoreUnavailable or OutcomeUnknown. The next call then resumes reading the event log
+        where this one stopped.
         """
         if self._shared.event_log.last(self._shared.start_operation()) < self._position:
             self._position = -1  # a different ensemble, or one that lost its data

@@ -288,11 +288,11 @@ class SharedStoreState:
         self.run_in_background("close an event segment", close)
 
     def _delete_orphaned_results(self, op: ZooKeeperOperation) -> float | None:
-        """Check random samples of the nodes that store results, and delete the expired ones.
+        """Delete expired result nodes, which keep finished lock requests' results for retries.
 
         A process normally deletes its own result nodes. This job cleans up after processes that
-        have exited. If every sample had many expired nodes, return 0, the delay in seconds until
-        the job runs again. Otherwise return None.
+        have exited, by checking random samples. If every sample had many expired nodes, return a
+        delay of 0 seconds so that the job runs again at once. Otherwise return None.
         """
         names, _ = op.send_one(GetChildren(self.tree.results))
         names = random.sample(names, min(RESULT_SAMPLE_SIZE * RESULT_SAMPLES_MAX, len(names)))

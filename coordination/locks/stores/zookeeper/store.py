@@ -146,7 +146,7 @@ class ZooKeeperLocks:
     def force_release(
         self, resource: Resource, *, call: str, result_ttl_ms: int, actor: str, reason: str
     ) -> list[int]:
-        """Remove all holders and return their tokens. Every later token is greater."""
+        """Remove all holders and return their fencing tokens. Later grants get greater tokens."""
         details = {"actor": actor, "reason": reason}
         return retry_if_unknown(
             lambda deadline_ms: release.force_release(
@@ -161,8 +161,9 @@ class ZooKeeperLocks:
         )
 
     def request_revoke(self, resource: Resource, *, grace_ms: int, actor: str, reason: str) -> int:
-        """Ask the holders to release, and return how many there are. Renewals stop after
-        `grace_ms`.
+        """Ask the holders to release the lock, and return the number of holders.
+
+        After `grace_ms`, their leases can no longer be renewed.
         """
         details = {"actor": actor, "reason": reason}
         op = self._shared.start_operation()
@@ -245,7 +246,10 @@ class ZooKeeperLocks:
         )
 
     def reconcile(self) -> int:
-        """Record events for holders and waiters whose session expired. Return how many were new."""
+        """Record events for the lock holders and waiters whose ZooKeeper session expired.
+
+        Return the number of newly recorded events.
+        """
         return self._reconciler.reconcile()
 
     def _on_session_change(self, session: SessionState) -> None:

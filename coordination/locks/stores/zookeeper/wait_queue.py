@@ -183,8 +183,9 @@ def hand_over(
 ) -> None:
     """Offer the lock to these waiters by updating their nodes in one ZooKeeper transaction.
 
-    Each waiter must confirm that it takes the lock within `HANDOVER_TTL_MS`, or within its own TTL
-    at a barrier. Nothing is changed if one of the nodes was written or deleted after it was read.
+    Each waiter must confirm within `HANDOVER_TTL_MS` that it takes the lock. A barrier's waiters
+    get their full TTL instead. Nothing is changed if one of the nodes was written or deleted after
+    it was read.
     """
 
     def handed(claim: ClaimNode) -> bytes:

@@ -52,7 +52,7 @@ def _check_failpoints_are_allowed() -> None:
 
     if failpoints.enabled() and not conf.current().failpoints:
         raise ImproperlyConfigured(
-            f"{failpoints.ENVIRONMENT} is set, which enables fault injection, so files in that "
-            "directory could kill this process. "
-            "Unset it or, in tests only, set COORDINATION['FAILPOINTS'] = True."
+            f"{failpoints.ENVIRONMENT} is set, which enables fault injection: a file in the "
+            "directory that this environment variable names could kill this process. Unset it or, "
+            "in tests only, set COORDINATION['FAILPOINTS'] = True."
         )

@@ -36,9 +36,10 @@ def refusal_cause(user: Any, action: Action) -> Text:
 
 
 def request_origin(entry_point: str, request: HttpRequest) -> AbstractContextManager[None]:
-    """Attribute the block's audit log entries to the request's client address.
+    """Record the request's client address in the audit log entries written in a `with` block.
 
-    Any client can send `X-Forwarded-For`, so only the web server may turn it into `REMOTE_ADDR`.
+    The address is `REMOTE_ADDR`. `X-Forwarded-For` is ignored, because any client can forge it.
+    Behind a proxy, the web server must set `REMOTE_ADDR`.
     """
     return origin(entry_point, address=request.META.get("REMOTE_ADDR") or "unknown")
 

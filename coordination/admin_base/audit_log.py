@@ -13,9 +13,9 @@ from coordination.audit.tables import AuditEntry
 def audited_actions(using: str) -> QuerySet[Any]:
     """Return the first audit log entry of each action, annotated with the action's result.
 
-    The result is a later entry. Its columns become the annotations `final_status`, `final_before`,
-    `final_after` and `final_error`. If there is no result entry, they repeat the first entry's
-    columns.
+    An action's result is logged in a second entry, whose columns become the annotations
+    `final_status`, `final_before`, `final_after` and `final_error`. If there is no second entry,
+    the annotations repeat the first entry's columns.
     """
     final = {
         f"final_{column}": Coalesce(f"result__{column}", column)

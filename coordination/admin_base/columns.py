@@ -112,7 +112,10 @@ def display_value(value: object) -> Text:
 
 
 def time_element(moment: datetime) -> str:
-    """Return a `<time>` in Django's current zone, which `admin.js` moves to the viewer's zone."""
+    """Return an HTML `<time>` element that shows `moment` in Django's current time zone.
+
+    In the browser, `admin.js` converts the time to the viewer's time zone.
+    """
     aware = timezone.make_aware(moment) if timezone.is_naive(moment) else moment
     iso = aware.astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
     return format_html(

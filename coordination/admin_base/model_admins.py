@@ -169,7 +169,7 @@ class ReadOnlyAdmin(RevealMixin, ModelAdmin):
     def change_view(
         self, request: HttpRequest, object_id: str, *args: Any, **kwargs: Any
     ) -> HttpResponse:
-        """Show a row. Refuse to reveal its masked values to a user who may not view it."""
+        """Render a row's page. Refuse "Reveal values" to a user who may not view the row."""
         if "_reveal" in request.POST and not self.has_view_permission(request):
             cause = missing_permission(self.view_permission)
             kind, name = str(self.opts.model_name), unquote(object_id)

@@ -46,7 +46,7 @@ def send(alert: Alert, addresses: EmailSettings, *, timeout_s: float) -> None:
     except Exception as error:  # noqa: BLE001 (each backend has its own errors)
         raise AlertNotSent(describe_failure(error)) from None
     if not count:
-        raise AlertNotSent("the e-mail backend accepted no message")
+        raise AlertNotSent("the e-mail backend reported that it sent 0 messages")
 
 
 def _submit(message: mail.EmailMessage, timeout_s: float, accepted: Future[int]) -> None:

@@ -75,7 +75,7 @@ DELETE FROM concord_alert_delivery WHERE id IN (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AlertClaim:
-    """A lease on one alert: only its holder may attempt to send the alert until it expires."""
+    """A lease on one alert. Until the lease expires, only its holder may try to send the alert."""
 
     alert: Alert
     attempt: int

@@ -38,7 +38,7 @@ _READ_ONLY: Final = (
 
 @dataclass(slots=True, kw_only=True)
 class RunningIntervention:
-    """The details that a running operator action collects for its result in the audit log.
+    """Collects details while an operator action runs, to record with its result in the audit log.
 
     Never put a payload or a secret here.
     """

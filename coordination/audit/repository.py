@@ -150,7 +150,10 @@ def _run(sql: str, *params: Value, until: float | None = None) -> list[Row]:
         )
     name = str(connections.settings[using]["NAME"])
     if testmode.active() and name == testmode.development_names.get(using):
-        raise NoAuditLog(f"This test run has no test database for {using!r}.")
+        raise NoAuditLog(
+            "The audit log is not available, because this test run has no test database for "
+            f"{using!r}."
+        )
     left_ms = _deadline_ms() if until is None else max(1, int((until - clock.monotonic()) * 1000))
     try:
         return _pool(using).run(sql, params, deadline_ms=left_ms)

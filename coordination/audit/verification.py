@@ -62,8 +62,9 @@ def _parse_anchor(anchor: str) -> tuple[int, str]:
     is_number = number.isdecimal() and len(number) < _DIGEST_LENGTH and int(number) > 0
     if not is_number or len(digest) != _DIGEST_LENGTH:
         raise InvalidArgument(
-            f"The anchor {short_repr(anchor)} is not NUMBER:DIGEST. Pass a head that `concord "
-            "audit verify` printed, or one from an 'Audit log head' log message."
+            f"The anchor {short_repr(anchor)} is not NUMBER:DIGEST, the number and digest of an "
+            "audit log entry. Copy that value from the output of an earlier `concord audit "
+            "verify`, or from an 'Audit log head' log message."
         )
     return int(number), digest
 
@@ -129,7 +130,7 @@ class _ChainChecker:
             self._report(self._last + 1, ProblemKind.MISSING, detail)
 
     def _require_up_to(self, number: int) -> None:
-        """Report the entries after the last one seen, up to `number`, as missing."""
+        """Report missing entries if the last entry checked has a lower number than `number`."""
         if number > self._last:
             others = "" if number == self._last + 1 else f", as are the entries up to {number}"
             self._report(self._last + 1, ProblemKind.MISSING, f"is missing{others}.")

@@ -74,8 +74,10 @@ def _read_cookie(request: HttpRequest) -> SequenceNumbers:
 
 @contextmanager
 def _session(from_cookie: SequenceNumbers) -> Iterator[Tickets]:
-    """Track the request's cache writes, and bypass local copies older than the writes in its
-    cookie.
+    """Apply read-your-writes consistency in the block, and track the request's cache writes.
+
+    `from_cookie` identifies the browser's earlier writes. Reads bypass any in-process copy of a
+    value that may predate those writes.
     """
     tickets: Tickets = defaultdict(SessionTicket)
     token = request_writes.set(tickets)

@@ -82,8 +82,9 @@ def _verify(task: str, message: Any, signing: SigningSettings, *, own_keys_only:
 def _restore_request(request: Any, signed: Mapping[str, Any]) -> None:
     """Overwrite a Celery request's reply address, origin and follow-up tasks with signed values.
 
-    The signature does not cover the request's own fields, so they could have been tampered with.
-    Raises BadSignature if the task id is not the signed one.
+    Celery fills `request` from unsigned parts of the message, which could have been tampered with.
+    `signed` holds the sender's signed copy of those fields. Raises BadSignature if the task ids in
+    the two differ.
     """
     if signed.get("id") != request.id:
         raise BadSignature(

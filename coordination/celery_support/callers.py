@@ -46,24 +46,27 @@ def scope() -> TaskCaller | None:
 
 
 def may_use_name(name: object) -> bool:
-    """Return whether the caller may use the lock, queue or other object with this name."""
+    """Return whether the running task's sender may use the lock or other object called `name`."""
     return (caller := scope()) is None or _matches(name_text(name), caller.names)
 
 
 def require_name(name: object) -> None:
-    """Raise NotPermitted unless the task's sender may use the object (e.g. a lock) `name`."""
+    """Raise NotPermitted unless the running task's sender may use the object called `name`.
+
+    The object is a lock or a queue, for example.
+    """
     if not may_use_name(name):
         raise _not_listed(f"use the name {short_repr(name, 100)}", "NAMES")
 
 
 def require_task(task: str) -> None:
-    """Raise NotPermitted unless the caller may call this task."""
+    """Raise NotPermitted unless the service that sent the running task may call `task`."""
     if (caller := scope()) is not None and not _matches(task, caller.tasks):
         raise _not_listed(f"use the task {short_repr(task, 100)}", "TASKS")
 
 
 def require_callback(task: str) -> None:
-    """Raise NotPermitted unless the caller may name this task as a callback."""
+    """Raise NotPermitted unless the running task's sender may use `task` as a callback."""
     # The project would send such a callback with its own key, which has no scope.
     if scope() is not None and task.startswith(TASK_PREFIX):
         raise NotPermitted(
@@ -74,7 +77,7 @@ def require_callback(task: str) -> None:
 
 
 def require_action(action: str) -> None:
-    """Raise NotPermitted unless the caller may perform this operator action."""
+    """Raise NotPermitted unless the running task's sender may perform this operator action."""
     if (caller := scope()) is not None and action not in caller.actions:
         raise _not_listed(f"perform the operator action {action!r}", "ACTIONS")
 

@@ -70,7 +70,7 @@ class _PublicTask:
             ) from None
 
     def run(self, task: Any, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
-        """Verify the message, and return the response to it."""
+        """Authenticate the task's message, run its function, and return the response dict."""
         try:
             call, envelope = authentication.authenticate(task, args, kwargs)
         except (BadSignature, DecryptionFailed) as error:

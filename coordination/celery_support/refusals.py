@@ -19,7 +19,10 @@ _unverified_at: deque[float] = deque(maxlen=UNVERIFIED_MAX)
 def record(
     action: Action, arguments: Mapping[str, Any], *, actor: str | None, cause: Exception
 ) -> None:
-    """Record a refused action on a lock. `actor` is None if the call has no valid signature."""
+    """Record in the audit log that a Celery call for an operator action on a lock was refused.
+
+    `actor` is None if the call has no valid signature. Entries for such calls are rate-limited.
+    """
     if actor is None:
         now = clock.monotonic()
         if len(_unverified_at) == UNVERIFIED_MAX and now - _unverified_at[0] < WINDOW_S:

@@ -32,7 +32,7 @@ class ReplayRecord(Protocol):
     """Remembers whether one signed task message has been handled, until the message expires."""
 
     def start(self) -> bool:
-        """Return whether the message may run, because it has not been handled before."""
+        """Return True if the message has not been handled before, so that its task may run."""
 
     def finish(self) -> None:
         """Record that the message has been handled."""
@@ -47,7 +47,7 @@ class RedisReplayRecord:
         self._ttl_ms = ttl_ms
 
     def start(self) -> bool:
-        """Return whether the message may run, because Redis has no record that it was handled."""
+        """Return True if Redis has no record that the message was handled, so its task may run."""
         return not self._store.call("EXISTS", self._key)
 
     def finish(self) -> None:
@@ -56,7 +56,7 @@ class RedisReplayRecord:
 
 
 def message_id(envelope: Envelope) -> str:
-    """Return an id for a signed message that no other caller's message can have."""
+    """Return a signed message's id: a hash of its sender and nonce, so senders cannot collide."""
     text = f"{envelope.sender}\n{envelope.nonce}"
     return hashlib.sha256(text.encode(errors="surrogatepass")).hexdigest()[:32]
 

@@ -47,10 +47,10 @@ def send_direct(name: str, kwargs: dict[str, Any], *, queue: str, **options: Any
 
 
 def _broker_errors() -> tuple[type[Exception], ...]:
-    """Return the errors of the broker's client library.
+    """Return the exception classes for connection and channel errors of the broker's client.
 
-    Celery wraps only some in OperationalError. RabbitMQ's NOT_FOUND, for a queue whose node is cut
-    off from the cluster, is not among them.
+    Celery does not wrap all of them in OperationalError. For example, it does not wrap the
+    NOT_FOUND error that RabbitMQ returns for a queue whose node is cut off from the cluster.
     """
     connection: Any = current_app.connection_for_write()
     return (*connection.connection_errors, *connection.channel_errors)

@@ -68,7 +68,10 @@ def parse_allowed(payload: object, *, what: str = "then") -> "Signature[Any]":
     parts = {part: value for part, value in payload.items() if value}
     options = parts.pop("options", {})
     if not isinstance(options, dict):
-        raise InvalidArgument(f"options of {what} must be a mapping, not {short_repr(options)}.")
+        raise InvalidArgument(
+            f"The options of the Celery signature {what!r} must be a mapping, not "
+            f"{short_repr(options)}."
+        )
     unknown = {*set(parts) - PARTS, *set(options) - OPTIONS}
     if unknown:
         raise InvalidArgument(
@@ -86,7 +89,10 @@ def _check_values(parts: dict[str, Any], options: dict[str, Any], *, what: str) 
                 f"{part} of {what} has the wrong type: {short_repr(parts[part])}."
             )
     if not isinstance(options.get("queue", ""), str):
-        raise InvalidArgument(f"queue of {what} must be a str, not {short_repr(options['queue'])}.")
+        raise InvalidArgument(
+            f"The queue of the Celery signature {what!r} must be a str, not "
+            f"{short_repr(options['queue'])}."
+        )
     for option in ("priority", "countdown", "expires"):
         value = options.get(option, 0)
         if not isinstance(value, int | float) or isinstance(value, bool) or not value >= 0:

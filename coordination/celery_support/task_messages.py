@@ -61,9 +61,9 @@ def is_protected(kwargs: Mapping[str, Any]) -> bool:
 def protect_message(
     task: str, call: TaskCall, options: Mapping[str, Any], *, encrypt: bool
 ) -> dict[str, Any]:
-    """Return the arguments of `apply_async` that send the call signed and encrypted, as configured.
+    """Sign and encrypt a task call, as configured, and return the arguments for `apply_async`.
 
-    The signature also covers the task id, the reply address and the callbacks in `options`.
+    The task id, the reply address and the callbacks in `options` are signed too.
     """
     options = {**options, "task_id": options.get("task_id") or uuid()}
     request = {
@@ -122,8 +122,8 @@ def read_own_signature(task: str, args: Sequence[Any], kwargs: Mapping[str, Any]
 def read_unverified(task: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> TaskCall:
     """Return a task's real arguments, decrypted if necessary, without verifying the sender.
 
-    If `kwargs` holds a signed or encrypted call, any other arguments are merged with that call's,
-    as Celery merges partial arguments.
+    Signing or encrypting a call packs its arguments into one entry of `kwargs`. They are unpacked
+    and merged with any other arguments, as Celery merges partial arguments.
     """
     others = dict(kwargs)
     if SIGNED in kwargs:
@@ -153,8 +153,8 @@ def decode(task: str, content: object) -> TaskCall:
                 args=args, kwargs=kwargs, request=request, was_encrypted=plain is not content
             )
     raise BadSignature(
-        "a signed or encrypted call must be a JSON object with 'args' (a list), 'kwargs' and "
-        "'request' (objects)."
+        "a signed or encrypted call must be a JSON object with the keys 'args' (a list), 'kwargs' "
+        "(an object) and 'request' (an object or null)."
     )
 
 

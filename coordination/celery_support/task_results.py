@@ -10,7 +10,10 @@ from coordination.security import encryption
 
 
 def encrypt_response(task: str, response: dict[str, Any]) -> dict[str, Any]:
-    """Encrypt a successful task response, except `ok` and `code`. Return an error unchanged."""
+    """Encrypt a successful task response, leaving its fields `ok` and `code` readable.
+
+    An error response is returned unchanged, as is any response if encryption is off.
+    """
     if not response["ok"] or encryption.current_key_id() is None:
         return response
     encrypted = encryption.encrypt_json(celery_json.to_plain(response), f"task-response:{task}")

@@ -19,7 +19,11 @@ _DEVELOPMENT_BACKENDS = tuple(
 @register(TAG)
 @with_settings
 def check_alerts(settings: Settings) -> Iterator[CheckMessage]:
-    """Check that incidents are recorded (E190) and that the webhook's CA file loads (E191)."""
+    """Check that the configured alerts can work.
+
+    Report E190 if the database is not PostgreSQL, so that no incidents are recorded to alert on.
+    Report E191 if the webhook's CA file cannot be loaded.
+    """
     webhook, using = settings.alerts.webhook, settings.transactions.using
     has_channel = webhook or settings.alerts.email
     if has_channel and using in django_settings.DATABASES and not is_postgresql(using):

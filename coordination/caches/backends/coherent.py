@@ -133,7 +133,7 @@ class CoherentCache(AsyncCacheMethods):
         return self._value_or_default(self.tiers.find(self._name(key, version)), default)
 
     async def aget(self, key: Any, default: Any = None, version: int | None = None) -> Any:
-        """See `get`. A local copy is returned without using a thread."""
+        """Async version of `get`. A hit in this process's memory needs no thread pool."""
         if self._has_fixed_keys:
             name = self._name(key, version)
         else:
@@ -145,7 +145,10 @@ class CoherentCache(AsyncCacheMethods):
             return await self.in_thread(lambda: self.get(key, default, version))
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
-        """Return the values that exist. Local misses are read from Redis, 1,000 per round trip."""
+        """Return a dict of the keys that have a cached value, with their values.
+
+        Keys without a usable copy in this process are read from Redis, 1,000 per round trip.
+        """
         names = {self._name(key, version): key for key in keys}
         copies = self.tiers.find_many(list(names))
         return {names[name]: self._value_or_default(copy, None) for name, copy in copies.items()}
@@ -370,9 +373,9 @@ def _check_connection_factory(options: CacheOptions, where: str) -> None:
     applies = options.is_django_redis and not options.raw.get("CONNECTION_FACTORY")
     if applies and not path.startswith("django_redis."):
         raise SettingsError(
-            f"DJANGO_REDIS_CONNECTION_FACTORY is {path!r}, but {where} opens its own connections. "
-            "It would ignore that factory, so its connections need explicit settings. "
-            "Describe them in LOCATION and CONNECTION_POOL_KWARGS, and set "
+            f"DJANGO_REDIS_CONNECTION_FACTORY is {path!r}, but {where} opens its own connections "
+            "and cannot use that factory. Put the connection settings in LOCATION and "
+            "CONNECTION_POOL_KWARGS. Then override the factory for this cache: set "
             "OPTIONS['CONNECTION_FACTORY'] to 'django_redis.pool.ConnectionFactory'."
         )
 

@@ -334,8 +334,9 @@ class WriteBackCache(CoherentCache):
     def _name(self, key: Any, version: int | None) -> bytes:
         if version not in (None, self.version) and self.tiers.source_adapter.can_load:
             raise NotSupportedByStore(
-                f"Cache {self.tiers.name!r} is write-back and each row has only one key, so "
-                f"version must be {self.version!r}, not {short_repr(version, 40)}.",
+                f"Cache {self.tiers.name!r} is write-back and maps each database row to one key, "
+                f"so it supports only one key version: version must be {self.version!r}, not "
+                f"{short_repr(version, 40)}.",
                 store=self.tiers.name,
             )
         return super()._name(key, version)

@@ -84,7 +84,7 @@ class PendingDeletion:
         return True
 
     def __call__(self) -> None:
-        """Delete the cached values a second time, now that the transaction has committed.
+        """Delete the cached values after the commit, as `mark` did just before the commit.
 
         This also lets `get_or_set` store the keys again, and deletes the `CacheRemoval` row that
         lists them. After a failure the row stays, so that `concord sweep` can finish the work.

@@ -19,7 +19,7 @@ Method = TypeVar("Method", bound=Callable[..., Any])
 
 
 def log_ignored(error: Exception) -> None:
-    """Log an ignored error, if django-redis's settings ask for that."""
+    """Log an error that IGNORE_EXCEPTIONS suppressed, if django-redis's settings ask for that."""
     if getattr(settings, "DJANGO_REDIS_LOG_IGNORED_EXCEPTIONS", False):
         name = getattr(settings, "DJANGO_REDIS_LOGGER", "django_redis.cache")
         logging.getLogger(name).error("Exception ignored", exc_info=error)

@@ -103,8 +103,10 @@ class NearCache:
         self._mutex = threading.Lock()
 
     def begin_fill(self, key: bytes) -> PendingFill:
-        """Register a Redis read or write that is about to start, to detect changes that race with
-        it.
+        """Start tracking changes to a key, just before the key is read from or written to Redis.
+
+        Pass the returned object to `finish_fill`, which does not cache the result of the Redis call
+        if a concurrent change has made it outdated.
         """
         with self._mutex:
             fill = self._pending_fills.get(key)

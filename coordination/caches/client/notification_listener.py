@@ -199,7 +199,10 @@ class ChangeListener:
             subscription.close()
 
     def _tick(self) -> None:
-        """Run periodic work of a subclass. Called at least every `poll_s` seconds."""
+        """Do nothing. A subclass overrides this hook to do periodic work in the listener thread.
+
+        The hook is called at least every `poll_s` seconds.
+        """
 
     def _on_pause(self) -> None:
         """Let a subclass clean up when the listener thread is stopped because the process will

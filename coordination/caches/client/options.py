@@ -171,8 +171,8 @@ def _local_copies(options: Mapping[str, object], where: str) -> tuple[bool, Mapp
         raise SettingsError(f"{where}['L1'] must be True, False or a dict, not {shape(near)}.")
     if near and not may_be_stale:
         raise SettingsError(
-            f"{where}['MAX_STALENESS'] is 0, which allows no local copies, but 'L1' asks for "
-            "them. Remove one of the two."
+            f"{where}['MAX_STALENESS'] is 0, which allows no local copies of values in a process's "
+            "memory, but the option 'L1' enables such copies. Remove one of the two options."
         )
     return bool(near), {} if isinstance(near, bool) else table(near, f"{where}['L1']", L1_KEYS)
 

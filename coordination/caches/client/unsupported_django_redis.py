@@ -46,7 +46,7 @@ def reject_client(client: object) -> None:
     """Raise NotSupportedByStore if django-redis's `client=` argument is given."""
     if client is not None:
         raise NotSupportedByStore(
-            "The client= argument of django-redis is not supported, because raw commands bypass "
-            "the copies that each process keeps. Leave it out; set_many() and delete_many() "
-            "replace a pipeline."
+            "The client= argument of django-redis is not supported, because raw Redis commands "
+            "would not update the cached values that each process keeps in memory. Remove the "
+            "argument. Instead of a pipeline, use set_many() and delete_many()."
         )

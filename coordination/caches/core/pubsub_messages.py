@@ -66,7 +66,7 @@ class ProbeReply(NamedTuple):
 
 
 class CopyQuery(NamedTuple):
-    """An operator's request that each process reports its version of a key."""
+    """An operator's request that each process report which version of a key it has in memory."""
 
     id: str
     """The query's id, which names the Redis list that collects the processes' replies."""

@@ -41,9 +41,10 @@ class ReportDelta:
 def diff_reports(
     previous: Mapping[str, ProcessReport], reports: Mapping[str, ProcessReport]
 ) -> ReportDelta:
-    """Return the counter increases, maxima and violations that are new since `previous`.
+    """Compare the processes' cache staleness reports with `previous`, and return what is new.
 
-    Both arguments map a process to its staleness report.
+    Both arguments map a process to its report. The result has the increase of each counter, the
+    highest measurements in the updated reports, and the new reads that were too stale.
     """
     increases, maxima = dict.fromkeys(COUNTER_FIELDS, 0), dict.fromkeys(MAXIMUM_FIELDS, 0)
     findings: list[CacheFinding] = []

@@ -80,7 +80,7 @@ class ClockOffset(NamedTuple):
 class OutdatedRead(NamedTuple):
     """The last read of a local copy, which may have happened after the key had changed in Redis.
 
-    The read is queued until the next reply to a ping, when its staleness is checked.
+    This record is kept until Redis next answers a ping. The read's staleness is checked then.
     """
 
     key: bytes

@@ -64,8 +64,9 @@ class AuditedCache:
 
 
 def policy_of(backend: type[CoherentCache]) -> str:
-    """Return the policy name of a backend or its subclass, e.g. `write-notify` for
-    `WriteNotifyCache`.
+    """Return a cache backend's write policy, such as "write-notify" for `WriteNotifyCache`.
+
+    A project's subclass has the policy of the Concord backend that it extends.
     """
     concord_class = next(
         each for each in backend.__mro__ if each.__module__.startswith("coordination.caches.")
@@ -75,7 +76,7 @@ def policy_of(backend: type[CoherentCache]) -> str:
 
 
 def audited_caches() -> list[AuditedCache]:
-    """Return the project's Concord caches. A cache with several aliases appears under the first."""
+    """Return each of the project's Concord caches once, under its first alias in `CACHES`."""
     by_identity: dict[tuple[str, int, str], AuditedCache] = {}
     for alias in settings.CACHES:
         cache = caches[alias]

@@ -276,9 +276,10 @@ class CacheAuditor:
 def _evidence(
     saved: _CacheAuditState, rows: Sequence[Mapping[str, Any]], unreadable: Mapping[str, str]
 ) -> dict[str, Any]:
-    """Return the statistics that support the cache staleness verdict, including this audit pass.
+    """Return the statistics that are saved as evidence with the result of the staleness audit.
 
-    The dict keys are stored and shown to operators.
+    They combine the `saved` statistics with this audit pass's `rows`. The dict keys are stored and
+    shown to operators.
     """
     previous, now = saved.evidence, saved.now.isoformat()
     hits, bound_us, stale_us, error_us = saved.last_hour

@@ -61,7 +61,7 @@ class CacheRecord(models.Model):
 
 
 class CacheBucket(models.Model):
-    """The statistics of one cache for ten seconds. Durations are in microseconds."""
+    """The statistics of one cache over a ten-second interval. Durations are in microseconds."""
 
     key = models.TextField()
     start = models.DateTimeField()

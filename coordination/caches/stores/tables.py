@@ -115,5 +115,5 @@ class CacheDeadLetter(models.Model):
 
     @staticmethod
     def reason_column(reason: Any) -> str:
-        """Return the text to store for a reason that has passed through `encrypt_json`."""
+        """Convert an error text, as `encrypt_json` returned it, to text for the `reason` column."""
         return reason if isinstance(reason, str) else json.dumps(reason)

@@ -119,9 +119,9 @@ class ModelSource:
             )
         if self._checks_version and type(value.get(VERSION_FIELD, 0)) is not int:
             raise InvalidArgument(
-                f"The {VERSION_FIELD} of {short_repr(key)} is {short_repr(value[VERSION_FIELD])}. "
-                "Pass the "
-                "integer that was read, or leave it out to overwrite the row unconditionally.",
+                f"The {VERSION_FIELD} of {short_repr(key)} is {short_repr(value[VERSION_FIELD])}, "
+                f"but must be an integer. Set the value's {VERSION_FIELD!r} field to the version "
+                "that you read, or omit that field to overwrite the row unconditionally.",
                 name=key,
             )
 
@@ -130,7 +130,10 @@ class ModelSource:
         try:
             _ = self._pattern, self._upsert
         except (AttributeError, LookupError, FieldDoesNotExist) as error:
-            raise InvalidArgument(f"{type(self).__name__}: {error}") from error
+            raise InvalidArgument(
+                f"{type(self).__name__} has an invalid `model`, `key` or `fields` attribute: "
+                f"{error}"
+            ) from error
 
     def _value(self, values: Sequence[Any]) -> Any:
         return (
@@ -140,11 +143,11 @@ class ModelSource:
         )
 
     def _parse_key(self, key: str) -> Any:
-        """Return the value of the model's unique field that a cache key contains: 7 for
-        "product:7".
+        """Extract the row's identifier from a cache key: for example, 7 from "product:7".
 
-        Return None if the key does not match the pattern `key`, or if the value is invalid or not
-        in its canonical form, as in "product:07".
+        The identifier is a value of the model's unique field. Return None if the key does not match
+        the pattern `self.key`, or if the identifier is invalid or not in its canonical form, as in
+        "product:07".
         """
         match = self._pattern.fullmatch(key)
         if match is None or "\0" in key:  # PostgreSQL rejects NUL even in a query
@@ -187,7 +190,7 @@ class ModelSource:
 
     @cached_property
     def _optional_fields(self) -> set[str]:
-        """The fields that a value may omit."""
+        """The fields that a dict written to the cache may omit: "version", if flushes check it."""
         return {VERSION_FIELD} if self._checks_version else set()
 
     @cached_property
@@ -233,7 +236,9 @@ def load_source(source_option: Any) -> Any:
         try:
             source = import_string(source_option)
         except ImportError as error:
-            raise InvalidArgument(f"SOURCE {source_option!r}: {error}") from error
+            raise InvalidArgument(
+                f"SOURCE {source_option!r} cannot be imported: {error}"
+            ) from error
     if isinstance(source, type):
         source = source()
     for method in ("store", "delete"):

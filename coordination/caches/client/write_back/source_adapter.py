@@ -97,7 +97,7 @@ class SourceAdapter:
         return payloads
 
     def write(self, changes: Iterable[KeyChange]) -> None:
-        """Apply deletions and writes. Each key must occur only once.
+        """Apply writes and deletions, at most one per key, to the backing storage (SOURCE).
 
         Raises ValueError if a payload can no longer be deserialized, and LookupError if a tenant's
         table is missing. Errors of the source propagate.

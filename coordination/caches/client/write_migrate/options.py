@@ -53,8 +53,8 @@ def parse_owner_options(options: CacheOptions) -> OwnerOptions:
     if lease_ms >= options.deadline_ms:
         raise SettingsError(
             f"{OPTIONS_PATH}['OWNER_LEASE'], {lease_ms / 1000} s, must be shorter than 'DEADLINE', "
-            f"{options.deadline_ms / 1000} s: a write may have to wait for a "
-            "dead owner's lease to expire."
+            f"{options.deadline_ms / 1000} s: if the process that owns a key dies, a write to that "
+            "key may have to wait for the owner's lease to expire."
         )
     return OwnerOptions(
         owner=dotted_path(raw, "OWNER", "writer", OPTIONS_PATH),

@@ -235,8 +235,9 @@ class OwnerListener(ChangeListener):
             self._update_nodes(self._owned_values.live_nodes)
 
     def _renew(self, now: float) -> bool:
-        """Renew this process's lease on its keys. Return False if it was told to stop owning
-        keys.
+        """Renew this process's lease on the cache keys that it owns.
+
+        Return False if the process has been told to stop owning keys (drained).
         """
         with self._lease_mutex:
             if self._ownership.is_drained:

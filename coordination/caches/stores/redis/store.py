@@ -215,7 +215,7 @@ class RedisValueStore:
         return _version(self._touch(*self._call(key, INVALIDATED, ttl_ms=ttl_ms)))
 
     def add(self, key: bytes, amount: int) -> tuple[ValueVersion, int] | None:
-        """Add to an integer. Return the version and the sum, or None if the key has no value.
+        """Increment a cached integer. Return its new version and value, or None if it is missing.
 
         Raises InexactIncrement, without writing, if Redis cannot add exactly.
         """
@@ -228,7 +228,10 @@ class RedisValueStore:
         return parse_version(header), int(total)
 
     def replace(self, key: bytes, payload: bytes, *, only_if: str) -> ValueVersion | None:
-        """Replace a value and keep its expiry. Return None unless its version is `only_if`."""
+        """Replace a key's value, keeping its expiry, if its current version is `only_if`.
+
+        Return the new version, or None if nothing was replaced.
+        """
         call = self._call(key, INVALIDATED, payload=payload, only_if=only_if)
         return _version(self._replace(*call))
 
@@ -360,7 +363,7 @@ def shard_of(key: bytes) -> int:
 
 
 def pages(keys: Sequence[bytes]) -> list[Sequence[bytes]]:
-    """Split keys into pages of one round trip each. Each page gets the full deadline."""
+    """Split keys into batches (pages). Each is sent in one round trip, with its own timeout."""
     return [keys[first : first + PAGE] for first in range(0, len(keys), PAGE)]
 
 

@@ -135,7 +135,7 @@ class JournalScript(BatchedScript):
 
 
 class MissLocation(NamedTuple):
-    """Where to find the value of a key that is missing from Redis."""
+    """Where to load a key's value from after a cache miss: the journal or the cache's SOURCE."""
 
     entry_number: bytes = b""
     """The sequence number of the key's unflushed change in the journal, or empty if it has none."""

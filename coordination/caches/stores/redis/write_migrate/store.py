@@ -222,11 +222,11 @@ class OwnedValueStore(RedisValueStore):
                 raise not_released_error(reply, store=self.store, deadline_ms=None)
 
     def drain(self, node: str) -> None:
-        """Tell another node to stop owning keys until its process exits, and wait for its lease to
-        end.
+        """Tell another process (node) to give up its cache keys, and wait until its lease ends.
 
-        Raises InvalidArgument if the node is not live. Raises OutcomeUnknown if it still has a
-        lease at the deadline; it will stop when it receives the request.
+        That process then owns no keys for as long as it runs. Raises InvalidArgument if it is not
+        live. Raises OutcomeUnknown if it still has a lease at the deadline; it will give up its
+        keys when it receives the request.
         """
         validate_identifier(node, what="node")
         lease, drained = self._node_keys(node)

@@ -60,7 +60,8 @@ WHERE verdict = 'atomicity' AND gid = %s AND acknowledged_at IS NULL RETURNING i
 class Resolution:
     """The result of an operator's request to commit or abort a transaction with `resolve`.
 
-    `outcome` is the outcome that holds. `changed` is False if the transaction was already decided.
+    `outcome` is the final outcome, which may differ from the requested one. `changed` is False if
+    the transaction was already decided.
     """
 
     gid: str
@@ -152,7 +153,8 @@ def _resolve(gid: str, requested: Outcome, *, actor: str, reason: str) -> Resolu
     if status.outcome is None:
         missing = "1 vote is" if status.pending == 1 else f"{status.pending} votes are"
         raise InvalidArgument(
-            f"{gid} cannot be committed: {missing} missing. Wait for the votes, or abort it.",
+            f"{gid} cannot be committed: {missing} missing. Wait until every participant has "
+            "voted, or abort the transaction.",
             name=gid,
         )
     _record_action(
@@ -304,7 +306,10 @@ def _finish_orphan(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OrphanResolution:
-    """What was done with one transaction that has no row. The fields are the CLI's JSON keys."""
+    """What `resolve_orphans` did with one transaction whose coordinator rows were lost.
+
+    The field names are the keys of the command's JSON output.
+    """
 
     gid: str
     outcome: Outcome | None
@@ -335,8 +340,8 @@ def resolve_orphans(*, actor: str, reason: str) -> list[OrphanResolution]:
         ].rows
         if is_standby:
             raise StoreUnavailable(
-                f"database {store().using!r} is a standby and may be missing rows; connect to the "
-                "primary.",
+                f"database {store().using!r} is a standby and may be missing rows, so active "
+                "transactions could be mistaken for orphans; connect to the primary.",
                 store=store().using,
             )
         open_work = _list_open_work()

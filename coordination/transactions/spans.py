@@ -136,7 +136,10 @@ def start_prepare_span(work: BranchWork) -> RecordedSpan | None:
 
 
 def record_vote(span: RecordedSpan, vote: Vote, reason: str = "") -> None:
-    """Record the vote on the span. A no is an error, because it aborts the transaction."""
+    """Record a branch's vote on its OpenTelemetry span.
+
+    A no vote marks the span as failed, because that vote aborts the transaction.
+    """
     span.set_attributes({"concord.vote": vote.value})
     if vote is Vote.NO:
         span.fail(reason)
@@ -145,7 +148,10 @@ def record_vote(span: RecordedSpan, vote: Vote, reason: str = "") -> None:
 def traced_prepare(
     prepare: Callable[Concatenate[BranchWork, P], BranchBallot],
 ) -> Callable[Concatenate[BranchWork, P], BranchBallot]:
-    """Decorate a prepare function with a span. Its first argument must be the branch."""
+    """Decorate a function that prepares a branch, so that it runs in an OpenTelemetry span.
+
+    The function's first argument must be the branch's `BranchWork`.
+    """
 
     @wraps(prepare)
     def wrapper(work: BranchWork, /, *args: P.args, **kwargs: P.kwargs) -> BranchBallot:

@@ -54,8 +54,8 @@ def begin_transaction(
         )
     if "wait" in options:
         raise InvalidArgument(
-            "the begin task never waits: remove wait=, and pass then= to continue after the "
-            "decision."
+            "the Celery task that begins a transaction never waits for the outcome. Remove wait=, "
+            "and pass then= to run another task once the outcome is decided."
         )
     transaction = distributed_transaction(
         name,
@@ -92,7 +92,10 @@ def _require_in_scope(participant: str, args: dict[str, Any]) -> None:
 
 
 def _is_out_of_scope(gid: str) -> bool:
-    """Return whether `SIGNING["CALLERS"]` denies the calling service this transaction's name."""
+    """Return whether the calling service lacks permission to use the transaction `gid`.
+
+    `SIGNING["CALLERS"]` lists the transaction names that each service may use.
+    """
     if callers.scope() is None:
         return False
     using, name = store().using, None
@@ -144,7 +147,8 @@ def cancel_transaction(
 
     `op_id`, the idempotency key of a task call, is ignored because a cancel is always safe to
     repeat. If `SIGNING["CALLERS"]` does not allow the calling service to use the transaction's
-    name, the cancel is treated as an operator action.
+    name, the service needs permission to resolve transactions as an operator, and the cancel is
+    recorded in the audit log.
     """
     if not isinstance(reason, str):
         raise InvalidArgument(f"reason must be a str, not {short_repr(reason)}.")
@@ -178,7 +182,10 @@ def _participant_name(branch: object) -> str:
 
 
 def _enlist_arguments(branch: dict[str, Any], steps: Sequence[Step]) -> dict[str, Any]:
-    """Build the arguments of `enlist`, replacing step numbers in "after" with their steps."""
+    """Convert a branch, as given to the Celery task, into keyword arguments for `enlist`.
+
+    Each number in `branch["after"]` is replaced with the matching `Step` from `steps`.
+    """
     args = dict(branch.get("args", {}))
     if reserved := {"after", "pivot"} & set(args):
         raise InvalidArgument(
@@ -193,7 +200,8 @@ def _enlist_arguments(branch: dict[str, Any], steps: Sequence[Step]) -> dict[str
             type(number) is not int or number not in numbers for number in after
         ):
             raise InvalidArgument(
-                "after must be a list of the numbers of earlier branches, counted from 1, not "
+                "a branch's `after` must be a list of the numbers of earlier branches, "
+                "counted from 1, not "
                 f"{short_repr(after)}."
             )
         args["after"] = [steps[number - 1] for number in after]

@@ -52,7 +52,7 @@ class CounterModel:
             case "compare_and_set":
                 return state if call.answer in ("mismatch", UNSEEN) else None
             case _:
-                raise ValueError(f"the counter model has no operation {call.what}")
+                raise ValueError(f"the counter model has no operation {call.what!r}")
         if not self.lowest <= new <= self.highest:
             new, result = state, "exceeded"
         return new if call.answer in (result, UNSEEN) else None

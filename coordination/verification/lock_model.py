@@ -51,7 +51,7 @@ class LockModel:
             case "write", answer:
                 return _after_write(state, call.token or 0, accepted=answer == "ok")
         raise ValueError(
-            f"the lock model has no operation {call.what} with the result {call.answer}"
+            f"the lock model has no operation {call.what!r} with the result {call.answer!r}"
         )
 
 

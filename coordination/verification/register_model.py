@@ -23,6 +23,6 @@ class RegisterModel:
         """Return the value after `call`, or None if its result is impossible in this state."""
         operation, _, value = call.what.partition(" ")
         if operation not in ("decide", "read"):
-            raise ValueError(f"the register model has no operation {call.what}")
+            raise ValueError(f"the register model has no operation {call.what!r}")
         after = state or value
         return after if call.answer in (after, NO_RESPONSE) else None

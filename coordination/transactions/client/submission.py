@@ -31,11 +31,12 @@ logger = logging.getLogger(__name__)
 def submit(begin: PendingBegin) -> InlineResult:
     """Store the transaction, send its prepare requests, and run this process's own branches.
 
-    Raises the errors of `begin`; nothing is durable in that case.
+    `begin` inserts the transaction's rows. If the insert fails, its error is raised, and this
+    process has made no participant's work durable.
 
     An unexpected exception, such as a SystemExit from a participant's code, aborts the transaction,
     unless the transaction has an idempotency key. A retry with that key refers to the same
-    transaction, and must get the result of the work instead of an abort caused by the interruption.
+    transaction, and should be able to complete it instead of finding it aborted.
     """
     new = begin.new
     try:
@@ -63,8 +64,8 @@ def _run_inline_steps(begin: PendingBegin) -> TransactionStatus | None:
     """Run the saga steps that belong to the caller's process.
 
     If all steps run in this process, the first one may start while the transaction's rows are still
-    being inserted. Its work becomes durable only after those rows are. Raises the errors of
-    `begin`.
+    being inserted. Its work becomes durable only after those rows are. If that insert (`begin`)
+    fails, its error is raised.
     """
     new = begin.new
     if not all(branch.inline for branch in new.branches):

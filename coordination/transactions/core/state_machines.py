@@ -162,7 +162,7 @@ class ModelBranch:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ModelTransaction:
-    """The reference model's version of one transaction's row in the coordinator's database.
+    """An in-memory model of a transaction's database row, for tests and simulations.
 
     Branches are numbered from 1, so branch number `seq` is `branches[seq - 1]`.
     """
@@ -184,7 +184,9 @@ class ModelTransaction:
 
 
 def record_votes(row: ModelTransaction, ballots: tuple[BranchBallot, ...]) -> ModelTransaction:
-    """Record each branch's first vote, and decide in the same step if the votes allow it.
+    """Return the transaction's row with the votes `ballots` and any outcome that they decide.
+
+    A branch that has already voted keeps its first vote.
 
     Raises IllegalTransition if the branch that must commit last (`Form.LAST`) commits after an
     abort or while votes are missing.
@@ -237,7 +239,8 @@ def _guard_commit_by_vote(
         if voted_now and new.form is Form.LAST and not commits:
             raise IllegalTransition(
                 "the branch whose commit decides the transaction (the last agent) may not "
-                f"commit in the state {after}"
+                "commit, because the outcome is already set, a vote is missing or a branch "
+                f"voted no: {after}"
             )
 
 

@@ -309,9 +309,7 @@ def notify_waiter(gid: str, status: TransactionStatus | None) -> TransactionStat
 
 
 def _notify_waiters(statuses: Mapping[str, TransactionStatus]) -> None:
-    """Notify the waiting caller of each transaction that was just decided, and emit a span
-    for it.
-    """
+    """For each newly decided transaction, notify its waiting caller and emit a tracing span."""
     decided = [
         (status.mailbox, gid, Decision(outcome=status.outcome, reason=status.reason))
         for gid, status in statuses.items()
@@ -353,8 +351,9 @@ def vote_unavailable(work: BranchWork, open_circuit: OpenCircuit) -> BranchBallo
 def outcome_if_skipped(work: BranchWork) -> ActualOutcome | None:
     """Return ABORTED if a branch that this process skips needs no rollback, and otherwise None.
 
-    Only the first attempt of an XA branch needs no rollback request. If another process prepared
-    that branch meanwhile, the sweeper finds the prepared transaction and rolls it back.
+    An XA branch that is skipped on its first attempt has left nothing to roll back. If another
+    process prepared that branch meanwhile, the sweeper finds the prepared transaction and rolls it
+    back.
 
     Any other branch must still be rolled back. An earlier attempt may have left work behind, or a
     worker may have run a TCC branch's `reserve`, which only `cancel` undoes.

@@ -60,7 +60,8 @@ class InlineResult(NamedTuple):
 def commit_inline(begin: PendingBegin) -> InlineResult:
     """Prepare, vote for and finish a new transaction's branches that run in the caller's process.
 
-    Raises the errors of `begin` if the rows could not be stored; nothing is durable then.
+    `begin` inserts the transaction's rows. If the insert fails, its error is raised, and this
+    process has made no participant's work durable.
     """
     new = begin.new
     works = [new.first_attempt(branch) for branch in new.branches if branch.inline]
@@ -318,8 +319,8 @@ class BranchGroup:
         """Commit the final branch's work, all votes and the outcome in one database transaction.
 
         This is possible because that branch (the last agent) runs in the coordinator's database. If
-        nothing was committed, the votes are recorded separately. Return the transaction's status.
-        Raises InDoubt if the result of the commit is unknown.
+        the branch does not commit, the votes are recorded separately. Return the transaction's
+        status. Raises InDoubt if the result of the commit is unknown.
         """
         hit("branch.vote.before")
         commit = last_agent.start_commit(attempt, self.ballots)

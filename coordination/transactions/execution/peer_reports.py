@@ -56,7 +56,8 @@ def receive(message: object) -> dict[str, Any]:
     facts = arguments.get("facts")
     if not isinstance(facts, dict):
         raise InvalidArgument(
-            "the `facts` of another project's vote or result must be a dict, not "
+            "another project sent a malformed vote or result for a transaction branch: "
+            "the message's `facts` field must be a dict, not "
             f"{short_repr(facts)}."
         )
     spans.remember({gid: arguments.get("traceparent")})
@@ -108,7 +109,10 @@ def _record(
     if kind == "precommitted":
         return store().precommitted(gid, [seq], by=identity())
     if kind != "vote":
-        raise ValueError(f"kind {short_repr(kind, 20)} is unknown, or the message lacks its result")
+        raise ValueError(
+            f"the message's `kind` is {short_repr(kind, 20)}, but must be 'vote', 'precommitted', "
+            "or 'result' together with facts['actual'] (how the branch finished)"
+        )
     ballot = BranchBallot(
         seq=seq,
         vote=Vote(facts["vote"]),

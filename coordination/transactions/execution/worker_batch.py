@@ -42,7 +42,7 @@ The message's transactions that this worker has not started are then resent to o
 
 
 class WorkerBatch:
-    """The transactions of one message, being processed by the worker that received it."""
+    """The transactions that one Celery message asks a worker to prepare."""
 
     vote_batch = VoteBatchSize()
     """How many transactions' votes to record in one commit. All threads of the process share the
@@ -56,7 +56,7 @@ class WorkerBatch:
         self._vote_due = self._stalled_at = 0.0
 
     def run(self) -> None:
-        """Prepare every transaction, record the votes, and finish the transactions they decide."""
+        """Prepare the batch's transactions, record their votes, and finish those now decided."""
         watchdog = threading.Thread(target=self._run_watchdog, name="concord-batch", daemon=True)
         watchdog.start()
         try:
@@ -125,10 +125,11 @@ class WorkerBatch:
                 dispatch.send(Phase.PREPARE, seqs_by_gid, node=conf.current().node)
 
     def _run_watchdog(self) -> None:
-        """Keep the message's other transactions moving while a participant blocks the worker.
+        """Keep one slow participant from delaying the other transactions of its Celery message.
 
-        This runs in a separate thread. It records overdue votes, and resends the transactions that
-        have not started to other workers.
+        This runs in a separate thread. It records the votes of prepared transactions that have
+        waited too long for the rest of the batch, and passes unstarted transactions to other
+        workers.
         """
         hand_off_at = clock.monotonic() + HAND_OFF_AFTER_S
         for alias, database in connections.settings.items():

@@ -23,7 +23,7 @@ CACHE_S = 1.0
 
 @dataclass(slots=True, weakref_slot=True)
 class WorkerBacklog:
-    """This process's cache of which worker queues are long."""
+    """This process's cache of which Celery queues have a backlog of transaction messages."""
 
     _cache: dict[str, tuple[float, bool]] = field(default_factory=dict)
     """For each queue: when the entry expires, and whether the queue is long."""

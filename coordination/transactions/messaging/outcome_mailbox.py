@@ -60,7 +60,7 @@ class DecisionSubscription:
         self._listener: tuple[asyncio.AbstractEventLoop, asyncio.Event] | None = None
 
     def notify(self, decision: Decision) -> None:
-        """Deliver the decision. Safe to call from any thread."""
+        """Wake the waiting caller with its transaction's decision. Safe to call from any thread."""
         self._decision = decision
         self._received.set()
         if self._listener is not None:

@@ -135,10 +135,9 @@ class AtomicityAuditor:
     def step(self) -> int:
         """Check the atomicity of one batch of completed transactions, and update the verdict.
 
-        The checked transactions are marked as audited. A nonzero result (the batch size) means that
-        more may be waiting: the batch was full, and at least one transaction could be checked.
-        Otherwise the result is 0. Raises the errors of `database.run` for the coordinator's
-        database.
+        The checked transactions are marked as audited. Return the batch size if the batch was full
+        and at least one transaction could be checked, because more may then be waiting. Otherwise
+        return 0. Raises the errors of `database.run` for the coordinator's database.
         """
         if not self._databases:
             self._databases = self._known_databases()

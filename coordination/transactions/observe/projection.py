@@ -165,7 +165,7 @@ NAMED_BRANCHES_MAX = 2
 
 
 def summarize(record: ProjectedTransaction) -> str:
-    """Describe what must happen next or, for an ended transaction, how it ended."""
+    """Describe what a transaction is waiting for or, if it has ended, how it ended."""
     if record.ended_at is not None:
         return _describe_end(record)
     if record.outcome is None:
@@ -219,7 +219,10 @@ def _describe_commit(branches: Sequence[BranchRecord]) -> str:
 
 
 def _no_voter(record: ProjectedTransaction) -> BranchRecord | None:
-    """Return the first branch that voted no, preferring one that ran to one that was skipped."""
+    """Return the first branch that voted no, or None.
+
+    Skipped branches also have a no vote, but one is returned only if no other branch voted no.
+    """
     voters = [branch for branch in record.branches if branch.vote == "no"]
     return min(voters, key=lambda branch: branch.reason.startswith(SKIPPED_REASON), default=None)
 

@@ -48,7 +48,10 @@ class VerificationResult:
 
 
 class AtomicityVerifier:
-    """Verify transactions for one node, which can query only the databases of its own branches."""
+    """Checks that completed transactions committed all of their branches or none of them.
+
+    It can query only the databases of the branches that ran in this project (node).
+    """
 
     def __init__(self, *, node: str) -> None:
         self._node = node

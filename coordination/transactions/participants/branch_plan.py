@@ -203,21 +203,23 @@ def check_last_resource(
     if protocol is not Protocol.TWO_PHASE:
         raise InvalidArgument(
             f"{what} must decide the outcome, which protocol {protocol.value!r} does not allow. "
-            'Make it the last resource of a "2pc", or the pivot of a "saga".',
+            'Use protocol="2pc", where this participant commits last, or use protocol="saga" '
+            "and enlist it with pivot=True.",
             name=enlistment.participant,
         )
     if register != ROW_REGISTER:
         raise InvalidArgument(
             f"{what} must decide the outcome, so the outcome cannot be stored in the register "
-            f"{register!r}. Pass register={ROW_REGISTER!r}.",
+            f"{register!r}. Pass register={ROW_REGISTER!r} to store the outcome in the "
+            "coordinator's database.",
             name=enlistment.participant,
         )
     existing = next((other for other in others if not other.undoable), None)
     if existing is not None:
         raise InvalidArgument(
             f"{what} must decide the outcome, but the same is true of {existing.participant!r}. "
-            "A transaction has one last resource (a participant that commits last): make one of "
-            "them a TCC, or a Saga with compensate.",
+            "A transaction can have only one last resource (a participant that commits last). "
+            "Rewrite one of the two as a TCC subclass, or as a Saga subclass with compensate().",
             name=enlistment.participant,
         )
 

@@ -104,8 +104,8 @@ class ParticipantBreakers:
     def record_failure(self, participant: str, reason: str, *, store: str | None = None) -> None:
         """Record that a participant was unreachable or timed out.
 
-        For a counter or queue, `store` names the circuit breaker of its store, against which the
-        failure may count too.
+        If the participant is a counter or queue, the failure may also count against its store's
+        circuit breaker, whose name is `store`.
         """
         with self._lock:
             self._fail(participant, reason)
@@ -177,7 +177,7 @@ class ParticipantBreakers:
         return None
 
     def _was_reset(self, name: str, using: str) -> bool:
-        """Return whether an operator reset all circuit breakers after breaker `name` began to fail.
+        """Return whether an operator reset all breakers since calls to `name` began to fail.
 
         To limit queries, the coordinator's database is read at most once per `RESET_POLL_MS`, and
         calls in between return False. Return True without a query if the breaker's failures have

@@ -28,7 +28,7 @@ def require_held(ctx: Context, state: HoldState) -> None:
 
 
 def require_applied(state: HoldState, *, what: str) -> None:
-    """Raise OutcomeContradicted if the store could not apply a reservation after a commit."""
+    """Raise OutcomeContradicted unless a committed branch's counter or queue change was applied."""
     if state is not HoldState.APPLIED:
         raise OutcomeContradicted(
             ActualOutcome.HEURISTIC_ROLLBACK,
@@ -38,7 +38,7 @@ def require_applied(state: HoldState, *, what: str) -> None:
 
 
 def require_cancelled(state: HoldState, *, what: str) -> None:
-    """Raise OutcomeContradicted if the store applied a reservation that was to be cancelled."""
+    """Raise OutcomeContradicted if an aborted branch's counter or queue change was applied."""
     if state is not HoldState.CANCELLED:
         raise OutcomeContradicted(
             ActualOutcome.HEURISTIC_COMMIT,

@@ -60,7 +60,7 @@ class Context:
         return max(0.0, self.remaining_ms / 1000 - (clock.monotonic() - self.started))
 
     def call(self, body: Callable[..., Any], args: Mapping[str, Any]) -> None:
-        """Run a participant's code with this context as the `current()` one."""
+        """Run a participant's code (`body`). While it runs, `current()` returns this context."""
         token = _current.set(self)
         try:
             require_eager_result(

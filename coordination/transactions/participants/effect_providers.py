@@ -43,7 +43,7 @@ class StagedEffects:
     """
 
     def __init__(self, gid: str, *, check: Callable[[Enlistment, int], None]) -> None:
-        """Start with no branches.
+        """Create an empty collection of queue and counter branches for the transaction `gid`.
 
         `check(branch, added)` may reject a branch by raising. `added` is 1 for a new branch, and 0
         if the branch replaces an earlier one for the same queue or counter.

@@ -93,9 +93,10 @@ class Participant:
                 self.on_committed(**args)
 
     def check_arguments(self, args: Mapping[str, Any]) -> None:
-        """Raise InvalidArgument unless every step can be called with `args`.
+        """Raise InvalidArgument unless each of the participant's functions accepts `args`.
 
-        Otherwise a mismatch in confirm or cancel would show only after the decision.
+        Without this check, a `confirm` or `cancel` method with the wrong parameters would fail only
+        after the transaction's outcome is decided.
         """
         for step in filter(None, (self.body, self.confirm, self.cancel)):
             try:
@@ -109,7 +110,7 @@ class Participant:
 
 @lru_cache(maxsize=1_024)
 def _bind(body: Callable[..., Any], names: tuple[str, ...]) -> None:
-    """Raise TypeError unless `body(ctx, **args)` can be called with exactly these names."""
+    """Raise TypeError unless `body` can be called with `ctx` and the keyword arguments `names`."""
     signature(body).bind(None, **dict.fromkeys(names))
 
 
@@ -119,7 +120,7 @@ _registry: dict[str, Participant] = {}
 def participant(
     name: str, *, using: str = "default", mode: str = "xa", autonomous: Collection[str] = ()
 ) -> Callable[[Body], Body]:
-    """Register a function `body(ctx, **args)` as the participant `name`.
+    """Register a function `body(ctx, **args)` as a transaction participant called `name`.
 
     Args:
         name: the name to pass to `enlist`.
@@ -245,7 +246,7 @@ def register(new: Participant) -> None:
     validate_identifier(new.name, what="participant name")
     if isinstance(new.autonomous, str):
         raise InvalidArgument(
-            f"participant {new.name!r}: autonomous takes a list of database aliases, not "
+            f"participant {new.name!r}: `autonomous` takes a list of database aliases, not "
             f"{new.autonomous!r}.",
             name=new.name,
         )
@@ -323,7 +324,10 @@ def _http_body(ctx: object, **args: object) -> None:
 
 
 def lookup(name: str) -> Participant:
-    """Return the participant `name`. Raises UnknownParticipant with the closest match."""
+    """Return the participant called `name`.
+
+    Raises UnknownParticipant if there is none. The error suggests a similar name, if any.
+    """
     entry = find(name)
     if entry is None:
         raise UnknownParticipant(

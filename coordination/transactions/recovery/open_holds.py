@@ -49,7 +49,10 @@ def list_holds() -> tuple[list[OpenHold], list[UnreachableStore]]:
 
 
 def release(hold: OpenHold) -> bool:
-    """Release reserved capacity permanently. Return False if it has already been applied."""
+    """Permanently release the counter or queue capacity that a transaction branch reserved.
+
+    Return False if the branch's change to the counter or queue was already applied.
+    """
     return provider_of(hold.kind).release_hold(hold.store, hold.name, hold.branch)
 
 

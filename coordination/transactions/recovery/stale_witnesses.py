@@ -68,9 +68,7 @@ class StaleWitnessPruner:
         return self._witnesses(horizon) + self._barriers(horizon)
 
     def _now(self) -> datetime:
-        """Return the current time: from the server's clock on PostgreSQL, else from this
-        process's.
-        """
+        """Return the database server's time on PostgreSQL, and otherwise this process's time."""
         if connections[self.using].vendor != "postgresql":
             return timezone.now()
         # Use Django's cursor: without USE_TZ it returns naive times, like those of the rows.
@@ -120,7 +118,8 @@ def has_finished(barrier: Mapping[str, str]) -> bool:
     """Return whether a TCC or saga branch has finished, judging by the steps that it has recorded.
 
     `barrier` holds the rows that keep the branch's steps from running twice. It maps each step,
-    such as "try", to the step that inserted its row: an early cancel inserts the "try" row too.
+    such as "try", to the step that inserted its row. The two differ if a cancel arrives first: it
+    inserts the "try" row itself, so that a late "try" does nothing.
 
     A branch has finished if it was confirmed or cancelled, but not if it has only reserved. A
     branch with only a three-phase pre-commit row counts as finished, because that row is of no

@@ -32,7 +32,7 @@ FAILURE_PAUSE_S = (0.25, 5.0)
 
 
 def sweep_once() -> int:
-    """Advance the transactions that are due, and return how many there were."""
+    """Resume a batch of unfinished transactions that are due for a retry; return how many."""
     gids = store().lease_due(limit=BATCH, base_ms=LEASE_BASE_MS, cap_ms=LEASE_CAP_MS)
     if not gids:
         return 0
@@ -51,7 +51,10 @@ def sweep_once() -> int:
 
 
 def run(stop: threading.Event, *, orphans_every_s: float = ORPHANS_EVERY_S) -> None:
-    """Sweep until `stop` is set. Back off exponentially during an outage."""
+    """Keep resuming interrupted transactions until `stop` is set.
+
+    Back off exponentially during an outage.
+    """
     pause_s, pause_s_max = FAILURE_PAUSE_S
     failures, orphans_due = 0, 0.0
     while not stop.is_set():

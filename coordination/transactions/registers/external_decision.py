@@ -60,7 +60,7 @@ def _has_no_vote(gid: str) -> bool:
 def _abort_missing_votes(
     gid: str, status: TransactionStatus, *, reason: str, by: str
 ) -> TransactionStatus | None:
-    """Propose a no to the Paxos quorum for each branch that has not voted; record the result.
+    """Propose a no vote to the Paxos quorum for each branch yet to vote; record the result.
 
     If a branch's own vote reached the quorum first, that vote wins.
     """

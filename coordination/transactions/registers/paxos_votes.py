@@ -21,7 +21,7 @@ def propose(gid: str, quorum: QuorumSpec, ballots: Sequence[BranchBallot]) -> li
     """Try to store branches' votes in the Paxos quorum, and return the votes that count.
 
     A vote that is already stored for a branch wins. Raises StoreUnavailable, or OutcomeUnknown if
-    the votes may have been stored; calling again reveals which votes were.
+    the votes may have been stored; call again to find out which votes the quorum holds.
     """
     stored = _write(gid, quorum, {ballot.seq: ballot.vote.value for ballot in ballots})
     return [paxos.reconcile(ballot, stored[ballot.seq]) for ballot in ballots]

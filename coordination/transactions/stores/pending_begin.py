@@ -39,7 +39,10 @@ class PendingBegin:
         )
 
     def wait(self) -> BeginResult:
-        """Wait until the rows are durable. Raises the errors of `CoordinatorStore.begin`."""
+        """Wait until the new transaction's rows are committed in the coordinator's database.
+
+        Raises the same errors as `CoordinatorStore.begin`.
+        """
         if self.result is None:
             self.send()
             assert self._request is not None

@@ -18,7 +18,7 @@ class FixedChoices(SeededRandom):
         return (bound - 1) // 2
 
     def percent(self, share: int) -> bool:
-        """Return False, so that no optional event happens."""
+        """Return False for any probability (`share`), so that nothing happens by chance."""
         del share
         return False
 

@@ -187,7 +187,9 @@ class CoordinatorStore:
     def vote(
         self, gid: str, ballots: Sequence[BranchBallot], *, by: str
     ) -> TransactionStatus | None:
-        """Record each branch's first vote, and the outcome if the votes decide it.
+        """Record branches' votes, and the transaction's outcome if the votes decide it.
+
+        A branch that has already voted keeps its first vote.
 
         Return the transaction's status, or None for an unknown gid.
         """
@@ -307,7 +309,7 @@ class CoordinatorStore:
         error: str | None = None,
         retry_ms: int | None = None,
     ) -> bool:
-        """Append an event to the history. Return False if the transaction does not exist."""
+        """Append an event to a transaction's history. Return False if `gid` is unknown."""
         cleaned = {
             key: _storable(value) if isinstance(value, str) else value
             for key, value in data.items()
@@ -326,7 +328,10 @@ class CoordinatorStore:
         return self.claim_many({gid: seqs})
 
     def claim_many(self, seqs_by_gid: Mapping[str, Sequence[int]]) -> list[BranchWork]:
-        """Run `claim` for the branches of several transactions in one commit."""
+        """Count a new attempt for each given branch, and return the data needed to run them.
+
+        Unlike `claim`, this handles several transactions in one commit.
+        """
         gids = sorted(seqs_by_gid)
         replies = self._query_all(
             *(Statement(CLAIM, (gid, list(seqs_by_gid[gid]))) for gid in gids)

@@ -281,4 +281,4 @@ def _is_prepared_xa(branch: SimulatedBranch) -> bool:
 
 
 def _ignore(_message: Any) -> None:
-    """Ignore a message. For processes that consume none."""
+    """Do nothing. This is the message handler of simulated processes that expect no messages."""

@@ -132,9 +132,9 @@ class SimulatedBranch:
             self._holder = None
 
     def require_session(self) -> None:
-        """Check that this attempt's database session is still alive, and release the branch's lock.
+        """Release the branch's lock at the end of an attempt to run the participant's code.
 
-        Raises ConnectionBroken if the session was lost.
+        Raises ConnectionBroken instead if the attempt's database session was lost in the meantime.
         """
         # A database crash or a broken connection ends the session.
         is_alive = self._holder is self.sim.current and self._generation == self.server.generation

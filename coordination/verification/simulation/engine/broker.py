@@ -14,7 +14,7 @@ the branch's sequence number as its key.
 
 
 class SimulatedBroker:
-    """A simulated message broker that counts how often each follow-up task was sent to it."""
+    """A simulated broker that counts how often each `then=` or `after_commit` task was sent."""
 
     def __init__(self, sim: Simulation) -> None:
         self.sim = sim
@@ -23,7 +23,11 @@ class SimulatedBroker:
         self.started: dict[int, int] = {}
 
     def start(self, key: int) -> None:
-        """Count one delivery of a follow-up task. `key` is CONTINUATION or a branch's number."""
+        """Record that a task was sent to the simulated broker.
+
+        `key` is CONTINUATION for the transaction's `then=` task, or a branch's number for that
+        branch's `after_commit` task.
+        """
         self.started[key] = self.started.get(key, 0) + 1
         if self.sim.tracing:
             label = f"the after-commit task of branch {key}" if key else "the continuation"

@@ -172,7 +172,7 @@ class SimulatedCoordinator:
             yield from self.finish_branches(to_finish, outcome)
 
     def _continue(self) -> Steps:
-        """Send the transaction's follow-up task to the broker, then mark the task as sent.
+        """Send the transaction's `then=` task to the broker, and afterwards mark the task as sent.
 
         In this order, a crash between the two steps causes a duplicate instead of a lost task.
         """
@@ -262,7 +262,7 @@ class SimulatedCoordinator:
         decision: Decision,
         here: str,
     ) -> Steps:
-        """Finish the transaction's branches, if it is decided after this process's votes.
+        """After this process has voted, finish the branches if the transaction is now decided.
 
         This process commits or rolls back the branches that it ran (`ballots`). If its votes made
         the decision, it also tells the other branches to finish.

@@ -90,7 +90,7 @@ class CoordinatorDatabase:
 
     @property
     def ended(self) -> bool:
-        """Whether the transaction is decided and finished, and no follow-up task is due."""
+        """Whether the transaction is decided and finished, and any `then=` task has been sent."""
         return self.outcome is not None and not self.facts.unfinished and not self.continue_due
 
     # Statements
@@ -177,7 +177,7 @@ class CoordinatorDatabase:
             )
 
     def continued(self) -> None:
-        """Record that the transaction's follow-up task was sent."""
+        """Record that the transaction's `then=` task was sent to the broker."""
         if self.outcome is None and self.cache.is_register:
             self.violation = "the transaction's follow-up task was started before the decision"
         self.continue_due = False

@@ -117,9 +117,10 @@ class EngineRules:
         return engine.step(snapshot)
 
     def recorded_state(self, local: LocalState) -> LocalState:
-        """Return the state that a new attempt to run a branch reads, given the branch's real state.
+        """Return a branch's state as a worker sees it when starting to run that branch.
 
-        The correct rules return the real state unchanged. A test can override this to inject a bug.
+        By default this is `local`, the branch's real state. A test can override this to inject a
+        bug.
         """
         return local
 

@@ -141,15 +141,19 @@ class TransitionCache:
         return self._votes[key]
 
     def decide(self, row: int, outcome: Outcome) -> int:
-        """Propose an outcome in the state numbered `row`, and return the new state's number."""
+        """Return the transaction's next state after `outcome` (commit or abort) is proposed.
+
+        This cache identifies each state by a number; `row` is the current state's number.
+        """
         key = (row, outcome)
         if key not in self._decisions:
             self._decisions[key] = self._number(self.rules.decide(self.rows[row], outcome))
         return self._decisions[key]
 
     def result(self, row: int, seq: int, actual: ActualOutcome) -> int:
-        """Record how branch `seq` finished in the state numbered `row`, and return the new state's
-        number.
+        """Return the transaction's next state after branch `seq` finishes with result `actual`.
+
+        This cache identifies each state by a number; `row` is the current state's number.
         """
         key = (row, seq, actual)
         if key not in self._results:
@@ -174,8 +178,9 @@ class TransitionCache:
     def snapshot(
         self, row: int, *, expired: bool, continue_due: bool, due: int
     ) -> TransactionSnapshot:
-        """Return the state numbered `row` as a `TransactionSnapshot`, the input of the engine's
-        `step`.
+        """Return a simulated transaction's state as the snapshot that `engine.step` takes.
+
+        `row` is the number by which this cache identifies the state.
         """
         facts = self.facts[row]
         branches = tuple(

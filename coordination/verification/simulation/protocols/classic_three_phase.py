@@ -215,7 +215,7 @@ class ClassicWorld:
         return None
 
     def done(self) -> bool:
-        """Return whether the coordinator and each participant it reached have finished."""
+        """Return whether the coordinator and all participants that began work have finished."""
         return all(site.state in FINAL or site.state is SiteState.IDLE for site in self.sites)
 
     def describe_unfinished(self) -> str:

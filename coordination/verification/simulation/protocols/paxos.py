@@ -140,9 +140,10 @@ class PaxosWorld(EngineWorld):
         return tuple([self.coordinator.quorum.chosen.get(branch.seq) for branch in self.branches])
 
     def check_state(self, facts: RowFacts | None) -> str | None:
-        """Check the usual invariants, and that the transaction's row never contradicts the quorum.
+        """Return the first invariant that the simulated transaction violates, or None.
 
-        The row may lag behind the quorum.
+        This adds one invariant to those of the base class: the transaction's row may lag behind the
+        Paxos quorum, but must never contradict it.
         """
         chosen = self.external_state()
         outcome = paxos.outcome(chosen)

@@ -29,7 +29,7 @@ class _AdminFormMixin(VersionedFormMixin):
 
 
 class VersionedForm(_AdminFormMixin, forms.ModelForm):  # type: ignore[type-arg]
-    """The admin's versioned form, whose conflict error names the other editor.
+    """An admin form that rejects a conflicting edit, and names the user who changed the row.
 
     Outside the admin, use `VersionedFormMixin`, which does not reveal user names.
     """
@@ -66,7 +66,8 @@ class VersionedAdmin:
     def changeform_view(self, request: HttpRequest, *args: Any, **kwargs: Any) -> HttpResponse:
         """Handle the change page.
 
-        If the save conflicts, run the view again to render the form error.
+        If another writer changes the row just before the save, run the view again so that the form
+        shows the conflict as an error.
         """
         own: Any = super()
         try:

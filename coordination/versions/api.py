@@ -99,13 +99,16 @@ class OptimisticFunction:
         retries: int = 3,
         using: str | None = None,
     ) -> T:
-        """Call `fn(attempt)`, and call it again after each write conflict on the value `name`.
+        """Call `fn(attempt)` to update the stored value called `name`, retrying on a conflict.
 
         Return the result of the call that succeeds. Raises the same errors as a loop over
         `optimistic()`, and whatever `fn` raises.
         """
         if not callable(fn):
-            raise InvalidArgument(f"optimistic.run takes a function first, not {short_repr(fn)}.")
+            raise InvalidArgument(
+                f"optimistic.run takes a function first, not {short_repr(fn)}. "
+                "Call it as optimistic.run(fn, name)."
+            )
         if iscoroutinefunction(fn):
             raise InvalidArgument(
                 f"{short_repr(fn)} is an async function. Use optimistic.arun() instead of run()."

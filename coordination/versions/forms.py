@@ -98,7 +98,7 @@ class VersionedFormMixin:
     save.alters_data = True  # type: ignore[attr-defined]
 
     def add_conflict_error(self) -> None:
-        """Add the conflict to the form's errors, unless it is there already."""
+        """Add the error that says the row has changed, unless the form already has it."""
         form: Any = self
         if not form.has_error(NON_FIELD_ERRORS, CONFLICT):
             self._add_conflict(self.conflict_message(datetime.now(UTC)))

@@ -114,7 +114,7 @@ class VersionedModel(GuardedModel):
 
     @classmethod
     def check(cls, **kwargs: Any) -> list[checks.CheckMessage]:
-        """Run Django's checks, and check that every manager's writes increment the version."""
+        """Run Django's model checks, and report managers that do not increment row versions."""
         return [
             *super().check(**kwargs),
             *unguarded_managers(

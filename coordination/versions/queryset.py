@@ -56,7 +56,7 @@ class VersionedQuerySet(models.QuerySet[M]):
     ) -> int:
         """Update the fields of all these rows atomically.
 
-        Raises ConflictError if a row was changed or deleted.
+        Raises ConflictError if a row was changed or deleted after its instance was read.
         """
         rows, names = list(objs), list(fields)
         self._reject_version_field(names)

@@ -152,7 +152,10 @@ class SharedScheduler(Scheduler):
 
 
 def shared_name(task: str) -> str:
-    """Return the name of a periodic task's last-run counter and of its send lock."""
+    """Return the name of the counter that holds a periodic task's last run time.
+
+    The lock that a beat process holds while it sends the task has the same name.
+    """
     name = f"celery-beat:{conf.current().node}:{quote(task, safe=':/@+')}"
     if len(name) <= NAME_BYTES_MAX:
         return name

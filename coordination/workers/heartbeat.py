@@ -54,7 +54,7 @@ class ProcessHeartbeat:
             logger.exception("The heartbeat of %s failed; retrying.", self._name)
 
     def deregister(self) -> None:
-        """Remove this process's entry on a clean shutdown."""
+        """Delete this process's heartbeat from the store. Called on a clean shutdown."""
         if (store := get_heartbeat_store()) is None:
             return
         try:

@@ -83,7 +83,10 @@ def _load_ring(params: Mapping[str, str]) -> Ring:
 
 
 def _members_context(ring: Ring, key: str) -> dict[str, Any]:
-    """Return the template context with the members, and the slot and owners of `key` if given."""
+    """Return the template context that lists a hash ring's members.
+
+    If `key` is given, add its hash slot, the member that owns the slot, and those next in line.
+    """
     slot = slot_of(key) if key and ring.members else None
     return {
         "ring": ring,
@@ -94,7 +97,7 @@ def _members_context(ring: Ring, key: str) -> dict[str, Any]:
 
 
 def _preview_context(ring: Ring, params: Mapping[str, str]) -> dict[str, Any]:
-    """Return the template context with the slots that a join or leave would move.
+    """Return the template context with the hash slots that move if a member joins or leaves.
 
     Raises:
         CoordinationError: The change is invalid or has already happened.

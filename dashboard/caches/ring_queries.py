@@ -125,12 +125,15 @@ def find_rings(text: str, *, limit: int) -> list[RingRow]:
 
 
 def cache_ring(alias: str) -> Ring:
-    """Return the ring of a cache's nodes. Raises CoordinationError."""
+    """Return the hash ring of the processes that can own keys in the cache `alias`.
+
+    Raises CoordinationError if the cache is unknown or its store cannot be read.
+    """
     return Ring.of(dict.fromkeys(operations.nodes(alias), 1))
 
 
 def member_rows(ring: Ring) -> tuple[RingMemberRow, ...]:
-    """Return a table row for each member."""
+    """Return a table row for each member of the hash ring."""
     slots, total_weight = Counter(ring.slots), sum(ring.members.values())
     return tuple(
         RingMemberRow(

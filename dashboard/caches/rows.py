@@ -43,7 +43,7 @@ class CacheState(StrEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CacheBucketRow:
-    """The statistics that processes reported during one time bucket."""
+    """A cache's read statistics for one time interval, as reported by its processes."""
 
     at_ms: int
     hits: int = 0

@@ -139,8 +139,9 @@ def _read_page(
 
 
 def matching_records(using: str, row_filter: RowFilter, now_ms: int) -> QuerySet[CounterRecord]:
-    """Return a queryset of the counter records that may match the filter, with the sort columns
-    annotated.
+    """Return a queryset that preselects counter records, annotated with the sort columns.
+
+    The caller must still test each row with `row_filter.matches()`.
     """
     queryset = CounterRecord.objects.using(using).filter(shard=0)
     queryset = queryset.annotate(

@@ -211,7 +211,10 @@ class CounterDisplayRow:
                 return any(value.casefold() in self.search_text for value in term.values)
 
     def to_json(self) -> dict[str, Any]:
-        """Return the row as the list page receives it. All values are safe JavaScript integers."""
+        """Return the row as JSON data for the list page.
+
+        Its integers are small enough for JavaScript to represent exactly.
+        """
         return {
             "id": self.key,
             "seq": self.seq,

@@ -17,8 +17,8 @@ from .rows import RATE_MS, CounterDisplayRow
 class _ChangesSince(Func):
     """SQL for the number of changes to a counter since a time in epoch seconds.
 
-    It sums the JSON array of `[interval start, count]` pairs, from the first interval that starts
-    at or after that time.
+    A counter's record has a JSON array of `[interval start, change count]` pairs. The SQL sums the
+    counts of the intervals that start at or after the given time.
     """
 
     template = (

@@ -80,14 +80,14 @@ def transaction_events(gid: str) -> tuple[EventRow, ...]:
 
 
 def events_after(seq: int, *, limit: int) -> list[EventRow]:
-    """Return the events of the `limit` feed positions after `seq`, oldest first."""
+    """Return the events with sequence numbers from `seq + 1` to `seq + limit`, oldest first."""
     with connections[records_alias()].cursor() as cursor:
         cursor.execute(EVENTS_BETWEEN, (seq, seq + limit, None))
         return list(map(_from_event, parse_events(cursor.fetchone(), seq, seq + limit)))
 
 
 def latest_events(limit: int) -> tuple[EventRow, ...]:
-    """Return the events of the last `limit` feed positions, oldest first."""
+    """Return the events that have the last `limit` sequence numbers, oldest first."""
     with connections[records_alias()].cursor() as cursor:
         cursor.execute(NEWEST_SEQ)
         (newest,) = cursor.fetchone()

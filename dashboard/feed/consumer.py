@@ -93,7 +93,7 @@ class UnknownPathConsumer(_LayerlessConsumer):
 
 
 class FeedConsumer(_LayerlessConsumer):
-    """The socket of one browser tab, which carries all of the tab's topics."""
+    """The WebSocket consumer of one browser tab, which sends all of that tab's live updates."""
 
     subscriber: FeedSubscriber | None = None
 
@@ -226,7 +226,7 @@ def _count_user_sockets(subscriber: FeedSubscriber) -> int:
 
 
 def _permissions(user: Any) -> dict[str, bool] | None:
-    """Return the actions that the user may perform, or None without the view permission."""
+    """Return whether the user may perform each action, or None if denied dashboard access."""
     if not can_view(user):
         return None
     return allowed_actions(user)

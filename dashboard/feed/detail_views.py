@@ -30,7 +30,7 @@ class RelatedData(Protocol):
     """The data that a detail page shows in addition to the object's record."""
 
     def to_json(self) -> dict[str, Any]:
-        """Return each section as JSON-serializable data, keyed by its name."""
+        """Return the data of each section of the detail page as JSON, keyed by section name."""
 
 
 class DetailRow(Protocol):
@@ -62,7 +62,7 @@ class PolledDetailView:
     """
 
     def __init__(self, key: str, read: Callable[[str, int], DetailData | None]) -> None:
-        """Create the not yet loaded state of the detail page for the queue or cache `key`.
+        """Create the detail page state for the queue or cache `key`, without loading data.
 
         `read(key, now_ms)` loads the page's data and may raise QueryTimeoutError.
         """
@@ -110,7 +110,7 @@ class EventDrivenDetailView:
         read_record: Callable[[str], ObjectRow | None],
         read_related: Callable[[str], RelatedData],
     ) -> None:
-        """Create the not yet loaded state of the detail page for the lock or counter `key`.
+        """Create the detail page state for the lock or counter `key`, without loading data.
 
         `read_record` and `read_related` load the object's record and its history from the database.
         """
@@ -207,8 +207,9 @@ class TransactionDetailView:
 
     @property
     def version(self) -> int:
-        """The last known event's number in the transaction's own event order, or 0
-        without events.
+        """The version of the transaction's latest known event, or 0 if there is none.
+
+        Each transaction numbers its own events in order. That number is the event's version.
         """
         return self.events[-1].version if self.events else 0
 

@@ -119,13 +119,16 @@ class FeedHub:
         return self.registry
 
     def request_poll(self) -> None:
-        """Poll the statistics immediately, because a socket has subscribed to a topic."""
+        """Poll the page statistics now, so that a new subscriber need not wait for them."""
         self._poll_requested.set()
 
     # Reading the feed
 
     async def _read(self) -> None:
-        """Read the Redis stream, and poll the event log while the stream is unavailable."""
+        """Keep reading new events from the feed's Redis stream.
+
+        While the stream is unavailable, poll the event log in the database instead.
+        """
         if not self._ready.is_set():
             await self._resync("")
         while True:

@@ -57,9 +57,9 @@ class FeedItem:
 
 
 def _parse_row(row_class: type[ObjectRow], row: Mapping[str, Any]) -> ObjectRow | None:
-    """Parse the row, or return None if another release wrote it in a different format.
+    """Parse the record in a feed message, or return None if its format is not recognized.
 
-    An unreadable row must not block the messages that follow it.
+    Another Concord version may have written the record. It must not block later feed messages.
     """
     try:
         return row_class.from_record(row)

@@ -104,7 +104,7 @@ class LiveList(Generic[Row]):
         return True
 
     def tick(self, rows: Iterable[Row], now_ms: int) -> bool:
-        """Add and remove rows that start or stop matching as time passes, as with `age:>30s`.
+        """Add and remove rows as time passes, for a time-dependent filter such as `age:>30s`.
 
         Return True if the list changed.
         """

@@ -46,7 +46,10 @@ def requested_origin(scope: dict[str, Any]) -> str | None:
 
 
 class ExactOriginValidator:
-    """ASGI middleware that rejects (403) a handshake unless its origin is ours or in `origins`."""
+    """ASGI middleware that checks the `Origin` header of WebSocket handshakes.
+
+    It responds with 403 unless the origin is the requested site itself or is listed in `origins`.
+    """
 
     def __init__(self, application: Any, origins: Iterable[str]) -> None:
         self.application = application

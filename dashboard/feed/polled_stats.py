@@ -74,7 +74,7 @@ class PolledStats:
         self.navigation_counts: dict[str, int] | None = None
 
     async def refresh(self, topics: Collection[str], as_of_ms: int) -> None:
-        """Poll the statistics of the subscribed topics, and the navigation counts of every page."""
+        """Query the statistics that `topics` need, and the counts in the navigation menu."""
         if "overview" in topics:
             overview = await run_query(overview_queries.read_overview, as_of_ms)
             self.overview = overview.to_json()

@@ -32,7 +32,10 @@ class PolledStatus:
 
     @property
     def health(self) -> dict[str, Any] | None:
-        """The health as JSON for WebSocket heartbeats, or None if it was not read recently."""
+        """The system's health as JSON, or None if it was not polled recently.
+
+        Browsers receive it in the WebSocket's heartbeat messages.
+        """
         return self._health if monotonic() - self._health_read_at <= HEALTH_STALE_S else None
 
     @property

@@ -65,7 +65,7 @@ _RATE_LIMIT: Final = PollRateLimit()
 @require_safe
 @never_cache
 def poll(request: HttpRequest) -> JsonResponse:
-    """Return the current state of the requested topics."""
+    """Return a page's current live data over HTTP, for a browser that has no WebSocket."""
     try:
         return _check_request(request) or JsonResponse({"frames": _read_frames(request)})
     except DatabaseError as error:

@@ -179,9 +179,9 @@ class FeedSubscriber:
             await self._send(frame)
 
     def _status(self) -> object:
-        """Return the status values that are sent to the client as soon as they change.
+        """Return a value that changes when the feed's status, health or navigation counts do.
 
-        Such a change does not wait for the next periodic heartbeat.
+        The send loop uses it to report such a change at once, not at the next periodic heartbeat.
         """
         hub = self.hub
         return hub.stale, hub.status.is_overdue, hub.status.revision, hub.stats.navigation_counts

@@ -52,7 +52,10 @@ def cache_url(alias: str, *, route: str = "cache") -> str:
 
 
 def object_name(kind: str, key: str) -> str:
-    """Return the name in the key of a lock, counter or queue. Other keys are returned unchanged."""
+    """Extract the name of a lock, counter or queue from its key, such as `<store> <name>`.
+
+    For any other `kind` of object, return `key` unchanged.
+    """
     if kind == "counter":
         return parse_counter_key(key)[1]
     fields_before = {"lock": 2, "queue": 1}.get(kind, 0)

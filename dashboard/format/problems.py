@@ -58,7 +58,10 @@ _LINKS: Final = {
 
 
 def problem_link(problem: Problem) -> ProblemLink | None:
-    """Return the link that leads to the problem's fix, or None if only a command helps."""
+    """Return a link to the page for fixing a health problem, or None if there is no such page.
+
+    The operator must then fix the problem from the command line.
+    """
     match problem.cause:
         case Cause.DEAD_LETTERS:
             return ProblemLink(_("Review dead letters"), "queue", "#dead-letters", problem.subject)

@@ -62,7 +62,10 @@ class ChartDocument:
 
     @property
     def related(self) -> ChartDocument:
-        """An empty document, because `row` already has all of the chart's data."""
+        """An empty `ChartDocument`, because `row` already has all of the chart's data.
+
+        The live feed serves charts like detail pages, whose data must have a `related` attribute.
+        """
         return ChartDocument({})
 
     def to_json(self) -> dict[str, Any]:

@@ -34,7 +34,7 @@ TRANSACTION_ROWS: Final = 20
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class IncidentTransactions:
-    """A sample of the transactions that began during an incident. Uncommitted ones come first."""
+    """A sample of the transactions that began during an incident, with committed ones last."""
 
     rows: list[TransactionDisplayRow]
     list_url: str

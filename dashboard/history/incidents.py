@@ -85,12 +85,12 @@ class IncidentRow:
 
 
 def open_since(from_ms: int) -> Q:
-    """Return the condition that an incident was open at or after `from_ms`."""
+    """Return a `Q` that matches the incidents that were open at or after `from_ms`."""
     return Q(ended_at__isnull=True) | Q(ended_at__gte=time_at(ms=from_ms))
 
 
 def overlapping(from_ms: int, to_ms: int) -> Q:
-    """Return the condition that an incident was open at any time of a period."""
+    """Return a `Q` that matches the incidents open at any time from `from_ms` to `to_ms`."""
     return open_since(from_ms) & Q(started_at__lte=time_at(ms=to_ms))
 
 

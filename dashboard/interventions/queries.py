@@ -49,7 +49,7 @@ def latest_interventions(
     kind: str = "",
     key: str = "",
 ) -> tuple[InterventionRow, ...]:
-    """Return the most recent actions that changed something, or may have, newest first.
+    """Return the latest operator actions that took or may have taken effect, newest first.
 
     Args:
         kind: Include only actions on this type of object, such as "queue".

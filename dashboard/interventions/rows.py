@@ -75,7 +75,10 @@ class InterventionRow:
 
     @property
     def key(self) -> str:
-        """The object's key in the observer's records, or "" if the entry names no single object."""
+        """The key under which the observer records the object that the operator acted on.
+
+        It is "" if this audit log entry does not identify a single object.
+        """
         store, kind = self.before.get("store"), self.before.get("kind")
         if not self.name or self.action in _WITHOUT_PAGE:
             return ""
@@ -93,7 +96,7 @@ class InterventionRow:
 
     @property
     def url(self) -> str:
-        """The URL of the object's page, or "" if it has none."""
+        """The URL of the page of the object that the operator acted on, or "" if it has none."""
         try:
             return object_url(self.object, self.key) if self.key else ""
         except NoReverseMatch:  # a refused action can have any name
@@ -111,7 +114,7 @@ class InterventionRow:
 
     @property
     def badge(self) -> dict[str, Text]:
-        """The label, icon and hue of the result."""
+        """The label, icon and colour of the badge that shows the action's result."""
         icon, hue = _BADGES.get(self.result, ("unknown", "unknown"))
         return {"label": RESULT_LABELS.get(self.result, self.result), "icon": icon, "hue": hue}
 
@@ -126,7 +129,7 @@ class InterventionRow:
         return _pairs(self.after)
 
     def to_summary_json(self) -> dict[str, Any]:
-        """Return the fields that every viewer may see, even without `view_audit_log`."""
+        """Return the fields that a user may see without the `view_audit_log` permission."""
         names = ("id", "at_ms", "actor", "object", "name", "key", "reason")
         return {name: getattr(self, name) for name in names} | {"action": self.action_label}
 

@@ -43,7 +43,7 @@ class LabBar:
 
 
 def state_looks() -> dict[str, tuple[str, str, str]]:
-    """Return the label, icon and colour of each state. Only a commit is green."""
+    """Return the label, icon and colour of each timeline state. Green is reserved for commits."""
     return {
         "collecting": (pgettext("lab state", "collecting votes"), "busy", "busy"),
         "running steps": (pgettext("lab state", "running steps"), "busy", "busy"),

@@ -31,7 +31,7 @@ def participant_number(name: str) -> int:
 
 
 def participant_lane(number: int | str) -> str:
-    """Return the key of a participant's lane."""
+    """Return the key of the timeline row (lane) that shows the participant with this number."""
     return f"participant {number}"
 
 

@@ -23,7 +23,7 @@ from .trace_summary import NO_CONNECTION, RESTARTED, DisplayedEvent
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LabLine:
-    """One line of the event list."""
+    """One line in the lab page's list of simulated events."""
 
     at_us: int
     who: str
@@ -74,7 +74,7 @@ def textbook_lines(
 
 
 def internal_lines(events: Sequence[DisplayedEvent]) -> list[LabLine]:
-    """Return a line for each event of the trace."""
+    """Return a line of the lab page's event list for each event, including internal steps."""
     return [_event_line(each, LaneScheme(internals=True)) for each in events]
 
 

@@ -63,7 +63,7 @@ class SideSummary:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CampaignRow:
-    """The template data of one protocol's many random simulations.
+    """The template data that summarizes one protocol's simulations with random faults.
 
     `smallest` is the query string that replays a minimal failing run, or empty if none failed.
     """
@@ -193,7 +193,8 @@ def _campaign_rows(comparison: ProtocolComparison) -> list[CampaignRow] | None:
 def _counterexample_query(comparison: ProtocolComparison, result: LabCampaign) -> str:
     """Return the lab page's query string that replays a protocol's smallest failing run.
 
-    The other compared protocol is shown beside it. Return an empty string if no run failed.
+    The replay shows the comparison's other protocol next to the failing one. Return an empty string
+    if no run failed.
     """
     run = result.smallest
     if run is None:

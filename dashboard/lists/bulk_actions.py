@@ -23,7 +23,7 @@ TIME_LIMIT_S: Final = 20
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RowAction:
-    """The action on one selected row."""
+    """The part of a bulk action that applies to one row that the operator selected in a list."""
 
     name: str
     url: str
@@ -66,7 +66,10 @@ def run_each(actions: Sequence[RowAction]) -> list[RowResult]:
 def render_results(
     request: HttpRequest, results: Sequence[RowResult], *, title: Text, origin: tuple[Text, str]
 ) -> HttpResponse:
-    """Render the results, failures first. `origin` is the title and the route of the list."""
+    """Render a bulk action's result for each selected row, failures first.
+
+    `origin` is the title and URL name of the list page on which the rows were selected.
+    """
     list_title, route = origin
     groups = {
         status: [each for each in results if each.status == status]

@@ -49,7 +49,7 @@ def any_of(conditions: Iterable[Q]) -> Q:
 
 
 def name_matches(term: FilterTerm) -> Q:
-    """Return the condition that the name matches one of the term's globs."""
+    """Return a `Q` that matches rows whose `name` fits any glob pattern of the filter term."""
     return any_of(Q(name__regex=glob_pattern(value)) for value in term.values)
 
 

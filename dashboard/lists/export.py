@@ -85,7 +85,7 @@ def export_response(
 
 
 def csv_cell(value: object) -> str:
-    """Format a value so that no spreadsheet evaluates it. Numbers stay numbers."""
+    """Format a CSV cell so that spreadsheets do not run it as a formula. Numbers stay numbers."""
     if value is None:
         return ""
     if isinstance(value, bool | int | float):

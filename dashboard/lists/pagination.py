@@ -154,7 +154,7 @@ def matching_rows(
     now_ms: int,
     limit: int,
 ) -> list[_Filterable]:
-    """Return the first `limit` rows of a queryset that also match the filter in memory."""
+    """Convert records to rows with `read`, and return the first `limit` that match the filter."""
     batch = limit * _OVERFETCH_FACTOR if row_filter.depends_on_time else limit
     rows = map(read, scan(queryset.values(*columns(queryset.model)), batch))
     return list(islice((row for row in rows if row_filter.matches(row, now_ms)), limit))
@@ -163,8 +163,9 @@ def matching_rows(
 def scan(queryset: QuerySet[Any, Any], batch: int) -> Iterator[Any]:
     """Yield the rows of an ordered queryset, reading further batches only as they are consumed.
 
-    Each query starts at the first row again and reads twice as many, so that rows which move
-    between two queries are neither repeated nor skipped.
+    Each query starts again at the first row, with twice the previous limit, and rows that were
+    already yielded are left out. Unlike with OFFSET, a change of order between two queries does not
+    repeat or skip rows.
 
     Raises:
         QueryTimeoutError: The caller is still consuming rows after `QUERY_S`.

@@ -21,7 +21,7 @@ UrlBuilder = Callable[[RowFilter], str]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facet:
-    """One quick filter: its label, its icon and the term that it adds."""
+    """A one-click filter on a list page: its label, its icon and the filter term that it adds."""
 
     key: str
     """The key of this quick filter's row count in the list's dictionary of counts."""

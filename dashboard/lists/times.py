@@ -39,7 +39,7 @@ SPACED_TIME: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TimeContext:
-    """What is needed to interpret a time that has no date or no zone."""
+    """The reference times and time zone for parsing a filter time that lacks a date or zone."""
 
     now_ms: int
     zone: tzinfo = UTC

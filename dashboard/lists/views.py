@@ -164,7 +164,10 @@ class ListPage(Generic[Row, Cursor]):
         if self.table is not None and sort is not None:
             return self.table.sorted_queries(sort)
         if self.queries is None:
-            raise TypeError(f"The list {self.name} needs `queries`, or `table` and `default_sort`.")
+            raise TypeError(
+                f"ListPage {self.name!r} cannot read its rows. Set either `queries`, or both "
+                "`table` and `default_sort`."
+            )
         return self.queries
 
     def _render_rows(

@@ -152,7 +152,9 @@ def _read_page(
 
 
 def matching_records(using: str, row_filter: RowFilter, now_ms: int) -> QuerySet[LockRecord]:
-    """Return the records that may match the filter, annotated with the sort columns.
+    """Return a queryset that preselects lock records, annotated with the sort columns.
+
+    The caller must still test each row with `row_filter.matches()`.
 
     Names are sorted bytewise, as in Python and JavaScript.
     """
@@ -209,7 +211,10 @@ class _ClaimContains(Func):
 
 
 class _LeaseMs(Func):
-    """SQL for the length in milliseconds of the lease that expires last. NULL if unknown."""
+    """SQL for the lease length, in milliseconds, of the lock holder whose lease expires last.
+
+    The result is NULL if that length is unknown.
+    """
 
     template = (
         "(SELECT max(extract(epoch FROM (c.item->>'until')::timestamptz - coalesce("

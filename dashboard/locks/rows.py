@@ -122,7 +122,10 @@ class LockClaimRow:
         return None if self.until_ms is None or start_ms is None else self.until_ms - start_ms
 
     def to_json(self) -> dict[str, Any]:
-        """Return the row as JSON data. The token is a string, because JavaScript would round it."""
+        """Return the row as JSON data.
+
+        The fencing token is sent as a string, because JavaScript would round such a large integer.
+        """
         token = None if self.token is None else str(self.token)
         return asdict(self) | {"token": token, "lease_ms": self.lease_ms}
 
@@ -392,7 +395,10 @@ class LockGrantRow:
         return None if self.requested_ms is None else max(0, self.granted_ms - self.requested_ms)
 
     def to_json(self) -> dict[str, Any]:
-        """Return the row as JSON data. The token is a string, because JavaScript would round it."""
+        """Return the row as JSON data.
+
+        The fencing token is sent as a string, because JavaScript would round such a large integer.
+        """
         return {
             "token": str(self.token),
             "mode": self.mode,

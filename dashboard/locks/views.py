@@ -184,7 +184,10 @@ def request_release(
 
 @action_view(Action.REVOKE_LOCK, selected("lock"))
 def request_release_of_selected(request: HttpRequest, attempt: ActionAttempt) -> HttpResponse:
-    """Ask the displayed holders of the selected locks to release them, and show each result."""
+    """Ask the holders of the selected locks to release them, and show the result for each lock.
+
+    Only the holders that the operator saw on the list page are asked.
+    """
     list_url = reverse_page("locks")
     try:
         locks = _selected_locks(request)
@@ -291,7 +294,10 @@ def _parse_tokens(text: str) -> frozenset[int]:
 
 
 def _actions_context(request: HttpRequest, row: LockDisplayRow) -> dict[str, Any]:
-    """Return the template context of the actions: their URLs, and why each is disabled."""
+    """Return the template context of a lock's action buttons.
+
+    It has each action's URL and, if its button is disabled, the reason.
+    """
     not_held = "" if row.holders else _("The lock is not held")
     return {
         "disabled_reasons": {

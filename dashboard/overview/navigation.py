@@ -32,7 +32,7 @@ NAVIGATION_COUNT_KEYS: Final = (
 
 
 def navigation_counts(as_of_ms: int) -> dict[str, int]:
-    """Return the counts for the navigation entries. They use the same sources as the overview.
+    """Return the counts shown in the navigation menu, from the same data as the overview page.
 
     Raises:
         QueryTimeoutError: A query took too long.

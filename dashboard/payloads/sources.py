@@ -31,7 +31,7 @@ Values = Iterator[tuple[str, Any]]
 
 @dataclass(frozen=True, slots=True)
 class PayloadSource:
-    """Describes how to read the unmasked values of one kind of object, such as locks.
+    """Describes how to read the application data of one kind of object without masking secrets.
 
     Given an object's name, `read` yields its values and `url` returns the URL of its page.
     """

@@ -54,7 +54,10 @@ def _find_source(kind: str, name: str) -> tuple[PayloadSource, str]:
             return SOURCES[kind], SOURCES[kind].url(name)
     except (KeyError, NoReverseMatch, ValueError):
         pass
-    raise BadRequest(f"name must identify one of these kinds of object: {', '.join(SOURCES)}.")
+    raise BadRequest(
+        "Cannot reveal the values: the posted 'name' or the kind of object in the URL is invalid. "
+        f"The supported kinds are: {', '.join(SOURCES)}."
+    )
 
 
 def _as_text(value: Any) -> str:

@@ -56,7 +56,7 @@ def resume(attempt: ActionAttempt, queue: QueueRef) -> str:
 
 
 def start_bulk_operation(verb: BulkAction) -> Callable[[ActionAttempt, QueueRef], str]:
-    """Return an action that redrives, purges or moves a queue's messages.
+    """Return a function that starts to redrive, purge or move a queue's messages.
 
     It affects at most as many messages as the confirmation dialog displayed.
     """

@@ -127,7 +127,7 @@ def message_rows(store: str, message_id: str) -> tuple[MessageRow, ...]:
 
 
 def find_messages(message_id: str, *, limit: int) -> list[MessageRow]:
-    """Return the latest row of the message with exactly this id in each store."""
+    """Search for a message by its exact id, and return its latest row from each store."""
     queryset = MessageRecord.objects.using(records_alias()).filter(message=message_id)
     latest = {row.store: row for row in _rows(queryset.only(*_LIST_COLUMNS).order_by("changed_at"))}
     return list(latest.values())[:limit]

@@ -70,7 +70,8 @@ def recent_buckets(
 ) -> Mapping[str, tuple[QueueBucketRow, ...]]:
     """Return each queue's traffic in the last `count` complete ten-second buckets, oldest first.
 
-    A bucket without a record has unknown values. Queues without any bucket are omitted.
+    The values of a bucket that the observer did not record are None. Queues without any recorded
+    bucket are omitted.
     """
     end_ms = now_ms // BUCKET_MS * BUCKET_MS
     start_ms = end_ms - count * BUCKET_MS
@@ -115,7 +116,10 @@ def _with_rates(rows: Sequence[QueueDisplayRow], now_ms: int) -> list[QueueDispl
 
 
 def _records(using: str, row_filter: RowFilter, now_ms: int) -> QuerySet[QueueRecord]:
-    """Return the records that may match the filter, annotated with the sort columns."""
+    """Return a queryset that preselects queue records, annotated with the sort columns.
+
+    The caller must still test each row with `row_filter.matches()`.
+    """
     queryset = QueueRecord.objects.using(using).annotate(
         rank=Case(
             When(~Q(disputed=""), then=Value(0)),

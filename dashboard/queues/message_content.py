@@ -26,7 +26,8 @@ def masked_message(message: PeekedMessage) -> PeekedMessage:
 def readable_body(body: Any) -> Any:
     """Return a message's body, with its arguments decoded if it is a Django task.
 
-    An encoded argument is a single JSON string, in which secret masking cannot see the dict keys.
+    Decoding is needed because secrets are masked by their dict keys, and an encoded argument is a
+    single JSON string.
     """
     if isinstance(body, dict) and "task" in body:
         with suppress(KeyError, TypeError, ValueError):  # another program's message

@@ -98,7 +98,7 @@ def _not_found(store: str, message_id: str) -> Http404:
 
 
 def _current_row(rows: tuple[MessageRow, ...]) -> MessageRow:
-    """Return the row of the queue that holds the message now, or that held it last."""
+    """From a message's rows (one per queue), return the one for its current or last queue."""
     present = [each for each in rows if each.is_in_queue]
     return max(present or rows, key=lambda each: each.changed_ms)
 
@@ -205,7 +205,10 @@ def discard(attempt: ActionAttempt, row: MessageRow) -> str:
 def _action_view(
     action: Action, perform: Callable[[ActionAttempt, MessageRow], str]
 ) -> ViewFunction[...]:
-    """Build a POST view that runs an action on a message, in the queue that the page displayed."""
+    """Build a POST view that runs an action on one message.
+
+    A message can move between queues, so the form names the queue in which the operator saw it.
+    """
 
     @action_view(action, lambda request, **_route: ("queue", request.POST.get("queue", "")))
     def view(

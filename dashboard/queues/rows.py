@@ -212,7 +212,7 @@ class QueueDisplayRow:
 
     @property
     def sort_key(self) -> tuple[int, str, str]:
-        """The sort key: by rank, then by name."""
+        """The sort key: by `rank` (queues that need attention first), then by name."""
         return (self.rank, self.name, self.key)
 
     @property

@@ -109,7 +109,7 @@ def export_view(request: HttpRequest, store: str, name: str = "") -> HttpRespons
 def apply_view(
     request: HttpRequest, attempt: ActionAttempt, store: str, name: str = ""
 ) -> HttpResponse:
-    """Redrive, move or purge the messages that the dialog described."""
+    """Redrive, move or purge the selected messages, after the operator has confirmed it."""
     queue, verb = _queue(request, store, name), _posted_verb(request)
     url, to = queue_url(store, queue.name), request.POST.get("to", "").strip()
     shown = posted_number(request, "shown") or 0
@@ -188,14 +188,19 @@ def _posted_verb(request: HttpRequest) -> BulkAction:
     try:
         return BulkAction(request.POST.get("verb", ""))
     except ValueError:
-        raise BadRequest("verb must be redrive, move or purge.") from None
+        raise BadRequest("The POST field 'verb' must be 'redrive', 'move' or 'purge'.") from None
 
 
 def _posted_selection(request: HttpRequest, queue: QueueRef) -> Selection:
-    """Return the messages selected in the posted form. Raises CoordinationError."""
+    """Return the messages selected in the posted form.
+
+    Raises CoordinationError if, for example, the form's list of message ids is empty.
+    """
     scope = request.POST.get("scope", "")
     if scope not in {"messages", "dead_letters", "held_dead_letters"}:
-        raise BadRequest("scope must be messages, dead_letters or held_dead_letters.")
+        raise BadRequest(
+            "The POST field 'scope' must be 'messages', 'dead_letters' or 'held_dead_letters'."
+        )
     ids = tuple(dict.fromkeys(request.POST.get("ids", "").split()))
     if "ids" in request.POST and not ids:
         # An empty selection must never widen to the whole queue.

@@ -183,7 +183,7 @@ def _unsupported_actions(row: QueueDisplayRow) -> dict[str, str]:
 
 
 def _balance_sheet(row: QueueDisplayRow) -> dict[str, Any] | None:
-    """Return the table that compares the messages that entered the queue with those accounted for.
+    """Return a table that compares a queue's incoming messages with those that left or remain.
 
     Return None if the queue's store keeps no totals.
     """
@@ -220,7 +220,10 @@ def _dead_letter_queue_url(row: QueueDisplayRow) -> str:
 def _actions_context(
     request: HttpRequest, row: QueueDisplayRow, unsupported: dict[str, str]
 ) -> dict[str, Any]:
-    """Return the template context of the actions: their URLs, and why pausing is disabled."""
+    """Return the template context of a queue's action buttons.
+
+    It has each action's URL and, if the pause button is disabled, the reason.
+    """
     return {
         "pause_disabled_reason": disabled_reason(request, Action.PAUSE_QUEUE, unsupported["pause"]),
         "may_pause": may(request.user, Action.PAUSE_QUEUE),

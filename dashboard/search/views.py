@@ -41,7 +41,7 @@ _QUOTES: Final = frozenset({'""', "''", "``", "“”"})
 @require_safe
 @viewer_required
 def search(request: HttpRequest) -> HttpResponse:
-    """Redirect to the only match or the only exact match, or else render the results."""
+    """Render the search results, or redirect if just one result matches or matches exactly."""
     query = _query(request)
     results, is_complete = _find(query, _PAGE_RESULTS)
     exact = {each.url for each in results if each.exact}

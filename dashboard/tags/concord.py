@@ -94,7 +94,10 @@ def gid(value: str) -> SafeString:
 
 @register.filter
 def tail(value: str | int) -> str:
-    """Return the last six characters of an id or token, which the operator types to confirm."""
+    """Return the last six characters of an id or token.
+
+    The operator types them to confirm an action.
+    """
     return str(value)[-_TAIL:]
 
 
@@ -301,13 +304,16 @@ def date_time(ms: int | None) -> str:
 
 @register.filter
 def moment(ms: int | None) -> str:
-    """Render a timestamp as the time of day, with the date unless it is the viewer's today."""
+    """Render a timestamp as the time of day, adding the date if it is not today for the viewer."""
     return "" if ms is None else _time_element(ms, "auto", humanize.date_time(ms))
 
 
 @register.filter
 def json_text(value: Any) -> str:
-    """Format a value from an auditor's evidence on one line, as JSON unless it is a string."""
+    """Format a value on one line, as JSON unless it is a string.
+
+    Used for the evidence that is stored when a guarantee is checked.
+    """
     return value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
 
 

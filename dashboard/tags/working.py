@@ -21,7 +21,7 @@ def worker_state(name: str) -> SafeString:
 
 @register.filter
 def duty(kind: str) -> Text:
-    """Describe the job of a `concord` process. Celery workers have no description."""
+    """Describe what this kind of `concord` process does, or return "" for a Celery worker."""
     return labels.PROCESS_DESCRIPTIONS.get(kind, "")
 
 

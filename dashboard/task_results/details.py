@@ -73,7 +73,10 @@ def find_task_result(backends: TaskBackends, result_id: str) -> TaskResultDetail
 
 
 def find_stored_task(backends: TaskBackends, result_id: str) -> TaskRow | None:
-    """Return a task's row, decrypted for display. Raises DatabaseError."""
+    """Return a task's database row, decrypted for display, or None if there is none.
+
+    Raises DatabaseError if a query fails.
+    """
     for using in backends.databases:
         with statement_deadline(using):
             stored = TaskRow.objects.using(using).filter(pk=storable(result_id)).first()

@@ -142,7 +142,10 @@ def _read_page(
 
 
 def matching_records(using: str, row_filter: RowFilter, now_ms: int) -> QuerySet[TransactionRecord]:
-    """Return the records that may match the filter."""
+    """Return a queryset that preselects transaction records for a filter.
+
+    The caller must still test each row with `row_filter.matches()`.
+    """
     condition = filter_to_q(row_filter, lambda term: _condition(term, now_ms))
     return TransactionRecord.objects.using(using).filter(condition)
 
@@ -197,7 +200,8 @@ def _free_text(term: FilterTerm) -> Q | None:
 def _state(term: FilterTerm) -> Q | None:
     """Translate a `state:` filter term to a `Q`, or return None if it must be tested in memory.
 
-    The states `voting` and `in_doubt` are both stored as `voting` and differ only by age.
+    A negated term with `voting` or `in_doubt` returns None, because both states are stored as
+    `voting` and differ only by age.
     """
     if term.negated and _UNDECIDED & set(term.values):
         return None

@@ -204,8 +204,9 @@ class TransactionDisplayRow:
         return (1, -self.begun_us, self.gid)
 
     def to_json(self) -> dict[str, Any]:
-        """Return the row as the list page receives it. `begun` keeps its microseconds for
-        sorting.
+        """Return the row as JSON data for the list page.
+
+        The start time, `begun`, is in fractional milliseconds, to sort with microsecond precision.
         """
         applied = sum(branch.actual is not None for branch in self.branches)
         return {

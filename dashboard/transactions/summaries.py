@@ -61,7 +61,8 @@ def summarize(row: SummarizedTransaction) -> str:
 def no_voter(branches: Sequence[TransactionBranchRow]) -> TransactionBranchRow | None:
     """Return the first branch that voted no, or None if there is none.
 
-    A skipped branch, which never ran, is returned only if no other branch voted no.
+    A skipped branch never ran, but is also recorded as voting no. It is returned only if no branch
+    that ran voted no.
     """
     voters = [branch for branch in branches if branch.vote == "no"]
     return min(voters, key=lambda branch: branch.skipped, default=None)

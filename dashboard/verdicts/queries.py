@@ -55,9 +55,9 @@ class VerdictRow:
 
     @property
     def also(self) -> str:
-        """An extra line of text that the auditor stored with its result, or an empty string.
+        """An extra line of text that was stored with the check's result, or an empty string.
 
-        The cache auditor uses it to account for the writes of write-back caches.
+        For example, the check of caches totals the flushed, pending and rejected write-back writes.
         """
         return str(self.evidence.get("also", ""))
 
@@ -102,7 +102,7 @@ class VerdictRow:
         return self.stored.after(age_ms, period=self.period_ms)
 
     def to_json(self) -> dict[str, Any]:
-        """Return the row as JSON-serializable data. The page checks the verdict's age itself."""
+        """Return the row as JSON data. The browser works out whether the verdict is outdated."""
         return {
             "name": self.name,
             "title": self.title,

@@ -26,7 +26,7 @@ _EMPTY_GRAPH = WaitGraphData(
 @require_safe
 @viewer_required
 def wait_graph(request: HttpRequest) -> HttpResponse:
-    """Render the wait-for page."""
+    """Render the page of the wait-for graph, which shows which lock owners block each other."""
     error = ""
     try:
         graph = read_wait_graph()

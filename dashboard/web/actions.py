@@ -49,7 +49,10 @@ class ActionAttempt(RequestedAction):
         return format_lazy(message, minimum=REASON_LENGTH_MIN, maximum=REASON_LENGTH_MAX)
 
     def refuse(self, url: str, cause: Text | Exception) -> HttpResponse:
-        """Record in the audit log that the action was rejected, and show `cause` at `url`."""
+        """Record the action as rejected in the audit log, and redirect to `url`.
+
+        That page shows `cause` as an error message.
+        """
         self.record_refusal(cause)
         return redirect_with_message(self.request, url, str(cause), failed=True)
 
@@ -81,8 +84,8 @@ def action_view(
     """Decorate a POST view so that it runs only if the user may perform `action`.
 
     `action` may be a function that picks the action from the request. The view receives an
-    `ActionAttempt` as its second argument. If a signed-in user's request is rejected, the audit log
-    records that, with the object that `target` returns.
+    `ActionAttempt` as its second argument. `target` returns the kind and name of the object to act
+    on, which the audit log records if a signed-in user's request is rejected.
     """
 
     def decorate(view: Callable[..., HttpResponse]) -> ViewFunction[...]:

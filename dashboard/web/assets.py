@@ -79,7 +79,7 @@ def asset_url(name: str) -> str:
 @require_safe
 @gzip_page
 def asset(request: HttpRequest, digest: str, name: str) -> HttpResponse:
-    """Serve a static file of the dashboard. No login is required, as the login page uses them."""
+    """Serve a dashboard static file. No login is required, as the login page needs these files."""
     current = bundle()
     if name not in current.files:
         raise Http404("The dashboard has no such file.")

@@ -25,7 +25,10 @@ def remember_result(request: HttpRequest, kind: str, key: str, **result: Any) ->
 
 
 def recent_result(request: HttpRequest, kind: str, key: str) -> dict[str, Any] | None:
-    """Return the result of the user's last action if it was on this object, and is recent."""
+    """Return the result of the user's last action, from the session.
+
+    Return None unless the action was recent and affected the object that `kind` and `key` identify.
+    """
     action = request.session.get(_SESSION_KEY)
     if action is None or action["object"] != [kind, key]:
         return None

@@ -57,7 +57,10 @@ def _project_engine() -> Engine | None:
 
 @lru_cache(maxsize=1)
 def _extend_engine(project: Engine | None) -> Engine:
-    """Return an engine like the project's, plus the dashboard's templates, tags and context."""
+    """Return a copy of the project's template engine that can render the dashboard.
+
+    It adds the dashboard's templates, tag libraries and context processors.
+    """
     base = project or Engine(libraries=get_installed_libraries())
     root = shipped_folder("templates") / "dashboard"
     shipped = {

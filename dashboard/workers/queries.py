@@ -85,7 +85,7 @@ def read_workers(now_ms: int) -> WorkersData:
 
 
 def _queues_with_missing_worker(node: str) -> list[str]:
-    """Return the Celery queues whose worker the Overview reports as missing."""
+    """Return the Celery queues that the overview page reports as having no worker."""
     role_queues = {ROLE_CAUSES[role]: queues_of(role, node) for role in QUEUE_SUFFIXES}
     names: list[str] = []
     for problem in read_health().problems_and_symptoms:

@@ -47,7 +47,7 @@ class WorkerRow:
 
     @classmethod
     def from_heartbeat(cls, heartbeat: LastHeartbeat, now_ms: int) -> WorkerRow:
-        """Build the row from a heartbeat, with timestamps on this process's clock."""
+        """Build the row from a heartbeat, converting its ages to timestamps using `now_ms`."""
         heard_ms = now_ms - heartbeat.ago_ms
         return cls(
             name=heartbeat.name,

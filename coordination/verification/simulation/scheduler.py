@@ -393,7 +393,10 @@ class Simulation:
             server.on_clock_jump()
 
     def pause(self, process: SimulatedProcess, fault: Fault, step: str) -> int:
-        """Pause a process before or after a step, and return the length of the pause."""
+        """Pause a simulated process before or after `step`, as `fault` specifies.
+
+        Return the length of the pause in microseconds.
+        """
         until_us = min(self.now_us + fault.span_us, FAULTS_END_US)
         process.paused_until_us = max(process.paused_until_us, until_us)
         label = f"pauses {_position(fault, step)}, {fault.span_us / 1000:g} ms"

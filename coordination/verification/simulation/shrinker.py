@@ -24,7 +24,10 @@ def shrink(adapter: ProtocolAdapter, failing: SimulationRun) -> SimulationRun:
 def _smaller(
     adapter: ProtocolAdapter, seed: int, faults: tuple[Fault, ...]
 ) -> tuple[Fault, ...] | None:
-    """Return the first smaller list of faults that also fails, or None."""
+    """Drop or shorten faults, and return the first resulting list that still fails the run.
+
+    Return None if no such list makes the simulation violate an invariant.
+    """
     for candidate in (*_dropped(faults), *_shortened(faults)):
         if run(adapter, seed, faults=candidate).broken is not None:
             return candidate

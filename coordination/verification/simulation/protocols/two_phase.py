@@ -77,7 +77,7 @@ class TwoPhaseAdapter:
         self._caches: dict[tuple[BranchKind, ...], TransitionCache] = {}
 
     def build(self, sim: Simulation, rng: SeededRandom) -> EngineWorld:
-        """Build a random transaction."""
+        """Pick a random combination of branches, and set up that transaction in `sim`."""
         shape = rng.pick(self.shapes)
         cache = self._caches.get(shape.kinds)
         if cache is None:

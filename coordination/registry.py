@@ -126,7 +126,7 @@ def aconnection(alias: str) -> AsyncRedisConnection:
 
 
 def vendor_of(store: StoreSettings) -> str:
-    """Return the Django vendor of a ``database`` store, without connecting.
+    """Return the vendor, such as "sqlite", of a store's Django database, without connecting.
 
     Raises:
         InvalidArgument: DATABASES has no such alias.

@@ -84,8 +84,8 @@ def nack_messages(
 def _reject_unknown_options(unknown: Mapping[str, Any], options: Sequence[str]) -> None:
     """Raise InvalidArgument if a task was called with unknown keyword arguments.
 
-    The task returns InvalidArgument to its caller as a JSON error, which it would not do for
-    Python's own TypeError.
+    Without this check, Python would raise TypeError. Unlike InvalidArgument, a TypeError is not
+    returned to the task's caller as a JSON error.
     """
     for option in unknown:
         raise InvalidArgument(unknown_message("option", option, options))
@@ -119,8 +119,8 @@ def _require_portable_receipts(target: Queue) -> Queue:
     if Capability.PORTABLE_RECEIPTS not in target.store.capabilities:
         raise NotSupportedByStore(
             f"On store {target.store.alias!r}, only the process that reserved a message can "
-            "settle it, so Celery tasks cannot consume from it. Use queue.run() or manage.py "
-            "concord consume.",
+            "ack or nack it. Celery tasks may run in different processes, so they cannot consume "
+            "this store's queues. Use `queue.run()` or `manage.py concord consume`.",
             name=target.name,
             store=target.store.alias,
         )

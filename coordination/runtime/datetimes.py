@@ -24,7 +24,10 @@ def instants(moment: datetime) -> list[datetime]:
 
 
 def seconds_until(moment: datetime) -> float:
-    """Return the seconds until `moment`. An ambiguous time means the one closer to now."""
+    """Return the seconds until `moment`.
+
+    If a daylight-saving change gives a naive `moment` two meanings, use the one closer to now.
+    """
     now = datetime.now(UTC)
     return min(((instant - now).total_seconds() for instant in instants(moment)), key=abs)
 

@@ -64,8 +64,8 @@ def register(  # noqa: PLR0913 - one keyword for each event
             gevent patched them.
         pause: makes background threads end. Runs before patching and before uWSGI
             forks.
-        resume: restarts, after `pause`, the threads that cannot wait to be started
-            by Concord's next call.
+        resume: restarts, after `pause`, the threads that are needed at once. Other
+            threads restart when Concord next needs them.
         holds_leases: returns whether this process holds a lock or is a member of a
             hash ring (see `coordination.membership`).
     """

@@ -20,7 +20,10 @@ _was_active = False
 
 
 def remember_development_databases() -> None:
-    """Record the configured database names. Call it once, when the app is ready."""
+    """Record each database's NAME before a test runner switches to the test databases.
+
+    Call this once, when the app is ready.
+    """
     for alias, database in connections.settings.items():
         development_names.setdefault(alias, str(database["NAME"]))
 

@@ -143,8 +143,8 @@ def pausing() -> bool:
 def keeps_sessions() -> bool:
     """Return whether ZooKeeper sessions must stay open while background threads are stopped.
 
-    That is the case when uWSGI's master forks while it holds a lock or a hash ring membership,
-    which closing a session could release.
+    They must if uWSGI's master forks while it holds a lock or is a member of a hash ring. Closing a
+    session could release the lock or end the membership.
     """
     return _threads.keeps_sessions
 

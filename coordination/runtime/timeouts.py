@@ -10,12 +10,12 @@ from coordination.runtime import clock
 
 
 def timeout(seconds: float) -> AbstractAsyncContextManager[object]:
-    """Raise TimeoutError from the block after `seconds` of real time."""
+    """Like `asyncio.timeout`, but expire after `seconds` even if a test has frozen the clock."""
     return _timeout_by_thread(seconds) if clock.is_frozen() else asyncio.timeout(seconds)
 
 
 async def sleep(seconds: float) -> None:
-    """Wait for `seconds` of real time."""
+    """Like `asyncio.sleep`, but return after `seconds` even if a test has frozen the clock."""
     with suppress(TimeoutError):
         async with timeout(seconds):
             await asyncio.get_running_loop().create_future()

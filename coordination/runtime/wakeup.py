@@ -122,6 +122,9 @@ class WakeupRegistry:
             self._early.popitem(last=False)
 
     def notify_all(self) -> None:
-        """Wake every waiter, or call its `on_missed`, because a notification may have been lost."""
+        """Wake every waiter. Call this when a notification may have been lost.
+
+        If a waiter has set the callback `Wakeup.on_missed`, that callback is called instead.
+        """
         for wakeup in list(self._wakeups.values()):
             (wakeup.on_missed or wakeup.notify)()

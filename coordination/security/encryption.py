@@ -84,7 +84,10 @@ def decrypt_json(stored: Any, context: str) -> Any:
 
 
 def encrypt_text(key_id: str, text: str, context: str) -> str:
-    """Return `text` encrypted with a configured key, for callers with their own stored format."""
+    """Encrypt `text` with the key `key_id`, and return "<version>:<key id>:<base64 ciphertext>".
+
+    This is for callers that embed the result in a storage format of their own.
+    """
     encrypted = _encrypt(key_id, text.encode(errors="surrogatepass"), context)
     return f"{_VERSION}:{key_id}:{b64encode(encrypted).decode()}"
 

@@ -89,7 +89,7 @@ class ScanProgress:
             ) from error
         if (key_id, dry_run) != (self.key_id, self.dry_run):
             raise InvalidArgument(
-                f"The checkpoint {path} cannot be resumed: the first key in ENCRYPTION['KEYS'], "
-                "ENCRYPTION['ENCRYPT'] or the --dry-run option has changed since it was saved. "
-                "Delete it to start again."
+                f"The checkpoint {path} cannot be resumed, because it was saved with different "
+                "settings (the --dry-run option, ENCRYPTION['ENCRYPT'], or the first key in "
+                "ENCRYPTION['KEYS']). Delete it to start again."
             )

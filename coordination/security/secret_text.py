@@ -68,9 +68,10 @@ def _end_of(pattern: re.Pattern[str], text: str, start: int) -> int:
 
 
 def _closing_quote(text: str, start: int, escapes: str, quote: str) -> tuple[int, int]:
-    """Return the span of the quote that closes a string, which `escapes + quote` opened.
+    """Return the start and end in `text` of the closing quote of a quoted string.
 
-    JSON inside a JSON string has backslashes before its quotes. SQL escapes a quote by doubling it.
+    `quote` is the opening quote character. `escapes` holds the backslashes before it, which occur
+    when JSON is nested in a JSON string. A doubled quote, as in SQL, does not close the string.
     """
     for found in _QUOTE.finditer(text, start):
         is_delimiter = len(found[1]) % (2 * len(escapes) + 2) == len(escapes)
@@ -80,7 +81,10 @@ def _closing_quote(text: str, start: int, escapes: str, quote: str) -> tuple[int
 
 
 def _unquoted_end(text: str, position: int) -> int:
-    """Return the end of a word, or of a value in brackets such as `{...}` or `Decimal("1")`."""
+    """Return the index in `text` at which the unquoted value at `position` ends.
+
+    The value is a single word, or contains brackets, like `{...}` or `Decimal("1")`.
+    """
     depth = 0
     while found := _BOUNDARY.search(text, position):
         position = found.end()

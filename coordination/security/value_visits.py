@@ -16,7 +16,7 @@ Replace = Callable[[T], T | None]
 def visit_bytes(
     batch: ScannedBatch, stored: bytes, context: str, replace: Replace[bytes] | None
 ) -> None:
-    """Count the value `stored` in `batch`, under the id of the key that encrypts it.
+    """Add the value `stored` to `batch`, which counts how many values use each encryption key.
 
     If `replace` is given and the value does not use the current key, first re-encrypt the value and
     call `replace` to save it.

@@ -35,7 +35,10 @@ RETRY_DELAY_S = 0.05
 
 @dataclass(slots=True)
 class DrivenBranch:
-    """One branch under test. `open` is true while it may still need to be cancelled."""
+    """A transaction branch that a test prepares, commits or cancels by calling it directly.
+
+    `open` is true while the branch is unfinished, so that the test's cleanup must cancel it.
+    """
 
     work: BranchWork
     retry_timeout_s: float

@@ -45,8 +45,8 @@ class ChildProcess:
         status, text = self._wait()
         if status != -signal.SIGKILL:
             raise AssertionError(
-                "the child process should have been killed during its step, but it exited with "
-                f"status {status}: {text or 'no output'}"
+                "the child process should have killed itself to simulate a crash, but it exited "
+                f"with status {status}: {text or 'no output'}"
             )
 
     def _wait(self) -> tuple[int, str]:

@@ -52,7 +52,10 @@ class ParticipantContract:
     """
 
     def args(self) -> Mapping[str, Any]:
-        """Return the arguments for one branch. Its commit must change what `observe` returns."""
+        """Return the arguments with which the tests enlist the participant.
+
+        Committing with these arguments must change the value that `observe()` returns.
+        """
         raise NotImplementedError
 
     def observe(self) -> Any:
@@ -377,7 +380,8 @@ class ParticipantContract:
     def _change_of_one_commit(self) -> Any:
         """Commit one branch, and return the resulting change in the value of `observe()`.
 
-        If the test class defines `effect`, commit nothing and return None.
+        If the test class defines `effect()`, the expected change is already known. In that case,
+        commit nothing and return None.
         """
         before = self.observe()
         if self.effect(before) is not NotImplemented:

@@ -90,7 +90,8 @@ class Sandbox:
             handler: a function that takes a `Delivery`.
             raise_errors: whether an exception of the handler ends the call. If False, the message
                 is retried until it succeeds or goes to the dead-letter queue.
-            limit: the number of deliveries after which the handler is assumed to loop.
+            limit: the maximum number of deliveries, as a guard against endless loops. If more
+                messages are ready after that, AssertionError is raised.
         """
         queue = _resolve(queue)
         require_sync_function(handler, what="handler")
@@ -114,7 +115,7 @@ class Sandbox:
 
 @contextmanager
 def sandbox() -> Iterator[Sandbox]:
-    """Isolate the locks, counters, queues and caches that are used inside the block."""
+    """Give the block its own locks, counters, queues and caches, and yield a test `Sandbox`."""
     with isolated_databases(), isolated_servers() as namespace:
         yield Sandbox(namespace)
 

@@ -410,7 +410,10 @@ class DistributedTransaction:
 
     def _check_branch_limit(self, number: int) -> None:
         if len(self._enlisted) + len(self._effects) + number > BRANCHES_MAX:
-            raise InvalidArgument(f"a transaction has at most {BRANCHES_MAX} branches.")
+            raise InvalidArgument(
+                f"a transaction can have at most {BRANCHES_MAX} branches, and this call would "
+                "exceed that limit."
+            )
 
     @property
     def _enlistments(self) -> list[Enlistment]:
@@ -476,9 +479,9 @@ class NestedTransaction(DistributedTransaction):
             # A confirm or cancel cannot use ctx.after_commit().
             sent = "by ctx.after_commit()" if outer.after_decision else "sent with delay()"
             raise InvalidArgument(
-                f"transaction {self.name!r} cannot begin here: this step runs after transaction "
-                f"{self.gid} was decided, so no more participants can join. Begin it in a Celery "
-                f"task, {sent}.",
+                f"transaction {self.name!r} cannot begin inside this participant: it would join "
+                f"the outer transaction {self.gid}, whose outcome was decided already. Begin the "
+                f"new transaction in a Celery task, {sent}.",
                 name=self.name,
             )
         rejected = sorted(options)
@@ -493,8 +496,8 @@ class NestedTransaction(DistributedTransaction):
     def cancel(self, reason: str = "cancelled by its caller") -> str | None:
         """Discard this nested transaction's branches, without aborting the outer transaction.
 
-        After `submit`, the branches belong to the outer transaction and this call is rejected. Use
-        `ctx.vote_no` then, which aborts both transactions.
+        After `submit`, the branches belong to the outer transaction and this call is rejected. To
+        abort at that point, call `ctx.vote_no`, which aborts the outer transaction too.
         """
         if not self._open:
             self._reject("cancelled", "call ctx.vote_no() to abort both")
@@ -502,8 +505,9 @@ class NestedTransaction(DistributedTransaction):
         return None
 
     def _wait_deadline(self, wait: Seconds) -> float:
-        """Raise InvalidArgument: there is no outcome until the enclosing participant has
-        returned.
+        """Raise InvalidArgument, because waiting for a nested transaction's result is not allowed.
+
+        There is no outcome until the participant that began the nested transaction has returned.
         """
         self._reject(
             "waited for", "wait for the outer transaction, outside the participant's function"

@@ -111,8 +111,9 @@ class QueueStore(PermitStore, Protocol):
         """
 
     def cancel_wait(self, queue: Declaration, *, op: str) -> None:
-        """Unregister the consumer that is waiting for messages under `op`. If it was already
-        notified, notify the next waiting consumer instead.
+        """Stop notifying a consumer of new messages. `op` is the id of its `reserve` call.
+
+        If that consumer was already notified, notify the next waiting consumer instead.
         """
 
     def settle(
@@ -140,11 +141,16 @@ class QueueStore(PermitStore, Protocol):
         lease_ms: int,
         deadline_ms: int | None = None,
     ) -> list[bool]:
-        """Extend leases to `lease_ms` from now. Return False for each stale receipt."""
+        """Extend the leases of reserved messages to `lease_ms` from now.
+
+        Return one bool per receipt: False if that receipt is no longer valid.
+        """
 
     def wakeup(self, queue: Declaration, op: str) -> AbstractContextManager[Wakeup]:
-        """Return a context manager for the `Wakeup` that is signalled when a message may be
-        available for the consumer waiting under `op`.
+        """Return a context manager for the `Wakeup` on which a consumer waits for messages.
+
+        The `Wakeup` is signalled when a message may be available. `op` is the id of the consumer's
+        `reserve` call.
         """
 
     def peek(self, queue: Declaration, *, state: MessageState, limit: int) -> list[PeekedMessage]:
@@ -285,10 +291,11 @@ class QueueHolds(Protocol):
     def apply(
         self, queue: Declaration, batch: Sequence[OutgoingMessage], *, branch: str
     ) -> HoldState:
-        """Publish the messages that `hold` reserved capacity for, once, and return APPLIED.
+        """Publish the messages that `hold` reserved capacity for, and return APPLIED.
 
-        Delays and expiry times start now. A paused queue accepts the messages. Publish nothing and
-        return CANCELLED if the reservation was cancelled, or GONE if it does not exist.
+        A repeated call does not publish them again. Delays and expiry times start now. A paused
+        queue accepts the messages. Publish nothing and return CANCELLED if the reservation was
+        cancelled, or GONE if it does not exist.
         """
 
     def cancel(
@@ -303,8 +310,8 @@ class QueueHolds(Protocol):
     def forget(self, queue: Declaration, *, branch: str) -> None:
         """Delete the record that keeps a transaction branch's messages from being published twice.
 
-        This is called once the branch has saved its outcome in the database, which then prevents a
-        repeat.
+        This is called once the branch has saved its outcome in the database, because from then on
+        the saved outcome prevents a second publish.
         """
 
     def kept(self) -> list[ActiveHold]:
@@ -327,7 +334,7 @@ class MessageCounter(Protocol):
         """Return the names of the store's queues."""
 
     def count(self, queue: str) -> QueueCounts:
-        """Return the counts and totals of a queue, read in one atomic step."""
+        """Atomically read a queue's message counts and its totals (published, acked and so on)."""
 
     def ids(self, queue: str) -> set[str] | None:
         """Return the ids of all messages in a queue, or None if there are more than `IDS_MAX`."""

@@ -11,16 +11,17 @@ from coordination.security.reencryption import ScannedBatch
 class MessageRewrite:
     """Re-encrypts a stored message's headers, body and error text with the current key.
 
-    The caller saves all the new values of one stored record, or none of them.
+    This class saves nothing. The caller must save all the re-encrypted values of one stored record
+    together, or none of them.
 
     The methods return a value unchanged if it needs no rewrite or cannot be decrypted.
     """
 
     def __init__(self, batch: ScannedBatch, queue: str, *, source: str = "") -> None:
-        """Start re-encrypting a message of `queue`. Its values are counted in `batch`.
+        """Start re-encrypting a message of `queue`.
 
-        For a dead letter, `source` is the queue in which it failed, and to which it may be
-        redriven.
+        `batch` collects the counts that `concord reencrypt` reports. For a dead letter, `source` is
+        the queue in which the message failed, and to which it may be redriven.
         """
         self._batch = batch
         self._queues = message_encryption.binding(*filter(None, (queue, source)))

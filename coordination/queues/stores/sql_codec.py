@@ -249,7 +249,10 @@ def scan_columns(*, bodies: bool) -> str:
 
 
 def decode_scanned(rows: Sequence[Sequence[Any]]) -> ScanPage:
-    """Decode a page of rows of `scan_columns`, which are ordered by sequence number."""
+    """Decode a page of message rows, and return the messages and the next page's cursor.
+
+    The rows must have the columns from `scan_columns`, and be ordered by sequence number.
+    """
     messages = [
         ScannedMessage(
             int(seq), decode_peeked(rest, _STATES.get(MessageStage(int(stage)), MessageState.READY))

@@ -14,7 +14,10 @@ class SqlQueueStore(QueueStore, Protocol):
     """A queue store that keeps each message in a row."""
 
     def count_rows(self, queue: str) -> QueueCounts:
-        """Count a queue's message rows one by one, and read its totals in the same statement."""
+        """Count a queue's message rows, and read its cumulative totals (published, acked etc.).
+
+        One SQL statement does both, so the figures are consistent.
+        """
 
 
 class SqlMessageCounter:
@@ -29,7 +32,7 @@ class SqlMessageCounter:
         return self._store.names()
 
     def count(self, queue: str) -> QueueCounts:
-        """Return the counts and totals of a queue, read in one atomic step."""
+        """Atomically read a queue's message counts and its totals (published, acked and so on)."""
         return self._store.count_rows(queue)
 
     def ids(self, queue: str) -> set[str] | None:

@@ -193,7 +193,7 @@ class QueueWaiter(models.Model):
 class QueueHold(models.Model):
     """Capacity that a prepared transaction has reserved in a SQLite queue.
 
-    PostgreSQL needs no holds, because its messages are part of the prepared transaction.
+    PostgreSQL needs no such rows, because it inserts the messages inside the prepared transaction.
     """
 
     pk = models.CompositePrimaryKey("queue_id", "branch")

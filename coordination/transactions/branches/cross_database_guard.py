@@ -140,7 +140,7 @@ def _other_connections(own: BaseDatabaseWrapper) -> Iterator[BaseDatabaseWrapper
 
 
 class _WriteGuard:
-    """Reject writes and on_commit hooks on other databases while a participant's code runs."""
+    """Rejects a participant's writes and on_commit hooks on databases other than its own."""
 
     def __init__(self, context: Context, using: str) -> None:
         self._context = context

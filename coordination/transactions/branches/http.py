@@ -40,7 +40,10 @@ _VOTES = {"": Vote.YES, "yes": Vote.YES, "read_only": Vote.READ_ONLY}
 
 @spans.traced_prepare
 def prepare(work: BranchWork) -> BranchBallot:
-    """Return the service's vote. Raises RetryLater if the service did not respond."""
+    """Send a prepare request to the branch's HTTP service, and return the service's vote.
+
+    Raises RetryLater if the service did not respond, or sent an unknown vote.
+    """
     if work.remaining_ms <= 0:
         # An earlier call may have prepared the branch, so it still has to be cancelled.
         reason = "the deadline had passed before the service could be called"

@@ -84,10 +84,10 @@ class BarrierRows:
         return execute(self.using, INSERT_BARRIER, self.gid, op, reason, timezone.now()) == 1
 
     def reason(self, op: str) -> str | None:
-        """Return the name of the step that inserted the barrier row for the step `op`, or None.
+        """Return which step inserted the barrier row that stops the step `op` from running again.
 
-        The two can differ: a cancel inserts the row of the reserve step to block a late reserve.
-        None means that the row does not exist.
+        This is usually `op` itself, but a cancel step inserts the reserve step's row to block a
+        late reserve. Return None if the row does not exist.
         """
         if self.serializable:
             with transaction.atomic(using=self.using):
@@ -134,9 +134,9 @@ class BarrierRows:
 
 
 def after_commit(using: str, gid: str) -> Any:
-    """Return the branch's `ctx.after_commit()` signatures, which may be encrypted.
+    """Return the Celery signatures that the branch passed to `ctx.after_commit()`.
 
-    Raises InDoubt if the database does not respond.
+    They may be encrypted. Raises InDoubt if the database does not respond.
     """
     row = read(using, REASON, gid, TRY)
     stored = row[1] if row else None

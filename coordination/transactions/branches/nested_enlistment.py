@@ -34,8 +34,8 @@ def enlist(work: BranchWork, context: Context) -> None:
     """Add the branches that a participant enlisted in a nested transaction to the outer one.
 
     The branches are stored, and prepare requests are sent for those that run in other processes.
-    Those that run in this process are put in `context.joined`. Votes no if the branches cannot be
-    added. Raises StoreUnavailable or OutcomeUnknown.
+    Those that run in this process are put in `context.joined`. The participant's own branch votes
+    no if the new branches cannot be added. Raises StoreUnavailable or OutcomeUnknown.
     """
     if not context.enlisted and (work.attempt == 1 or _is_fixed(work.protocol)):
         return

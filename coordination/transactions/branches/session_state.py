@@ -41,7 +41,8 @@ SELECT
 def restore(saved: Sequence[str]) -> tuple[Statement, ...]:
     """Return the SQL statements that undo a participant's changes to its session settings.
 
-    The statements first check deferred constraints, and then restore `saved`: the values that were
-    read with `COLUMNS` before the participant ran.
+    `saved` holds the PostgreSQL settings, such as the role, from before the participant ran (see
+    `COLUMNS`). The first statement checks deferred constraints, so that deferred triggers still run
+    with the participant's settings.
     """
     return _CHECK_DEFERRED, Statement(_RESTORE, [value for value in saved for _ in range(2)])

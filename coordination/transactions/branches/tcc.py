@@ -164,9 +164,10 @@ def abort_unless_reserved(
 
 
 def _block_reserve(using: str, gid: str) -> bool:
-    """Stop the branch's `reserve` step from running later, by inserting the row that records it.
+    """Stop the branch's `reserve` step from running later. Return False if it already ran.
 
-    Return False if `reserve` already ran.
+    This inserts the barrier row that `reserve` would insert itself. A late `reserve` finds the row
+    and does nothing.
     """
     try:
         atomic = transaction.atomic(using=using, durable=True)
@@ -234,12 +235,12 @@ def retryable_error(using: str, error: Exception, reason: str) -> InDoubt:
 
 
 def _contradicted_result(work: BranchWork, gid: str, error: OutcomeContradicted) -> BranchResult:
-    """Return a branch's result when its store reports the opposite of the decided outcome.
+    """Return a branch's result when its external store reports the opposite of the outcome.
 
-    The store's report is normally the result. The exception is a reported rollback when the
-    branch's database has a row that records the confirm step: the branch then counts as committed.
-    This happens if this process was paused for so long that another process confirmed the branch
-    and the store deleted the reservation.
+    Normally, return what the store reports. But if the store reports a rollback and the branch's
+    database shows that `confirm` ran, return COMMITTED. This happens when this process was paused
+    for so long that another one confirmed the branch, and the store then deleted its record of the
+    reservation.
     """
     confirmed = (
         idempotency_barrier.read(work.using, idempotency_barrier.REASON, gid, CONFIRM) is not None
@@ -297,11 +298,11 @@ def _vote_after_failure(
 ) -> BranchBallot:
     """Return a TCC branch's vote after its `reserve` step raised, and block any later `reserve`.
 
-    Otherwise a redelivered message could run `reserve` after the branch has finished.
+    If it were not blocked, a redelivered message could run `reserve` after the branch has finished.
 
-    The vote is normally no. If a `reserve` did commit, the branch stays unfinished, so that its
-    `cancel` runs. A saga's pivot (the step whose commit decides the saga) cannot be undone, so it
-    votes yes if it has committed.
+    The vote is normally no. If `reserve` has committed despite the error, the branch is not marked
+    as finished, so that its `cancel` runs later. A saga's pivot (the step whose commit decides the
+    saga) cannot be undone, so it votes yes if it has committed.
     """
     try:
         unreserved = _block_reserve(work.using, gid)

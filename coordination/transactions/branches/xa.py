@@ -233,7 +233,10 @@ def _result_from_witness(work: BranchWork, gid: str, outcome: Outcome) -> Branch
 
 
 def literal(gid: str) -> str:
-    """Quote a branch gid as an SQL literal, because utility commands take no parameters."""
+    """Quote a branch's id as an SQL literal, because PREPARE TRANSACTION takes no parameters.
+
+    The same applies to COMMIT PREPARED and ROLLBACK PREPARED.
+    """
     if LITERAL.fullmatch(gid) is None:
         raise ValueError(f"{gid!r} is not the id of a transaction's branch")
     return f"'{gid}'"

@@ -123,10 +123,11 @@ class XaAttempt:
         *,
         pending_begin: PendingBegin | None = None,
     ) -> None:
-        """Create the attempt.
+        """Set up one attempt to run `participant` for the branch `work`.
 
-        `pending_begin` is the insert of the transaction's own rows, if that is still in flight. The
-        attempt waits for it before storing any branch of a nested transaction.
+        Pass `pending_begin` if the distributed transaction is still being inserted into the
+        coordinator's database. If the participant starts a nested transaction, the attempt waits
+        for that insert before it stores the nested branches.
         """
         self.work = work
         self.participant = participant
@@ -252,9 +253,10 @@ class XaAttempt:
         This sends the insert of the row that proves the branch's commit (its witness row), and then
         `final_statements` (PREPARE or COMMIT).
 
-        If the participant wrote nothing, that request fails and the server logs an error. For a
-        participant that wrote nothing last time, `final_statements` are therefore left out, and
-        `finish_seal` sends them only if there were writes.
+        If the participant wrote nothing, the insert fails on purpose to skip `final_statements`,
+        and PostgreSQL logs an error. To avoid that log entry, a participant that wrote nothing on
+        its previous run is handled in two steps: this call only checks for writes and inserts the
+        row, and `finish_seal` sends `final_statements` if there were writes.
         """
         if not self.can_persist:
             raise RuntimeError(

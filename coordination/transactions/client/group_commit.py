@@ -71,7 +71,7 @@ class GroupCommit(Generic[Item]):
         self.reset_after_fork()
 
     def reset_after_fork(self) -> None:
-        """Empty the queue of waiting threads and reset the lock and pacing, as needed after a fork.
+        """Reset the wait queue, the mutex and the interval between commits in a forked child.
 
         The threads that were waiting exist only in the parent process.
         """
@@ -104,9 +104,10 @@ class GroupCommit(Generic[Item]):
             raise
 
     def _withdraw(self, member: _GroupMember[Item]) -> bool:
-        """Remove a thread from the wait queue and, if it is the leader, promote the next thread.
+        """Remove a thread from the queue of threads that wait for a group commit.
 
-        Return False if a leader has already started to process the thread's item.
+        If it was the leader (the thread that commits for all), the next thread takes over. Return
+        False if it is too late, because the thread's item is already being processed.
         """
         with self._lock:
             is_waiting = member in self._waiting
@@ -152,7 +153,7 @@ class GroupCommit(Generic[Item]):
 
 @dataclass(slots=True)
 class _BeginRequest:
-    """One caller's transaction in a group commit."""
+    """A request to insert a new transaction's rows, in one commit with other threads' requests."""
 
     new: NewTransaction
     maybe_applied: bool = False

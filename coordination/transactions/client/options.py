@@ -33,8 +33,9 @@ def check_option_names(options: Iterable[str]) -> None:
     """
     if "timeout" in options:
         raise InvalidArgument(
-            "distributed_transaction takes no timeout=: pass deadline= for how long it may stay "
-            "undecided, or wait= to result() for how long to wait for the outcome."
+            "distributed_transaction takes no timeout=: pass deadline= to limit how long the "
+            "transaction may stay undecided, or call result(wait=...) to limit how long you wait "
+            "for the outcome."
         )
     for option in options:
         if option not in OPTION_NAMES:

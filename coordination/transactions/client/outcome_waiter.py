@@ -41,8 +41,8 @@ def wait_deadline(deadline_ms: int) -> float:
 class OutcomeWaiter:
     """Waits for one transaction's outcome on behalf of the transaction's caller.
 
-    `quorum` is set if the outcome is decided in the Paxos quorum, which can then be read while the
-    coordinator's database is down.
+    `quorum` is set if the Paxos quorum decides the outcome. The waiter can then read the outcome
+    from the quorum even while the coordinator's database is down.
     """
 
     gid: str

@@ -261,8 +261,10 @@ class PostgreSQLQueues:
 
     @contextmanager
     def wakeup(self, queue: Declaration, op: str) -> Iterator[Wakeup]:
-        """Yield the `Wakeup` that signals new messages to the consumer waiting under `op`, and
-        start the LISTEN thread.
+        """Yield the `Wakeup` on which a consumer sleeps until messages arrive.
+
+        `op` is the id of the consumer's `reserve` call. This also starts the thread that LISTENs
+        for PostgreSQL's notifications.
         """
         with self._wakeups.register(op) as wakeup:
             self._listener.start()
@@ -408,7 +410,10 @@ class PostgreSQLQueues:
         return sql_codec.decode_stats(rows[0], queue, store=self.alias)
 
     def count_rows(self, queue: str) -> QueueCounts:
-        """Count a queue's message rows one by one, and read its totals in the same statement."""
+        """Count a queue's message rows, and read its cumulative totals (published, acked etc.).
+
+        One SQL statement does both, so the figures are consistent.
+        """
         return sql_codec.decode_counts(self._run(COUNT_ROWS, queue)[0], queue, store=self.alias)
 
     def names(self) -> list[str]:

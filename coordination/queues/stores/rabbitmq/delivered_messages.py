@@ -99,8 +99,9 @@ class Inbox:
         return batch
 
     def cancel_wait(self, op: str) -> None:
-        """Unregister the consumer that is waiting for messages under `op`. If it was already
-        notified, notify the next waiting consumer instead.
+        """Stop notifying a consumer of new messages. `op` is the id of its `reserve` call.
+
+        If that consumer was already notified, notify the next waiting consumer instead.
         """
         with self._mutex:
             waited = self._waiters.pop(op, None) is not None
@@ -108,11 +109,11 @@ class Inbox:
         self._notify(waiter)
 
     def _pop_batch(self, count: int) -> tuple[list[UnackedMessage], list[UnackedMessage]]:
-        """Pop up to `count` prefetched messages, within `BATCH_BYTES_MAX`. Return them, and
-        separately the duplicates: messages whose id is already leased or in the batch.
+        """Pop up to `count` prefetched messages, limited to `BATCH_BYTES_MAX` in total.
 
-        A duplicate can be dropped, because RabbitMQ redelivers the other copy unless it is
-        completed.
+        Return (batch, duplicates). A duplicate has the same id as a message that is already leased
+        or in the batch. It is safe to drop, because RabbitMQ keeps that other message until it is
+        acked.
         """
         batch: list[UnackedMessage] = []
         duplicates: list[UnackedMessage] = []
@@ -180,7 +181,7 @@ class Inbox:
         self.hold(_withheld_key(unacked.id), unacked, until)
 
     def extend(self, receipt: str, until: float) -> None:
-        """Extend a lease, if this process holds the message."""
+        """Extend the lease of the message with this `receipt`, if this process has reserved it."""
         with self._mutex:
             if receipt in self._leased:
                 self._leased[receipt] = (until, self._leased[receipt][1])
@@ -445,8 +446,9 @@ class Inbox:
         """Cancel this process's AMQP subscriptions to the queue, and requeue the prefetched
         messages.
 
-        RabbitMQ 3.10 closes the connection if a consumer is cancelled before it is confirmed, so
-        `_raise_prefetch` cancels such a consumer when the confirmation arrives.
+        RabbitMQ 3.10 closes the connection if a subscription is cancelled before the broker has
+        confirmed it. Such a subscription is skipped here, and `_raise_prefetch` cancels it when the
+        confirmation arrives.
         """
         channel = self._channel
         with self._mutex:

@@ -206,7 +206,7 @@ class DeliveryState(PermitStore, Protocol):
         """Return whether each message is leased, even by a consumer that lost its connection."""
 
     def mark_done(self, queue: str, ids: Sequence[str], *, op: str) -> None:
-        """Mark messages as completed or moved away, so that redeliveries are dropped."""
+        """Mark messages as completed or moved to another queue, so redeliveries are dropped."""
 
     def reset_attempts(self, queue: str, ids: Sequence[str]) -> None:
         """Delete the saved delivery state of these messages, which resets their attempt counts."""

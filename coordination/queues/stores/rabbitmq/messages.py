@@ -36,8 +36,10 @@ class UnackedMessage(NamedTuple):
 
 
 def envelope(message: OutgoingMessage, queue: Declaration) -> AmqpMessage:
-    """Build the AMQP message for a new message. Its timestamp comes from the publisher's clock,
-    because the broker's timestamps have only whole seconds.
+    """Convert an outgoing Concord message to an AMQP message.
+
+    Its timestamp comes from the publisher's clock, because the broker's timestamps have only whole
+    seconds.
     """
     headers: dict[str, Any] = {AT: _now_us(), COPY: token_hex(6)}
     if message.headers != "{}":

@@ -53,8 +53,9 @@ class Redelivery:
         op: str,
         deadline_ms: int | None,
     ) -> bool:
-        """Like `dead_letter`, but log a failure and return False. The message is then dead-lettered
-        when RabbitMQ redelivers it.
+        """Move a message to the dead-letter queue. On a store error, log it and return False.
+
+        After such an error, the move is retried when RabbitMQ redelivers the message.
         """
         try:
             self.dead_letter(queue, inbox, unacked, error, op=op, deadline_ms=deadline_ms)
@@ -132,8 +133,8 @@ class Redelivery:
         """Publish a copy of a message to the dead-letter queue, and ack the original.
 
         If the dead-letter queue rejects the copy, for example because it is full, try again later.
-        Raises StoreUnavailable or OutcomeUnknown. RabbitMQ then redelivers the original, and
-        `DeliveryState` shows that it still has to be dead-lettered.
+        Raises StoreUnavailable or OutcomeUnknown. After either error, RabbitMQ redelivers the
+        original, and `DeliveryState` shows that it still has to be dead-lettered.
         """
         envelope = messages.dead_letter_copy(unacked.message, unacked.id, queue, error)
         try:

@@ -121,7 +121,7 @@ class RabbitMQQueues(UnsupportedOperations):
         digest: str = "",
         deadline_ms: int | None = None,
     ) -> list[PublishResult]:
-        """Publish a batch. If only some messages are confirmed, the error states how many."""
+        """Publish a batch. If RabbitMQ confirms only part, raise an error that says how much."""
         due = clock.monotonic() + (deadline_ms or self.deadline_ms) / 1000
         if digest:
             saved = self._state.first_digest(
@@ -241,7 +241,10 @@ class RabbitMQQueues(UnsupportedOperations):
         lease_ms: int,
         deadline_ms: int | None = None,
     ) -> list[bool]:
-        """Extend leases. Return False for each stale receipt."""
+        """Extend the leases of reserved messages to `lease_ms` from now.
+
+        Return one bool per receipt: False if that receipt is no longer valid.
+        """
         inbox, until = self._inbox(queue), clock.monotonic() + lease_ms / 1000
         attempts = [parse_receipt(receipt) for receipt in receipts]
         extended = self._state.extend(
@@ -348,7 +351,7 @@ class RabbitMQQueues(UnsupportedOperations):
     def count_possible_messages(self) -> int:
         """Return 0 if the store holds no message, and otherwise an estimate of their number.
 
-        The broker does not report the messages that it has sent ahead to other processes, so each
+        The broker does not report the messages that other processes have prefetched, so each
         connected consumer counts as one message.
         """
         total = 0
@@ -459,7 +462,7 @@ class RabbitMQQueues(UnsupportedOperations):
         if not reserved and not all(dead_lettered):
             raise StoreUnavailable(
                 f"Queue {queue.name!r}: its failed messages cannot be published to the "
-                "dead-letter queue at the moment. Check that queue on the broker.",
+                "dead-letter queue at the moment. Check the dead-letter queue in RabbitMQ.",
                 name=queue.name,
                 store=self.alias,
             )

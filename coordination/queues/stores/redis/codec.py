@@ -51,8 +51,9 @@ def is_plain(message: OutgoingMessage) -> bool:
 
 
 def encode_blocks(batch: Sequence[OutgoingMessage]) -> Iterator[Any]:
-    """Encode messages that have no options other than headers as arguments for `publish.lua`,
-    packed into blocks of several messages each.
+    """Encode messages as arguments for `publish.lua`, packing several into each value (a block).
+
+    The messages must have no options other than headers.
     """
     yield "block"
     ids: list[str] = []

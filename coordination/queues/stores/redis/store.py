@@ -191,8 +191,9 @@ class RedisQueues:
         return [digit == ord("1") for digit in reply]
 
     def wakeup(self, queue: Declaration, op: str) -> AbstractContextManager[Wakeup]:
-        """Return a context manager for the `Wakeup` that signals new messages to the consumer
-        waiting under `op`.
+        """Return a context manager for the `Wakeup` that tells a consumer about new messages.
+
+        `op` is the id of the consumer's `reserve` call.
         """
         return self._notifier(queue).register(op)
 

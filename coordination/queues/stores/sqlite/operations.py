@@ -261,7 +261,10 @@ def reserve(
 
 
 def _next_ready(tx: QueueTransaction, count: int, *, skipping: int) -> list[Row]:
-    """Return up to `count` messages to deliver, looking past up to `skipping` expired ones."""
+    """Return up to `count` ready messages from the front of the queue, omitting expired ones.
+
+    `skipping` is the number of extra rows to read, to make up for the expired messages.
+    """
     front = tx.rows(READY, tx.id, MessageStage.READY, count + skipping)
     live = [row for row in front if not 0 < row["expires_us"] <= tx.now_us]
     is_suspect = bool(live) and live[0]["sort"] < 0

@@ -230,8 +230,10 @@ class SqliteQueues:
 
     @contextmanager
     def wakeup(self, queue: Declaration, op: str) -> Iterator[Wakeup]:
-        """Yield the `Wakeup` that signals new messages to the consumer waiting under `op`, and
-        start listening on the notification pipe.
+        """Yield the `Wakeup` on which a consumer sleeps until messages arrive.
+
+        `op` is the id of the consumer's `reserve` call. This also starts listening on the pipe
+        through which this process receives notifications.
         """
         with self._wakeups.register(op) as wakeup:
             if self._pipe.start():
@@ -365,7 +367,10 @@ class SqliteQueues:
         return sql_codec.decode_stats(row, queue, store=self.alias)
 
     def count_rows(self, queue: str) -> QueueCounts:
-        """Count a queue's message rows one by one, and read its totals in the same statement."""
+        """Count a queue's message rows, and read its cumulative totals (published, acked etc.).
+
+        One SQL statement does both, so the figures are consistent.
+        """
         with self.read_transaction() as db:
             params = {"name": queue, "now": clock.time_ns() // 1_000}
             row = db.execute(COUNT_ROWS, params).fetchone()

@@ -88,7 +88,7 @@ class QueueTransaction:
         return None if row is None else str(row[0])
 
     def save_result(self, result: str, result_ttl_ms: int) -> str:
-        """Save `result` so that a retry with the same op id can return it, and return it."""
+        """Save this call's `result` for retries with the same op id, and return it unchanged."""
         until_us = self.now_us + result_ttl_ms * 1_000
         self.db.execute(
             "INSERT OR REPLACE INTO concord_queue_answer VALUES (?, ?, ?, ?)",
@@ -152,8 +152,10 @@ class QueueTransaction:
         return range(last - count + 1, last + 1)
 
     def enqueue(self, rows: Sequence[Row]) -> None:
-        """Append messages to the queue. A message waits if an earlier message of its group is
-        ready, delayed or in flight.
+        """Append messages to the queue.
+
+        Messages with the same `group` are delivered one at a time, so a message is blocked while an
+        earlier one of its group is ready, delayed or in flight.
         """
         for given, seq in zip(rows, self.allocate_seqs(len(rows)), strict=True):
             row = given | {"queue_id": self.id, "seq": seq}
@@ -197,8 +199,10 @@ class QueueTransaction:
         self.update(row, **state, taken_by="", attempts=row["attempts"] - 1)
 
     def delete(self, rows: Iterable[Row]) -> int:
-        """Delete messages, and unblock the next message of each affected group. Return the number
-        of messages unblocked.
+        """Delete messages, and return how many other messages this unblocks.
+
+        Messages with the same `group` are delivered one at a time, so deleting one can unblock the
+        next.
         """
         groups = set()
         for row in rows:
@@ -230,8 +234,10 @@ class QueueTransaction:
     def dead_letter(
         self, rows: Sequence[Row], dead_letters: "QueueTransaction", error: str, **data: Any
     ) -> int:
-        """Move messages to the dead-letter queue. Return the number of later messages in their
-        groups that this unblocked.
+        """Move messages to the dead-letter queue, and return how many others this unblocks.
+
+        Messages with the same `group` are delivered one at a time, so removing one can unblock the
+        next.
         """
         if not rows:
             return 0

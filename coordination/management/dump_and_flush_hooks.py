@@ -74,7 +74,7 @@ def _create_functions(*, using: str, **kwargs: Any) -> None:
 
 
 def _fill_audit_log(*, using: str, **kwargs: Any) -> None:
-    """Copy earlier interventions into the audit log, once `migrate` has committed its tables."""
+    """Copy operator actions that predate the audit log into it, once `migrate` has committed."""
     if not kwargs.get("plan") or connections[using].in_atomic_block:
         return
     with suppress(ImproperlyConfigured):  # `migrate --skip-checks` works with invalid settings

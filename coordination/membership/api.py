@@ -154,7 +154,7 @@ class Membership:
             pause.wait(JOIN_RETRY_S)
 
     def leave(self) -> None:
-        """Leave the ring, so that other members take over at once.
+        """Leave the ring, so that the other members take over this member's keys at once.
 
         Raises StoreUnavailable or OutcomeUnknown if the store does not confirm it. The removal is
         then retried in the background, and this process no longer considers itself a member.

@@ -60,7 +60,7 @@ class EventCommitter:
     def __init__(
         self, event_log: EventLog, projections: Sequence[Projection], feed: Feed | None
     ) -> None:
-        """If `feed` is given, committed events are also appended to that Redis stream."""
+        """Set up the committer. It also appends committed events to the Redis `feed`, if given."""
         self.event_log, self.projections = event_log, ProjectionDispatcher(projections)
         self._publisher = None if feed is None else FeedPublisher(feed, event_log, self.projections)
         # Makes this process append to the feed in the order of its commits.
@@ -108,7 +108,10 @@ class EventCommitter:
                 self._publisher.publish(changes, after=end - len(events), epoch=epoch)
 
     def repair_feed(self) -> None:
-        """Append the events that the Redis feed lacks. Raises the errors of `database.run`."""
+        """Copy any events that the Redis feed is missing from the database to that feed.
+
+        Raises the errors of `database.run`.
+        """
         if self._publisher is not None:
             with self._lock:
                 self._publisher.repair()
@@ -136,7 +139,8 @@ class EventCommitter:
     def _run(self, before: list[Statement], count: int, after: list[Statement]) -> tuple[int, str]:
         """In one transaction, run `before`, reserve `count` feed positions, and run `after`.
 
-        Return the last reserved position and the feed's epoch (an id that changes on a restart).
+        Return the last reserved position and the event feed's epoch, an id that changes whenever
+        the feed's Redis stream is restarted.
         """
         reserve = Statement(_RESERVE, (count,))
         try:

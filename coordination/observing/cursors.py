@@ -49,7 +49,7 @@ _DIVIDED_BY_ZERO: Final = "22012"
 
 
 class CursorMove(NamedTuple):
-    """The old and new values of one cursor."""
+    """The old and new values of a `Cursor` row, which records how far events are processed."""
 
     name: str
     old_seq: int

@@ -30,7 +30,7 @@ WHERE i.object = %s AND e.id = i.event_id
 def intervention(
     event: StoreEvent, *, actor: str, action: str, name: str, reason: str
 ) -> dict[str, Any]:
-    """Return the intervention row for an action of `actor` on the object `name`, as JSON values."""
+    """Return the `Intervention` row that records an operator's action, as JSON values."""
     return {
         "event_id": event.id,
         "at": event.at.isoformat(),
@@ -43,7 +43,7 @@ def intervention(
 
 
 def save(rows: Sequence[Mapping[str, Any]]) -> list[Statement]:
-    """Return the statement that inserts these rows, or an empty list if there are none.
+    """Return a list with the SQL that inserts these `Intervention` rows, or [] without rows.
 
     Rows that already exist are left unchanged.
     """
@@ -51,7 +51,7 @@ def save(rows: Sequence[Mapping[str, Any]]) -> list[Statement]:
 
 
 def clear(object_type: str) -> Statement:
-    """Return SQL that deletes one object type's rows before the read models are rebuilt.
+    """Return SQL that deletes one object type's `Intervention` rows before they are rebuilt.
 
     Only the rows that the rebuild recreates from events are deleted.
     """

@@ -23,9 +23,7 @@ READ: Final = "SELECT name, value FROM concord_total"
 
 
 def increment(amounts: Mapping[str, int]) -> Statement:
-    """Return a statement that adds the amounts to their totals, creating those that do not
-    exist.
-    """
+    """Return SQL that adds each amount to the `Total` row of that name, creating missing rows."""
     return Statement(INCREMENT, (json.dumps(amounts),))
 
 

@@ -46,7 +46,10 @@ class Observer:
         self._audit_import_due = clock.monotonic()
 
     def step(self) -> int:
-        """Number one batch of new events, apply it and publish it. Return the number of events.
+        """Process one batch of new events, and return the number of events.
+
+        The events get sequence numbers, update the dashboard's records, and are published on the
+        live event feed.
 
         Raises CursorMoved if another observer committed first, and the errors of `database.run`.
         """

@@ -105,7 +105,10 @@ class JobSequence:
         self._jobs, self._current = jobs, 0
 
     def step(self) -> int:
-        """Run one step of the current job. Return 0 when the last job is done, and start over."""
+        """Run one step of the first unfinished job, and return how many items it processed.
+
+        Return 0 once all jobs are done. The next call then starts again with the first job.
+        """
         while self._current < len(self._jobs):
             index = self._current
             self._current += 1  # A job that keeps failing must not block the later ones.

@@ -84,9 +84,9 @@ and released. Its events are checked and stored in any case.
 def sample_size(groups: Collection[Collection[Any]]) -> int:
     """Return the maximum number of history rows to save for each of `groups`.
 
-    A group holds one object's uneventful operations, such as a queue's messages that were acked at
-    once. All are saved if they total at most `ROUTINE_ROWS_MAX`. Otherwise the groups share that
-    limit equally, with at least one row each.
+    A group holds one object's routine operations, such as a queue's messages that were delivered
+    once and acked. Every operation gets a row if there are at most `ROUTINE_ROWS_MAX` in total.
+    Otherwise the groups share that limit equally, with at least one row each.
     """
     if sum(map(len, groups)) <= ROUTINE_ROWS_MAX:
         return ROUTINE_ROWS_MAX

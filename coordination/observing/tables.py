@@ -61,8 +61,9 @@ class Event(models.Model):
 
     @classmethod
     def check(cls, **kwargs: Any) -> list[checks.CheckMessage]:
-        """Run Django's checks, except that the BRIN index does not need
-        `django.contrib.postgres`.
+        """Run Django's model checks, except the one that requires `django.contrib.postgres`.
+
+        This model's BRIN index works without that app.
         """
         return [each for each in super().check(**kwargs) if each.id != "postgres.E005"]
 

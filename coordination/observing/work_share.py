@@ -79,7 +79,9 @@ class WorkShare:
         self._rank_and_count = rank, count
 
     def leave(self) -> None:
-        """Unregister this observer, so that the others take over its work without a timeout.
+        """Unregister this observer, so that the others take over its work.
+
+        They would otherwise wait for its heartbeat to time out.
 
         Raises the errors of `database.run`.
         """

@@ -385,7 +385,7 @@ class Queue:
     ) -> None:
         """Pause publishing (which then raises QueuePaused), consuming, or both.
 
-        Messages that are already in flight can still be settled.
+        Messages that are already in flight can still be acked, nacked or rejected.
         """
         self.require(Capability.PAUSE)
         metadata = audit_metadata(actor, reason)
@@ -597,7 +597,7 @@ def queue(
 
     Args:
         name: a str, int, UUID or path. Its text is 1 to 200 bytes, without ``{}*\``.
-            A `.dlq` suffix does not count.
+            A `.dlq` suffix does not count towards that length.
         using: the store's alias. By default, the ROUTES setting chooses it.
         visibility: seconds for which a reserved message is leased to its consumer.
             Default: QUEUES["VISIBILITY"].
@@ -666,7 +666,11 @@ class Delivery:
 
     @property
     def body(self) -> Any:
-        """The published body. It is str or bytes if another program sent non-JSON to RabbitMQ."""
+        """The message's decoded body.
+
+        If another program published a body to RabbitMQ that is not JSON, this is the raw str or
+        bytes.
+        """
         # Not a cached_property, whose lock would cost more than the decoding.
         if self._body is _NOT_DECODED:
             self._body = typed_values.unwrap(decode_body(self._message.body))

@@ -34,7 +34,8 @@ class QueueEffects:
         target: Queue = name_or_queue if is_queue else queue(name_or_queue, using=using)
         if is_queue and using is not None:
             raise InvalidArgument(
-                "using= cannot be combined with a Queue object: pass it to queue() instead.",
+                "using= cannot be combined with a Queue object, which already has a store. "
+                "Pass using= to queue() instead.",
                 name=target.name,
             )
         alias = target.store.alias

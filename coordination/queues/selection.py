@@ -67,7 +67,8 @@ class Selection:
     def includes(self, message: PeekedMessage) -> bool:
         """Return whether a message matches the selection's ids, source and dead-letter filters.
 
-        `last_seq` is not checked here, so the caller must pass only messages up to that number.
+        The selection's `last_seq` (its highest message sequence number) is not checked here, so the
+        caller must leave out later messages.
         """
         if self.ids:
             return message.id in self.ids
@@ -272,7 +273,7 @@ def _can_scan(selection: Selection, length: int) -> bool:
 
 
 def _scan(selection: Selection, *, bodies: bool) -> Iterator[ScannedMessage]:
-    """Yield each message of the queue up to the selection's last sequence number, once."""
+    """Yield each message of the queue once, up to the sequence number `selection.last_seq`."""
     assert selection.last_seq is not None
     queue = selection.queue.queue
     seen: set[int] = set()
@@ -366,10 +367,10 @@ def _require_only_selected(selection: Selection, verb: BulkAction) -> None:
     ):
         return
     raise InvalidArgument(
-        f"Queue {name!r} may hold other messages besides the selected dead letters. They cannot be "
-        "filtered out, because the store cannot list messages or the queue has more than "
-        f"{SCAN_MAX:,}. The action was refused, because it would affect them too. Open {name!r} to "
-        "act on all of its messages."
+        f"The action was refused, because it would affect every message in queue {name!r}, which "
+        "may hold other messages besides the selected dead letters. The selection cannot be "
+        "applied, because the store cannot list messages or the queue has more than "
+        f"{SCAN_MAX:,} messages. To act on all of them, start from the page of queue {name!r}."
     )
 
 

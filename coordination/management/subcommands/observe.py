@@ -60,7 +60,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def handle(options: Mapping[str, Any]) -> None:
-    """Run until SIGINT or SIGTERM. The loops survive store outages."""
+    """Run the observer until SIGINT or SIGTERM, retrying through store outages.
+
+    With `--once` or `--rebuild`, do that work and return instead.
+    """
     database.require_postgresql(_using())
     if options["rebuild"]:
         applied = rebuild(EventLog(_using()), _projections())
@@ -99,7 +102,7 @@ def _make_loops(share: WorkShare) -> list[ObserverLoop]:
 
 
 def _make_jobs(using: str) -> list[ObserverLoop]:
-    """Return the loops that only one observer needs to run."""
+    """Return the background loops that run in only one observer process, even if several exist."""
     jobs = [loop for pipeline in PIPELINES for loop in pipeline.make_loops(using)]
     # The pruners run rarely, so they share a thread and a database connection.
     optimistic = HistoryCompactor(using, "optimistic", audit_cursor=FEED_CURSOR)

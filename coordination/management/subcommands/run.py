@@ -133,7 +133,10 @@ def parse_seconds(text: str) -> float:
 
 
 def handle(options: Mapping[str, Any]) -> int:
-    """Supervise until SIGTERM or SIGINT. Return 1 if a process had to be killed."""
+    """Start and supervise Concord's background processes until SIGTERM or SIGINT.
+
+    Return 1 if a process had to be killed.
+    """
     plan = _plan(options)
     if options["dry_run"]:
         sys.stdout.write("".join(f"{line}\n" for line in plan.describe()))
@@ -190,8 +193,9 @@ def _plan(options: Mapping[str, Any]) -> RunPlan:
         )
     if options["queues"] and Role.CALL in plan.skipped:
         raise CommandError(
-            f"--queues is for the role call, which is not started: {plan.skipped[Role.CALL]}. "
-            "Only that role's Celery worker consumes the extra queues. Start it, or omit --queues.",
+            "--queues is for the role called 'call', whose Celery worker consumes the extra "
+            f"queues. This command would not start that role: {plan.skipped[Role.CALL]}. "
+            "Omit --queues, or change the options or settings that leave the role out.",
             returncode=2,
         )
     return plan

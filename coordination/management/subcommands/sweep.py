@@ -36,7 +36,7 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 
 def handle(options: Mapping[str, Any]) -> None:
-    """Sweep until SIGTERM or SIGINT, then finish the current pass."""
+    """Run the sweeper until SIGTERM or SIGINT, then let it finish the work in progress."""
     # Outboxes work on any database. The other loops need the coordinator's PostgreSQL tables.
     using = conf.current().transactions.using
     is_coordinator = database.is_postgresql(using)

@@ -81,9 +81,7 @@ class HeartbeatThread:
                 self._thread = runtime.start_thread(self._run, "concord-beats")
 
     def pin(self, membership: HeartbeatTarget) -> None:
-        """Keep a joined membership from being garbage-collected, and make it leave at process
-        exit.
-        """
+        """Keep `membership` from being garbage-collected, and leave its ring at process exit."""
         self.register(membership)
         with self._mutex:
             self._pinned.add(membership)

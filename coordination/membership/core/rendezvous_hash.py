@@ -58,10 +58,10 @@ def assign_slots(members: tuple[tuple[str, int], ...]) -> tuple[str, ...]:
 
 
 def _enforce_load_limit(owners: dict[int, str], members: Mapping[str, int]) -> None:
-    """Move hash slots from members above the load limit to members with spare capacity.
+    """Move hash slots from overloaded ring members to members with spare capacity.
 
-    An overloaded member loses the slots that were assigned to it last. `owners` is changed in
-    place.
+    A member is overloaded if it owns more than `LOAD_MAX` times its fair share by weight. It loses
+    the slots that were assigned to it last. `owners` is changed in place.
     """
     total_weight = sum(members.values())
     owned = Counter(owners.values())

@@ -39,7 +39,7 @@ _BACKENDS: dict[str, Callable[[str], MemberStore]] = {
 
 @conf.cached
 def member_store(alias: str) -> MemberStore:
-    """Return the `MemberStore` that keeps group members in the store `alias`.
+    """Return the `MemberStore` that tracks hash ring members in the store named `alias`.
 
     Raises NotSupportedByStore, before any I/O, if that store does not support membership.
     """

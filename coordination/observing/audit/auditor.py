@@ -67,7 +67,8 @@ EVIDENCE_AGE_MAX = timedelta(hours=1)
 class AuditSpec:
     """The configuration of one auditor: which events it checks, and where it saves its results.
 
-    It names the audited object type, the auditor's verdict and cursor rows, and the objects' table.
+    The fields name the type of object to audit (such as "lock"), the table that lists those
+    objects, and the rows in which the auditor saves its verdict and its progress.
     """
 
     object_type: str

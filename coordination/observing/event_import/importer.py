@@ -81,7 +81,9 @@ class EventImporter(ABC, Generic[EventT]):
         sources: Sequence[EventSource[EventT]],
         gap_handlers: Mapping[str, GapHandler] | None = None,
     ) -> None:
-        """Set up an importer for this observer's `share` of the streams of `sources`.
+        """Set up an importer for the event streams of `sources`.
+
+        If several observers run, `share` decides which of those streams this one imports.
 
         `gap_handlers` maps a store alias to the handler that repairs the read models after that
         store has lost events. For a store without a handler, the loss is only recorded.
@@ -104,7 +106,7 @@ class EventImporter(ABC, Generic[EventT]):
         """
 
     def limit_page(self, page: StreamPage[EventT]) -> StreamPage[EventT]:
-        """Let a subclass shorten a page that would take too long to process."""
+        """Let a subclass shorten a page of events that would take too long to process."""
         return page
 
     def after_commit(self, batch: ShardBatch[EventT], events: Sequence[StoreEvent]) -> None:
@@ -169,7 +171,10 @@ class EventImporter(ABC, Generic[EventT]):
     def _import_batches(
         self, store: _ImportedStore[EventT], batches: Sequence[ShardBatch[EventT]]
     ) -> int | None:
-        """Commit the batches. Return the number of events or, without any, of cursors advanced.
+        """Save the batches of events read from one store, and advance the store's import cursors.
+
+        Return the number of events saved. If there were none, return the number of cursors that
+        were advanced.
 
         Return None and commit nothing if the observer must first process events that an earlier
         Concord release imported from this store.

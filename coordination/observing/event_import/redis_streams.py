@@ -24,7 +24,9 @@ def read_streams(
     limit: int,
     kept: int,
 ) -> dict[int, StreamPage[EventT]]:
-    """Read one page per shard. Raises StoreUnavailable or OutcomeUnknown.
+    """Read a page of events from each Redis stream (one stream per shard).
+
+    Raises StoreUnavailable or OutcomeUnknown.
 
     Args:
         store: the Redis that holds the streams.

@@ -83,8 +83,8 @@ class ImportRepository:
     def reserve_ids(self, count: int) -> list[int]:
         """Return `count` new event ids, or an empty list if the import has to wait.
 
-        It waits until the observer has processed the events that an earlier Concord release
-        imported from this store, because those must come first.
+        The import has to wait while the observer has unprocessed events that an earlier Concord
+        release imported from this store, because those must come first.
         """
         statement = Statement(RESERVE_IDS, (count, f"{self._object_type} {self._alias} "))
         ids: list[int] = json.loads(database.run(self._using, statement)[0].rows[0][0] or "[]")

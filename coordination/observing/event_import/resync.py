@@ -109,8 +109,7 @@ class SnapshotResync(GapHandler, ABC, Generic[NameT, SnapshotT]):
     def snapshot_events(
         self, batch: ShardBatch[Any], snapshots: Mapping[NameT, SnapshotT]
     ) -> tuple[Sequence[StoreEvent], Collection[NameT]]:
-        """Convert snapshots of objects' current state to events to import with one shard's
-        batch.
+        """Convert snapshots of objects' current state to events, which are imported with `batch`.
 
         Return the events, and the names of the objects that need no further snapshot.
         """
@@ -140,8 +139,9 @@ class SnapshotResync(GapHandler, ABC, Generic[NameT, SnapshotT]):
         self._snapshots, self._resynced = {}, set()
 
     def read_store(self, *, is_behind: bool) -> None:
-        """Queue the objects of shards that lost events, and take the next batch of snapshots.
+        """Read the current state (a snapshot) of the next objects whose records need repair.
 
+        If a shard of the event stream has lost events, all its objects are first queued for repair.
         No snapshots are taken while the import has a backlog (`is_behind`).
         """
         if self._unlisted:

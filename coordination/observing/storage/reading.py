@@ -69,7 +69,7 @@ FROM given, bound
 
 @dataclass(frozen=True, slots=True)
 class HistoryWindow:
-    """The feed positions above `after` and up to `until`."""
+    """A range of positions in the event feed: above `after`, and up to and including `until`."""
 
     after: int
     until: int

@@ -38,8 +38,8 @@ def insert_events(events: Sequence[StoreEvent], guessed_end: int | None = None) 
     """Return the statements that store events of one object type, which are in feed order.
 
     Many events are packed into one row. Only an operator's action gets a row of its own, because an
-    `Intervention` refers to it by id. Values that PostgreSQL rejects are replaced in `events`, so
-    that they cannot block all later events.
+    `Intervention` refers to it by id. Values that PostgreSQL cannot store, such as NaN, are
+    replaced in `events` by text, because a failing insert would block all later events.
 
     If the events' feed positions are provisional, pass the transaction's last provisional position
     as `guessed_end`. The SQL then corrects them (see `FEED_SHIFT`).

@@ -30,7 +30,8 @@ def queue_intervention(
 def audited_with_actor(action: Action) -> Callable[[Method], Method]:
     """Decorate a `Queue` method, so that a call with an `actor` is audited as an operator action.
 
-    A call without an `actor` is the application's own work, which must not depend on the audit log.
+    A call without an `actor` comes from application code. It is not audited, so that it works even
+    if the audit log is unavailable.
     """
 
     def decorate(method: Method) -> Method:

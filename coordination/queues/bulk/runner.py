@@ -77,9 +77,10 @@ def advance(op: str, *, within_s: float) -> CoordinationError | None:
 def advance_all() -> int:
     """Run the next step of up to 100 due bulk operations, and return how many steps succeeded.
 
-    An operation's first step is never run here. That step fixes which messages are affected, so
-    running it late would include messages published after the operator confirmed. Operations whose
-    process died during a step that cannot be repeated are marked as stopped.
+    A step is one batch of a move, redrive or purge. An operation's first step is never run here: it
+    determines which messages are affected, so running it late would include messages published
+    after the operator confirmed. Operations whose process died during a step that cannot be
+    repeated are marked as stopped.
     """
     using = _using()
     due = QueueSweep.objects.using(using).filter(
@@ -163,7 +164,7 @@ def _apply_step(row: QueueSweep, *, repeatable: bool) -> CoordinationError | Non
 
 
 def _call_store(row: QueueSweep, size: int) -> BulkStepResult:
-    """Send the operation's next step to the store."""
+    """Move, redrive or purge the next `size` messages of the bulk operation `row` in its store."""
     store = queue_store(row.store)
     queue = get_declaration(store, row.queue, {})
     op, metadata = for_step(row.op, row.steps), {"actor": row.actor, "reason": row.reason}

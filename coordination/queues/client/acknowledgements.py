@@ -168,7 +168,10 @@ def stale_receipt_error(
 def _with_encrypted_errors(
     declared: Declaration, failures: list[Settlement], error: object
 ) -> list[Settlement]:
-    """Return `failures` with their common error text encrypted, as it may quote a message body."""
+    """Return `failures` with their error text encrypted, because it may quote a message body.
+
+    All of `failures` must have the same error text.
+    """
     if not failures or isinstance(error, DecryptionFailed):  # operators need that one in clear
         return failures
     exception = type(error).__name__ if isinstance(error, BaseException) else ""

@@ -72,7 +72,8 @@ def run_consumer(
     """Consume until `stop` is set or a signal arrives, then wait for running handlers.
 
     `to_deliveries` converts reserved messages to the objects that the handler receives. Raises
-    InvalidArgument inside an event loop, or if the queue was declared differently.
+    InvalidArgument if called inside an event loop, or if the options passed to `queue()` differ
+    from those saved in the store.
     """
     require_sync_function(handler, what="handler")
     require_no_event_loop("run()", "a thread")
@@ -179,7 +180,7 @@ class QueueConsumer(Generic[M]):
                 self._dispatch(deliveries, max(idle_workers, buffer.demand()))
 
     def _wait_for_idle_workers(self) -> int:
-        """Wait briefly for worker threads that need a message, and return their number.
+        """Wait briefly until a worker thread needs a message, and return how many threads do.
 
         Also send the pending acks, and release the prefetched messages if the handlers are slow.
         """
@@ -239,8 +240,8 @@ class QueueConsumer(Generic[M]):
     def _may_wait(self, delivery: M) -> bool:
         """Return whether a message can safely wait in this process until a worker thread is free.
 
-        It cannot if it is about to expire, or is on its last attempt, where a crash of the process
-        would dead-letter it unhandled.
+        A message must not wait if it is about to expire. Nor must it wait on its last attempt,
+        because a crash of this process would then dead-letter it before the handler has run.
         """
         if is_last_attempt(self._declared, delivery.attempts):
             return False
@@ -305,7 +306,8 @@ class QueueConsumer(Generic[M]):
     def _run_handler(self, delivery: M) -> bool:
         """Run the handler on a message, and return whether the message still has to be acked.
 
-        If the handler raises, the message is nacked, unless the handler has settled it.
+        If the handler raises, the message is nacked, unless the handler has already acked, nacked
+        or rejected it.
         """
         hit("queue.body.before")
         try:

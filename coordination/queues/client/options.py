@@ -119,7 +119,7 @@ def check_batch_size(number: object) -> int:
 
 
 def to_wait_s(wait: object) -> float | None:
-    """Convert a wait to seconds, keeping None (forever). Raises InvalidArgument."""
+    """Return the `wait` argument in seconds, or None to wait forever. Raises InvalidArgument."""
     return None if wait is None else durations.to_ms(wait, what="wait", zero=True) / 1000
 
 
@@ -129,6 +129,8 @@ def _dead_letter(name: str, dead_letter: object) -> str | None:
     other = check_queue_name(dead_letter, what="dead_letter")
     if other == name:
         raise InvalidArgument(
-            f"Queue {name!r} cannot be its own dead_letter. Name another queue.", name=name
+            f"Queue {name!r} cannot be its own dead-letter queue. Pass another queue's name as "
+            "dead_letter.",
+            name=name,
         )
     return other

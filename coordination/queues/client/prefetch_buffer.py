@@ -79,8 +79,9 @@ class PrefetchBuffer(Generic[M]):
         If the result is None, the worker must send the waiting acks and then call `mark_idle`.
 
         Args:
-            to_ack: the message, unless it is already settled.
-            handler_s: the call's duration, or None if it should not influence the prefetch.
+            to_ack: the handled message, or None if it needs no ack.
+            handler_s: the call's duration, which is used to decide how many messages to prefetch.
+                None leaves this call out of that decision.
         """
         with self._mutex:
             self._handling -= 1
@@ -102,7 +103,11 @@ class PrefetchBuffer(Generic[M]):
     # For the reserving thread
 
     def fill(self, assigned: Sequence[M], prefetched: Sequence[M], *, deadline: float) -> None:
-        """Hand a batch to the workers. `deadline` is on the monotonic clock."""
+        """Hand newly reserved messages to the worker threads.
+
+        `assigned` are for the workers that are idle now. `prefetched` are extra messages, which a
+        worker may start only before `deadline`, a time on the monotonic clock.
+        """
         with self._mutex:
             self._assigned.extend(assigned)
             self._prefetched.extend(prefetched)
@@ -110,12 +115,20 @@ class PrefetchBuffer(Generic[M]):
             self._filled.notify(len(assigned) + len(prefetched))
 
     def demand(self) -> int:
-        """Return the number of idle workers, or 0 if no batch should be reserved yet."""
+        """Return the number of idle worker threads for which the consumer should reserve messages.
+
+        Return 0 while this buffer still holds messages, or too many acks are outstanding.
+        """
         with self._mutex:
             return self._demand()
 
     def wait_for_demand(self) -> None:
-        """Wait until a worker needs a message, the batch is overdue, or the consumer stops."""
+        """Wait until a worker thread needs a message or the consumer stops, with a timeout.
+
+        The wait ends at the deadline last passed to `fill`, so that the caller can send pending
+        acks and release unstarted messages. If that deadline has passed and there is nothing to ack
+        or release, the timeout is `STOP_CHECK_S`.
+        """
         with self._mutex:
             timeout_s = self._deadline - clock.monotonic()
             if timeout_s <= 0 and not (self._prefetched or self._unacked):
@@ -123,13 +136,17 @@ class PrefetchBuffer(Generic[M]):
             self._changed.wait_for(lambda: self._demand() or self.is_closed(), timeout_s)
 
     def wait_until_idle(self) -> None:
-        """Wait until every message is handled and settled, or the consumer stops."""
+        """Wait until the buffer is empty and all worker threads are idle, or the consumer stops."""
         with self._mutex:
             while (self._busy or not self._is_empty()) and not self.is_closed():
                 self._changed.wait(STOP_CHECK_S)
 
     def is_stalled(self) -> bool:
-        """Return whether the handlers were too slow to get through the batch by its deadline."""
+        """Return whether the message handlers are too slow for prefetching.
+
+        They are if the deadline last passed to `fill` has expired, and either prefetched messages
+        are still waiting or every worker thread is still running a handler.
+        """
         with self._mutex:
             is_backed_up = bool(self._prefetched) or self._handling == self._workers
             return is_backed_up and clock.monotonic() >= self._deadline

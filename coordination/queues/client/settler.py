@@ -22,9 +22,9 @@ SETTLE_RETRY_S = 0.25
 class MessageSettler:
     """Acks, nacks or releases a consumer's messages, and then stops renewing their leases.
 
-    Failures are logged. The store accepts a late call as long as no other consumer has reserved the
-    message. Once `stop` is set, an ack or nack is retried only until the lease expires, and a
-    release is not retried.
+    Failures are logged. The store accepts these calls even after a lease has expired, as long as no
+    other consumer has reserved the message. During shutdown (once `stop` is set), an ack or nack is
+    retried only until the lease expires, and a release is not retried.
     """
 
     def __init__(

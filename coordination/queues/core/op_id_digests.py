@@ -34,9 +34,10 @@ def digest_of(batch: Sequence[OutgoingMessage]) -> str:
 
 
 def result_suffix(digest: str) -> str:
-    """Return a newline and `digest`, the hash of a publish call's messages, or '' without one.
+    """Return a newline followed by `digest`, or '' if `digest` is empty.
 
-    A store appends this text to the result that it saves for retries of that call.
+    `digest` is the hash of a publish call's messages. A store appends the returned text to the
+    result that it saves for retries of that call.
     """
     return f"\n{digest}" if digest else ""
 
@@ -44,10 +45,10 @@ def result_suffix(digest: str) -> str:
 def check_result(saved: str, digest: str, *, queue: str, store: str) -> str:
     """Return a publish call's saved result without the digest (message hash) appended to it.
 
-    Raises InvalidArgument if the saved digest differs from `digest`, which means that the op id was
-    reused for different messages. The check is skipped if either digest is empty. A store may omit
-    the digest from its reply to the first call, for example. To save memory, it may also keep only
-    the start of the digest.
+    Raises InvalidArgument if the saved digest does not match `digest`, which means that the op id
+    was reused for different messages. A prefix counts as a match, because a store may shorten the
+    digest to save memory. The check is skipped if either digest is empty, for example because the
+    call was not a retry and the store left the digest out of its reply.
     """
     result, _, saved_digest = saved.partition("\n")
     if digest and not digest.startswith(saved_digest):

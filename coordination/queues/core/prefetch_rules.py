@@ -55,6 +55,7 @@ def batch_size(*, idle_threads: int, prefetch: int) -> int:
 def has_collapsed(prefetch: int, *, peak: int) -> bool:
     """Return whether the prefetch count has dropped far below its earlier `peak`.
 
-    A broker that still sends `peak` messages ahead would then leave them waiting in this process.
+    A broker such as RabbitMQ may still be pushing `peak` messages to this process in advance. After
+    such a drop they would wait here unhandled, so the caller returns them to the queue.
     """
     return peak > 4 * (prefetch + 1)

@@ -50,7 +50,7 @@ EVENTS_OVERDUE_S: Final = 15.0
 
 @dataclass
 class _StoreCountProgress:
-    """One auditor's progress in counting the queues of one store."""
+    """One auditor's progress in counting the messages in each queue of one store."""
 
     counter: MessageCounter
     schedule: PollSchedule = field(default_factory=PollSchedule)
@@ -94,7 +94,8 @@ class QueueAuditor:
             using: the database alias that holds the events and the audit state.
             counters: a `MessageCounter` for each store that can count its messages atomically.
             imported: aliases of the stores whose events the importer copies to the database.
-            uncounted: aliases of the stores that cannot count. The audit's result excludes them.
+            uncounted: aliases of the stores that cannot count their messages atomically. The
+                audit's result excludes them.
             unmonitored: aliases of the stores whose events are not read. Only their message
                 counts are checked.
         """
@@ -109,7 +110,7 @@ class QueueAuditor:
         """
 
     def step(self) -> int:
-        """Audit the next batch of events, and count the messages of the queues that are due.
+        """Audit the next batch of events, and count the messages of queues due for a recount.
 
         Return how far the position in the event feed advanced, or 0 if the auditor has caught up.
         Raises CursorMoved if another auditor saved this batch first, and the errors of
@@ -255,9 +256,9 @@ class QueueAuditor:
         return [] if late else None
 
     def _has_persisted(self, what: str, state: int, seconds: float) -> bool:
-        """Return whether a mismatch has stayed unchanged for at least `seconds`.
+        """Return whether a mismatch that the audit found has stayed unchanged for `seconds`.
 
-        `what` names the mismatch, and `state` is its current value. A shorter mismatch may only
+        `what` names the mismatch, and `state` is its current value. A short-lived mismatch may only
         mean that events are arriving late.
         """
         now = clock.monotonic()

@@ -37,7 +37,7 @@ class QueueImporter(EventImporter[QueueChange]):
         return [_convert(batch.alias, each) for each in batch.events]
 
     def limit_page(self, page: StreamPage[QueueChange]) -> StreamPage[QueueChange]:
-        """Shorten a page whose events cover too many messages."""
+        """Shorten a page of events if together they cover too many messages for one batch."""
         # The first entry is usually the last one of the previous page.
         datas = (entry.event.data if entry.event else {} for entry in page.entries[1:])
         count = 1 + count_within_limit(datas, most=PAGE_MESSAGES_MAX)

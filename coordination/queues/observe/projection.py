@@ -97,8 +97,9 @@ def summarize(event: StoreEvent) -> dict[str, Any]:
 def fold(queues: Collection[Sequence[StoreEvent]]) -> list[MessageHistory]:
     """Compute the changes to `MessageRecord` rows from a batch of events, grouped by queue.
 
-    A message is routine if its only events in the batch are one delivery, its ack, and optionally
-    its publication. If there are many of those, only the first ones of each queue get a new row.
+    If the batch has many routine messages, only the first ones of each queue get a new row. A
+    message is routine if its only events in the batch are one delivery, its ack, and optionally its
+    publication.
     """
     routine = [_routine_messages(events) for events in queues]
     size = sample_size([messages for messages in routine if messages])
@@ -126,8 +127,9 @@ def _routine_messages(events: Sequence[StoreEvent]) -> list[tuple[str, bool]]:
 def _fold_queue(events: Sequence[StoreEvent], omitted: Mapping[str, bool]) -> list[MessageHistory]:
     """Compute the changes to one queue's `MessageRecord` rows, in order of arrival.
 
-    No row is created for the message ids in `omitted`. If an id maps to False, its existing row is
-    still updated. True means that the message was published in this batch, and so has no row.
+    `omitted` holds the ids of the messages that must not get a new row. An id maps to True if the
+    message was published within `events`, so that it has no row and is skipped. It maps to False if
+    the message is older, in which case any existing row is still updated.
     """
     histories: dict[str, MessageHistory] = {}
     for event in events:
@@ -148,7 +150,7 @@ def _fold_queue(events: Sequence[StoreEvent], omitted: Mapping[str, bool]) -> li
 
 
 def _apply(history: MessageHistory, event: StoreEvent, index: int) -> None:
-    """Add the change that the event makes to its message number `index` to `history`."""
+    """Record in `history` what `event` did to the message at `index` in its list of messages."""
     try:
         changed = _CHANGES[event.kind](event, index)
     except (KeyError, IndexError, TypeError, ValueError, OverflowError):

@@ -48,7 +48,7 @@ class QueuePruner:
         )
 
     def step(self) -> int:
-        """Do one batch of work. Return 0 when a pass over the whole history is complete."""
+        """Delete or compact one batch of old queue history. Return 0 once nothing is left to do."""
         return self._jobs.step()
 
     def _find_excess(self) -> int:

@@ -178,8 +178,8 @@ class MessageRecord(models.Model):
     """The history of one message in one queue, built from events. The body is not copied here.
 
     When one call publishes many messages, only the first `projection.HISTORIES_PER_CALL` get a
-    record. Under heavy load, only a sample of the messages that were acked at once get one. A
-    history is incomplete if some of its events were lost.
+    record. Under heavy load, only a sample of the messages that were simply delivered once and
+    acked get one. A history is incomplete if some of its events were lost.
     """
 
     key = models.TextField()

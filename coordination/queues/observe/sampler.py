@@ -144,9 +144,9 @@ class QueueSampler:
         self._stores = [_SampledStore(alias) for alias in aliases]
 
     def step(self) -> int:
-        """Sample the queues that are due and return their number. Unreachable stores are skipped.
+        """Save the statistics of the queues that are due for polling. Return the queue count.
 
-        Raises the errors of `database.run`.
+        Unreachable stores are skipped. Raises the errors of `database.run`.
         """
         return sum(self._sample(sampled) for sampled in self._stores)
 

@@ -163,8 +163,9 @@ def _due(using: str) -> QuerySet[OutboxMessage]:
 def _due_and_reachable(using: str) -> QuerySet[OutboxMessage]:
     """Return the first outbox row of each due publish call whose store is not known to be down.
 
-    The caller's `on_commit` hook uses this instead of `_due`, so that it does not wait for a store
-    that recently failed to respond. `concord sweep` publishes the skipped messages later.
+    The `on_commit` hook that publishes a transaction's messages uses this instead of `_due`, so
+    that the application does not wait for a store that recently failed to respond. `concord sweep`
+    publishes the skipped messages later.
     """
     unreachable = Q()
     for error in (StoreUnavailable, OutcomeUnknown):
@@ -184,9 +185,9 @@ def _before(rows: QuerySet[OutboxMessage], first: int | Coalesce) -> QuerySet[Ou
 
 
 def _position(first: str | OuterRef, id_: str | OuterRef) -> Coalesce:
-    """Return a database expression for the id of the first outbox row of a row's publish call.
+    """Return a database expression that sorts outbox rows by the publish call that wrote them.
 
-    All rows of one call share this value, so it sorts the outbox by call.
+    Its value is the id of the call's first row, so it is the same for all rows of one call.
     """
     return Coalesce(first, id_, output_field=BigIntegerField())
 

@@ -37,10 +37,10 @@ def write(
     """
     if not has_outbox(using):
         raise NotSupportedByStore(
-            f"Database {using!r} has no concord_outbox table, which publishing inside its "
-            f"atomic() needs. Run manage.py migrate coordination --database={using}. If the "
-            "project has database routers, first put coordination.routers.CoordinationRouter "
-            "before them.",
+            f"Database {using!r} has no concord_outbox table, which is needed to publish inside "
+            f"atomic(). Run manage.py migrate coordination --database={using}. If the project "
+            "sets DATABASE_ROUTERS, add coordination.routers.CoordinationRouter at the start of "
+            "that list before you migrate.",
             name=name,
             store=store.alias,
         )

@@ -87,9 +87,9 @@ def _rabbitmq(settings: StoreSettings) -> QueueStore:
     default = conf.current().default
     if registry.settings_of(default).backend in (DATABASE, ZOOKEEPER):
         raise NotSupportedByStore(
-            f"RabbitMQ store {alias!r} keeps its delivery attempts and errors in the DEFAULT "
-            f"store, which must be a Redis store, but {default!r} is not. Set DEFAULT to a Redis "
-            "store.",
+            f"RabbitMQ store {alias!r} needs Redis to record delivery attempts and errors. It uses "
+            f"the DEFAULT store for that, but {default!r} is not a Redis store. "
+            "Set DEFAULT to a Redis store.",
             store=alias,
         )
     return RabbitMQQueues(store, RedisDeliveryState(registry.redis_store(default), alias=alias))

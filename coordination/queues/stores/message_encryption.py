@@ -29,7 +29,10 @@ from coordination.security import encryption
 
 @lru_cache(maxsize=4096)
 def binding(*queues: str) -> str:
-    """Return the JSON list, stored with a ciphertext, of the queues for which it is encrypted."""
+    """Return the names of the queues for which a value is encrypted, as a JSON list.
+
+    The list is stored with the ciphertext.
+    """
     return json.dumps(queues)
 
 

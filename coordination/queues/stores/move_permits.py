@@ -49,7 +49,7 @@ def permit_dead_letters(store: PermitStore, queue: Declaration) -> None:
 
 
 def permitted_origins(store: PermitStore, queue: str) -> set[str]:
-    """Return the queues whose encrypted messages may be in `queue`, including itself."""
+    """Return `queue` and the queues whose encrypted messages are permitted to move into it."""
     origins, pending = {queue}, [queue]
     while pending:
         target = pending.pop()
@@ -62,7 +62,10 @@ def permitted_origins(store: PermitStore, queue: str) -> set[str]:
 
 
 def is_valid(permit: str, source: str, target: str) -> bool:
-    """Return whether `permit` covers these two queues and was made with a configured key."""
+    """Return whether `permit` lets encrypted messages move from queue `source` to `target`.
+
+    The permit must have been made with one of the configured encryption keys.
+    """
     try:
         encryption.decrypt_text(permit, _context(source, target))
     except DecryptionFailed:

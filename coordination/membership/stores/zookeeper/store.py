@@ -126,7 +126,7 @@ class _RingOperation:
         return not isinstance(result, ZooKeeperRefused)
 
     def leave(self, me: Member) -> None:
-        """Delete the member's node."""
+        """Delete the member's ZooKeeper node, unless another process now holds its name."""
         path = self._node(me)
         (existing,) = self._send(GetData(path))
         if (

@@ -60,8 +60,10 @@ def validate_token(token: Token | None, *, what: str) -> int | Literal[Way.UNFEN
     if isinstance(token, int):
         return _number(token, what)
     if not hasattr(token, "ensure_held") or not hasattr(token, "token"):
-        hint = "one of its .tokens" if hasattr(token, "tokens") else "a grant, its token"
-        raise InvalidArgument(f"{what} takes {hint} or UNFENCED, not {short_repr(token)}.")
+        hint = " For a multilock, pass one of its .tokens." if hasattr(token, "tokens") else ""
+        raise InvalidArgument(
+            f"{what} takes a grant, its token or UNFENCED, not {short_repr(token)}.{hint}"
+        )
     token.ensure_held()
     return _number(token.token, what)
 

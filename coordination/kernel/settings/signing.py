@@ -36,7 +36,7 @@ def parse_signing(top: Mapping[str, object], root: str, *, own: str) -> SigningS
 def _table(raw: object, where: str, known: tuple[str, ...]) -> Mapping[str, object]:
     if not isinstance(validators.single(raw), Mapping):  # the value may be a secret
         raise SettingsError(
-            f"{where} must be a dict with the keys {', '.join(known)}, not a {type(raw).__name__}."
+            f"{where} must be a dict, not a {type(raw).__name__}. Allowed keys: {', '.join(known)}."
         )
     return validators.table(raw, where, known)
 

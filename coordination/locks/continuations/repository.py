@@ -37,9 +37,9 @@ def all_rows() -> "models.QuerySet[Continuation]":
     using = conf.current().transactions.using
     if connections[using].vendor != "postgresql":
         raise NotSupportedByStore(
-            f"A Celery task that waits for a lock is recorded in the database {using!r}, which is "
-            f"{connections[using].vendor}. Set COORDINATION['TRANSACTIONS']['USING'] to a "
-            "PostgreSQL alias, or use `with lock(...)` inside the task.",
+            "Celery tasks that wait for a lock must be stored in PostgreSQL, but database "
+            f"{using!r} is {connections[using].vendor}. Set COORDINATION['TRANSACTIONS']['USING'] "
+            "to a PostgreSQL alias, or use `with lock(...)` inside the task.",
             store=using,
         )
     return Continuation.objects.using(using)

@@ -341,7 +341,7 @@ _CHANGES: Final[Mapping[str, _Change]] = {
 
 
 def intervention_row(event: StoreEvent) -> dict[str, Any] | None:
-    """Return the audit log row (`Intervention`) if the event is an operator's pause, resume, purge,
+    """Return an `Intervention` row if the event is an operator's pause, resume, purge,
     move or redrive. Return None for any other event.
 
     The row includes the op id that all steps of a bulk operation share.

@@ -212,8 +212,7 @@ class QueueBatch:
     def statements(self) -> list[Statement]:
         """Return the SQL statements that save the effects of the events.
 
-        They update the `QueueRecord` and `MessageRecord` tables and the audit log of operator
-        actions.
+        They update the `QueueRecord`, `MessageRecord` and `Intervention` tables.
         """
         # Sort by key, so that two writers cannot deadlock.
         queues = sorted(self._events.items())

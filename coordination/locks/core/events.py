@@ -8,6 +8,11 @@ from coordination.kernel.events import parse_event_data
 from coordination.kernel.timestamps import checked_us
 from coordination.locks.core.types import Resource, ResourceKind
 
+SESSION_BOUND = "session_bound"
+"""The key in a grant's data that is true if the store's holders vanish when their session ends."""
+SESSION_ENDED = "session ended"
+"""The `reason` of the event that is recorded afterwards for such a holder."""
+
 
 @dataclass(slots=True)
 class LockEvent:

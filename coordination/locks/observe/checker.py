@@ -2,7 +2,8 @@
 
 The checker reads the store's events in order and tracks the holders itself, so it can find bugs in
 both the stores and the `LockRecord` rows. A request counts as a holder from its `lock.granted`
-event until it is released, force-released or its lease expires.
+event until it is released, force-released or its lease expires. A ZooKeeper holder can also vanish
+with its session; see `suspected_overlaps`.
 
 If events are missing, the checker reports no violation until it knows the holders again. Only the
 rule that fencing tokens must increase is always checked.
@@ -11,14 +12,16 @@ rule that fencing tokens must increase is always checked.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 from typing import Any
 
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import checked_us, from_us, iso_to_us
 from coordination.kernel.violations import Finding
+from coordination.locks.core.events import SESSION_BOUND
 from coordination.locks.core.types import LockMode
+from coordination.locks.observe.suspected_overlaps import SuspectedOverlap, confirmed_by, undecided
 
 ENDINGS = {"lock.released": "released", "lock.expired": "expired", "lock.forced": "forced"}
 
@@ -101,6 +104,7 @@ class LockAuditState:
     found: int = 0
     """The number of violations found so far."""
     holds: dict[str, AuditedHold] = field(default_factory=dict)
+    suspected: list[SuspectedOverlap] = field(default_factory=list)
 
     def drop(self, *, effective: bool) -> None:
         """Remove the entries of `holds` whose `effective` flag has the given value.
@@ -123,6 +127,7 @@ class LockAuditState:
                 {column: getattr(hold, column) for column in _COLUMNS}
                 for hold in self.holds.values()
             ],
+            **({"suspected": [asdict(each) for each in self.suspected]} if self.suspected else {}),
         }
 
     @classmethod
@@ -130,7 +135,8 @@ class LockAuditState:
         """Rebuild the state from the output of `as_json()`."""
         holds = {each["id"]: AuditedHold(**each) for each in data["holds"]}
         values = {name: data[name] for name in ("era", "token", "floor", "known", "found")}
-        return cls(key, version, holds=holds, **values)
+        suspected = [SuspectedOverlap(**each) for each in data.get("suspected", ())]
+        return cls(key, version, holds=holds, suspected=suspected, **values)
 
 
 def check_event(state: LockAuditState, event: StoreEvent, counts: LockAuditCounts) -> list[Finding]:
@@ -147,15 +153,19 @@ def check_event(state: LockAuditState, event: StoreEvent, counts: LockAuditCount
         counts.gaps += 1
         state.known = False
         state.drop(effective=True)
+        state.suspected = []
     if is_first and (era or event.version > 1):
         state.known = False  # Earlier events were pruned, or the shard lost them.
     state.version, state.era = event.version, era
     try:
-        violations = _RULES.get(event.kind, _ignore)(state, event, counts)
+        violations = _confirmed_overlaps(state, event) if state.suspected else []
+        violations += _RULES.get(event.kind, _ignore)(state, event, counts)
     except (KeyError, TypeError, ValueError, OverflowError):
         counts.unreadable += 1
         state.known = False
         return []
+    if state.suspected:
+        state.suspected = undecided(state.suspected, state.holds)
     findings = []
     for kind, summary, evidence in violations:
         state.found += 1
@@ -206,17 +216,20 @@ def _granted(state: LockAuditState, event: StoreEvent, counts: LockAuditCounts) 
     claim = state.holds.pop(hold.id, None)
     has_new_token = claim is None or claim.effective or claim.token != hold.token
     violations = _check_token(state, hold) if has_new_token else []
-    for other in state.holds.values():
-        if other.until_us <= hold.since_us:
-            continue  # The lease had expired, even if the store recorded no event for that.
-        if other.effective and not _may_overlap(hold, other, state):
-            summary = (
-                f"{hold.owner} acquired the lock (token {hold.token}) at {_time(hold.since_us)} "
-                f"while {other.owner} held it (token {other.token})"
-            )
-            evidence = {"holds": [_interval(other), _interval(hold)]}
-            violations.append((LockViolationKind.OVERLAP, summary, evidence))
-            break
+    conflicting = [
+        other
+        for other in state.holds.values()
+        # A lease expires on time, even if the store recorded no event for that.
+        if other.until_us > hold.since_us
+        and other.effective
+        and not _may_overlap(hold, other, state)
+    ]
+    if conflicting and event.data.get(SESSION_BOUND):
+        needed = hold.limit if hold.mode == LockMode.PERMIT else 1
+        holder_ids = [each.id for each in conflicting]
+        state.suspected.append(SuspectedOverlap(asdict(hold), holder_ids, needed))
+    elif conflicting:
+        violations.append(_overlap(hold, conflicting[0]))
     if not state.known and hold.mode == LockMode.EXCLUSIVE:
         # An exclusive holder is the only holder, so the state is known again.
         state.known, state.floor = True, state.token
@@ -225,6 +238,21 @@ def _granted(state: LockAuditState, event: StoreEvent, counts: LockAuditCounts) 
     counts.grants += 1
     counts.last_grant_us = max(counts.last_grant_us, hold.since_us)
     return violations
+
+
+def _confirmed_overlaps(state: LockAuditState, event: StoreEvent) -> list[_Violation]:
+    return [
+        _overlap(AuditedHold(**each.grant), state.holds[event.data["id"]])
+        for each in confirmed_by(event, state.suspected)
+    ]
+
+
+def _overlap(hold: AuditedHold, other: AuditedHold) -> _Violation:
+    summary = (
+        f"{hold.owner} acquired the lock (token {hold.token}) at {_time(hold.since_us)} "
+        f"while {other.owner} held it (token {other.token})"
+    )
+    return LockViolationKind.OVERLAP, summary, {"holds": [_interval(other), _interval(hold)]}
 
 
 def _check_token(state: LockAuditState, hold: AuditedHold) -> list[_Violation]:

@@ -121,6 +121,50 @@ def test_overlap_finding_names_both_holders_and_intervals() -> None:
     assert counts.grants == 2
 
 
+def after_zookeeper_holders(mode: str, limit: int) -> History:
+    """Return a history in which c is granted, although a and b seem to leave no room for it."""
+    history = History(session_bound=True)
+    history.granted(0, "a", 5, mode=mode, limit=limit).granted(1, "b", 6, mode=mode, limit=limit)
+    return history.granted(2, "c", 7, mode="exclusive" if mode == "shared" else mode, limit=limit)
+
+
+@pytest.mark.parametrize("proof", ["renewed", "released", "expired", "forced"])
+@pytest.mark.parametrize(
+    ("mode", "limit", "dead", "overlaps"),
+    [
+        ("shared", 1, "ab", 0),
+        ("shared", 1, "a", 1),
+        ("shared", 1, "", 1),
+        ("permit", 2, "a", 0),
+        ("permit", 2, "b", 0),
+        ("permit", 2, "", 1),
+    ],
+)
+def test_zookeeper_overlap_counts_only_holders_that_were_still_there(
+    proof: str, mode: str, limit: int, dead: str, overlaps: int
+) -> None:
+    history, state = after_zookeeper_holders(mode, limit), LockAuditState(KEY)
+    for holder in "ab":
+        if holder in dead:
+            history.add("expired", 3, holder, reason="session ended")
+        else:
+            history.add(proof, 3, holder, until=BEGIN_US + 60 * SECOND)
+
+    findings, counts = judged(history.events, state)
+
+    assert [each.kind for each in findings] == [LockViolationKind.OVERLAP] * overlaps
+    assert (state.suspected, counts.unreadable) == ([], 0)
+
+
+def test_grants_after_a_dead_zookeeper_holder_do_not_pile_up() -> None:
+    history, state = History(session_bound=True).granted(0, "dead", 1), LockAuditState(KEY)
+    for token in range(2, 100):
+        history.granted(1, str(token), token).released(1, str(token), token)
+
+    assert judged(history.events, state)[0] == []
+    assert len(state.suspected) == 1
+
+
 def at(seconds: float) -> str:
     return from_us(BEGIN_US + round(seconds * SECOND)).strftime("%H:%M:%S.%f")
 

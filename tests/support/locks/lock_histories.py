@@ -22,6 +22,7 @@ class History:
     key: str = KEY
     events: list[StoreEvent] = field(default_factory=list)
     era: int = 0
+    session_bound: bool = False
 
     def add(self, kind: str, at: float, id_: str, token: int = 0, **data: Any) -> History:
         """Append one event."""
@@ -76,8 +77,10 @@ class History:
         limit: int = 1,
     ) -> History:
         until = BEGIN_US + round((at + ttl) * SECOND)
-        said = {"mode": mode, "limit": limit, "until": until, "who": who(id_)}
-        return self.add(kind, at, id_, token, **said)
+        data = {"mode": mode, "limit": limit, "until": until, "who": who(id_)}
+        if self.session_bound:
+            data["session_bound"] = True
+        return self.add(kind, at, id_, token, **data)
 
 
 def who(id_: str) -> dict[str, Any]:

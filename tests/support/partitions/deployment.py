@@ -122,7 +122,8 @@ class Load:
             wait_until("the work is finished", self._is_finished, within_s=WITHIN_S, pause_s=0.5)
         self._wait_for_verdicts()
         broken = violations(self.history.read(), self._deployment.final_state())
-        assert not broken, broken
+        reported = "SELECT sentence FROM concord_violation"
+        assert not broken, (broken, self._deployment.postgresql.query("concord", reported))
         report = json.loads(
             self._deployment.python("manage.py", "concord", "verify", "--json").stdout
         )

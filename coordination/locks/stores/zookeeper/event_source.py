@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 
 from coordination.connections.zookeeper.requests import Stat
 from coordination.exceptions import CoordinationError
-from coordination.locks.core.events import LockEvent
+from coordination.locks.core.events import SESSION_BOUND, LockEvent
 from coordination.locks.core.types import LockInfo, Resource
 from coordination.locks.stores.event_source import LockEventPage, LockSnapshot, LockStreamEntry
 from coordination.locks.stores.zookeeper.event_log import RawEvent
@@ -170,6 +170,8 @@ def _event(position: int, data: bytes, stat: Stat) -> LockEvent | None:
         return None
     if event.kind in REQUESTER_EVENTS:
         fields["node"] = event.node
+    if event.kind == "lock.granted":
+        fields[SESSION_BOUND] = True
     return LockEvent(
         what=_event_type(event.kind, event.token),
         resource=event.resource,

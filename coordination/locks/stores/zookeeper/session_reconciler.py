@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 from coordination.connections.zookeeper.errors import ZooKeeperRefused
 from coordination.connections.zookeeper.requests import GetChildren
+from coordination.locks.core.events import SESSION_ENDED
 from coordination.locks.core.types import RESULT_TTL_MS, Resource
 from coordination.locks.stores.zookeeper import wait_queue
 from coordination.locks.stores.zookeeper.event_nodes import LockLogEvent, try_decode_event
@@ -107,7 +108,7 @@ def record_session_end(
         shared.tree.result(id_), RequestOutcome.EXPIRED, result_ttl_ms=RESULT_TTL_MS
     )
     kind = "lock.expired" if granted else "lock.gave_up"
-    fields = {"token": token, "owner": owner, "reason": "session ended"}
+    fields = {"token": token, "owner": owner, "reason": SESSION_ENDED}
     try:
         shared.event_log.commit(
             op,

@@ -14,10 +14,12 @@ from coordination.locks.core.types import Resource, ResourceKind
 from coordination.locks.observe.auditor import LockAuditor
 from coordination.locks.observe.reconciler import LockReconciler
 from coordination.locks.observe.records import LockGrant, LockRecord, LockRefusal
+from coordination.locks.observe.replay import replay_lock_history
 from coordination.locks.stores.backends import event_sources, lock_store
 from coordination.locks.stores.event_source import LockEventSource
 from coordination.locks.stores.zookeeper import event_log
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
+from coordination.locks.stores.zookeeper.wait_queue import ClaimQueue
 from coordination.observing.polling_loop import drain
 from coordination.observing.records import Intervention, Verdict
 from coordination.observing.tables import Cursor, Event
@@ -336,6 +338,35 @@ def test_expiry_of_a_killed_holder_is_imported(zookeeper: str, location: str) ->
     until(ended, within_s=20)
     observe()
     assert (record("a").holding, record("a").last_end) == (0, "expired")
+
+
+def audited_violations(alias: str) -> tuple[str, list[str]]:
+    """Return the verdict's state, and the kinds of violation that a replay finds."""
+    observe()
+    drain(LockAuditor("default", stores=[alias]).step)
+    replayed = [each["kind"] for each in replay_lock_history("default").findings]
+    return Verdict.objects.get(name="mutual_exclusion").state, replayed
+
+
+def test_taking_over_from_a_killed_holder_is_no_violation(zookeeper: str, location: str) -> None:
+    with other_process(location, "hold") as holder:
+        holder.kill()
+        use("a", wait=30)
+    assert zookeeper_locks().reconcile() == 1
+
+    assert audited_violations(zookeeper) == ("HOLDS", [])
+    assert kinds(zookeeper, "a")[-3:] == ["granted", "released", "expired"]
+
+
+def test_grant_beside_a_live_zookeeper_holder_is_a_violation(
+    zookeeper: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ClaimQueue, "admits", lambda *_: True)
+    with lock("a"):
+        expect_granted(zookeeper_locks().acquire(make_request("a"), waiter_ttl_ms=0))
+        audited_violations(zookeeper)  # The auditor must remember the overlap between its passes.
+
+    assert audited_violations(zookeeper) == ("VIOLATED", ["overlap"])
 
 
 def test_unreadable_event_does_not_block_the_import(zookeeper: str, location: str) -> None:

@@ -68,6 +68,8 @@ def test_isolated_rabbitmq_queue_leader(deployment, load):
         since = now()
         assert deployment.rabbitmq.wait_for_leader(QUEUE, without=leader) != leader
         load.wait_for(Kind.CONFIRMED, Kind.DELIVERED, clients=set(CLIENTS) - {leader})
+        # RabbitMQ can stay split if the network heals before the isolated node has paused.
+        deployment.rabbitmq.nodes[leader].wait_until_paused()
         confirms = load.history.read(Kind.CONFIRMED, since=since)
         assert [each for each in confirms if each.client == leader] == []
 

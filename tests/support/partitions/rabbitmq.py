@@ -89,6 +89,11 @@ class ClusterNode:
         """Wait until the node accepts clients."""
         wait_until(f"{self.name} accepts clients", self.server.ready, within_s=120, pause_s=0.2)
 
+    def wait_until_paused(self) -> None:
+        """Wait until the node has noticed that it is in the minority, and refuses clients."""
+        port = urlsplit(self.url).port
+        wait_until(f"{self.name} pauses", lambda: not listens(port), within_s=90, pause_s=0.2)
+
     def nodes_in(self, call: str) -> list[int]:
         """Call an Erlang function on this node, and return the numbers of the nodes in its result.
 

@@ -15,6 +15,7 @@ from functools import partial
 
 from coordination.connections.zookeeper.errors import ZooKeeperRefused
 from coordination.connections.zookeeper.requests import (
+    CheckVersion,
     Create,
     Delete,
     GetChildren,
@@ -72,6 +73,12 @@ class AcquireOperation:
         self._request = request
         self._stay_ms = waiter_ttl_ms
         self._path = shared.tree.name(request.resource)
+        self._was_overtaken = False
+        """Whether another request joined the queue between this call's read and its write.
+
+        In a crowd that could recur until the deadline, so the next attempt does not require the
+        queue to be unchanged.
+        """
 
     def run(self) -> AcquireResult:
         """Run the acquire and return its result. Raises StoreUnavailable or OutcomeUnknown."""
@@ -120,6 +127,8 @@ class AcquireOperation:
                 request, expected=self._expected_parties(queue), store=shared.store.alias
             )
         if queue.admits(request.mode, request.limit):
+            if self._was_overtaken and self._stay_ms and queue.names:
+                return self._join_waiters(queue)  # The poll that follows takes the lock.
             return self._join_holders(queue)
         # Look for expired holders first, unless the request would have to queue behind waiters.
         if self._stay_ms and len(queue.names) > queue.admitted:
@@ -168,18 +177,33 @@ class AcquireOperation:
         except ZooKeeperRefused as conflict:
             if conflict.error_code not in ("BadVersion", "NoNode"):
                 raise
+            self._was_overtaken = True
             return None
+
+    def _party_guards(self, queue: ClaimQueue) -> Sequence[Step]:
+        """Return steps that fail if a party with a different `parties` may have joined the barrier.
+
+        None can have joined if the queue is unchanged, or if a party with the same number is still
+        waiting. An expired party keeps no one out, so that party must be far from its expiry.
+        """
+        newest = queue.names[-1:] if self._was_overtaken else ()
+        for claim in wait_queue.read_claims(self._op, queue, newest):
+            record, left_ms = claim.record, claim.until_ms - self._op.now().at_most()
+            is_waiting = record.state is ClaimState.WAITING and left_ms > record.lasts_ms / 2
+            if is_waiting and record.limit == self._request.limit:
+                return CheckVersion(claim.path, claim.stat.version), SetData(self._path, b"")
+        return (SetData(self._path, b"", queue.version),)
 
     def _join_waiters(self, queue: ClaimQueue) -> AcquireResult | None:
         request = self._request
-        # For a barrier, check the version: a new waiter may have passed a different number of
-        # parties.
-        version = queue.version if request.mode is LockMode.PARTY else -1
+        is_party = request.mode is LockMode.PARTY
+        guards = self._party_guards(queue) if is_party else (SetData(self._path, b""),)
         try:
-            result = self._create_claim(SetData(self._path, b"", version), holding=False)
+            result = self._create_claim(*guards, holding=False)
         except ZooKeeperRefused as conflict:
             if conflict.error_code not in ("BadVersion", "NoNode"):
                 raise
+            self._was_overtaken = True
             return None
         own_claim = self._shared.own_claim(request.id)
         if own_claim is None or request.mode is not LockMode.EXCLUSIVE:
@@ -191,11 +215,11 @@ class AcquireOperation:
             return self._follow(own_claim, queue.path_of(ahead), position=position)
         return self._wait(own_claim.claim, joined)
 
-    def _create_claim(self, guard: Step, *, holding: bool) -> AcquireResult | None:
+    def _create_claim(self, *guards: Step, holding: bool) -> AcquireResult | None:
         """Create the request's ephemeral holder or waiter node, and log an event, atomically.
 
-        `guard` is the step of that ZooKeeper transaction that creates or updates the parent node.
-        If it fails because another client changed the queue, ZooKeeperRefused is raised.
+        `guards` are steps of that ZooKeeper transaction, and the last creates or updates the parent
+        node. If one fails because another client changed the queue, ZooKeeperRefused is raised.
 
         Return the lease for a holder, or `RequestFinished` if the request id was already used.
         Return None if the acquire has no result yet, for example because the request is now
@@ -222,10 +246,10 @@ class AcquireOperation:
             claim = Create(
                 path=f"{self._path}/{prefix}", data=record.packed(), ephemeral=True, sequence=True
             )
-            return Create(path=call), Delete(call), guard, claim, event
+            return Create(path=call), Delete(call), *guards, claim, event
 
         try:
-            _, _, stat, path, _ = shared.event_log.commit(self._op, steps)
+            *_, stat, path, _ = shared.event_log.commit(self._op, steps)
         except ZooKeeperRefused as conflict:
             if conflict.index == 0 and conflict.error_code == "NodeExists":
                 return RequestFinished()

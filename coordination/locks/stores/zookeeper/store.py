@@ -60,7 +60,7 @@ class ZooKeeperLocks:
     """Implements `LockStore` for ZooKeeper."""
 
     joins_max = 16
-    """Readers and barrier parties join by compare-and-set, so a crowd would retry for too long."""
+    """Readers and barrier parties first try to join by compare-and-set, which fails in a crowd."""
 
     def __init__(self, store: ZooKeeperStore, *, node: str) -> None:
         self.alias = store.alias

@@ -6,7 +6,14 @@ from dataclasses import replace
 
 import pytest
 
-from coordination.locks.core.types import Blocked, LockMode, LockRequest, Resource, ResourceKind
+from coordination.locks.core.types import (
+    Blocked,
+    Granted,
+    LockMode,
+    LockRequest,
+    Resource,
+    ResourceKind,
+)
 from coordination.locks.stores.zookeeper import release, wait_queue
 from coordination.locks.stores.zookeeper.acquisition import AcquireOperation
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
@@ -147,3 +154,35 @@ def test_party_joins_a_barrier_without_reading_the_other_parties(store: ZooKeepe
 
     with sending(store, 6):
         queued(store, 1, **party)
+
+
+@pytest.mark.parametrize(
+    ("kind", "mode"),
+    [
+        (ResourceKind.BARRIER, LockMode.PARTY),
+        (ResourceKind.LOCK, LockMode.SHARED),
+        (ResourceKind.SEMAPHORE, LockMode.PERMIT),
+    ],
+)
+def test_steady_arrivals_do_not_starve_a_request(
+    store: ZooKeeperLocks, monkeypatch: pytest.MonkeyPatch, kind: ResourceKind, mode: LockMode
+) -> None:
+    read_queue, rivals = wait_queue.read_queue, []
+
+    def join():
+        request = replace(make_request("a", mode=mode), resource=Resource(kind, "a"), limit=60)
+        return store.acquire(request, waiter_ttl_ms=TTL_MS)
+
+    def read_and_be_overtaken(*args):
+        queue = read_queue(*args)
+        assert len(rivals) < 5
+        with monkeypatch.context() as patch:
+            patch.setattr(wait_queue, "read_queue", read_queue)
+            rivals.append(join())
+        return queue
+
+    join()
+    monkeypatch.setattr(wait_queue, "read_queue", read_and_be_overtaken)
+
+    assert isinstance(join(), Blocked if mode is LockMode.PARTY else Granted)
+    assert rivals

@@ -3,6 +3,7 @@
 import secrets
 
 from celery import Celery
+from kombu import pools
 
 from coordination.celery_support import routing
 from coordination.transactions.core.types import Phase
@@ -22,4 +23,7 @@ def test_request_that_rabbitmq_rejects_is_left_to_the_sweeper(rabbitmq_url, monk
             channel.queue_delete(name)
             assert dispatch.send(Phase.PREPARE, {"gid": [1]}, node=node)
             assert channel.queue_declare(name, passive=True).queue == name
-        app.pool.force_close_all()
+        # kombu shares pools between all apps with this broker, so later tests need new ones.
+        for group in (pools.producers, pools.connections):
+            group[app.pool.connection].force_close_all()
+            del group[app.pool.connection]

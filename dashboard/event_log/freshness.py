@@ -18,7 +18,7 @@ from ..format.timestamps import now_ms
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Freshness:
-    """How up to date the dashboard's data is, judged by the observer process's last progress."""
+    """How up to date the dashboard's data is, based on the observer process's last progress."""
 
     is_stale: bool
     age_ms: int | None

@@ -237,7 +237,7 @@ class OwnerListener(ChangeListener):
     def _renew(self, now: float) -> bool:
         """Renew this process's lease on the cache keys that it owns.
 
-        Return False if the process has been told to stop owning keys (drained).
+        Return False if the process was drained, so that it may no longer own keys.
         """
         with self._lease_mutex:
             if self._ownership.is_drained:

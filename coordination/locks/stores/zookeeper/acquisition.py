@@ -76,8 +76,8 @@ class AcquireOperation:
         self._was_overtaken = False
         """Whether another request joined the queue between this call's read and its write.
 
-        In a crowd that could recur until the deadline, so the next attempt does not require the
-        queue to be unchanged.
+        With many callers, such conflicts could repeat until the deadline. A request that may wait
+        therefore stops requiring an unchanged queue.
         """
 
     def run(self) -> AcquireResult:
@@ -181,10 +181,11 @@ class AcquireOperation:
             return None
 
     def _party_guards(self, queue: ClaimQueue) -> Sequence[Step]:
-        """Return steps that fail if a party with a different `parties` may have joined the barrier.
+        """Return the transaction steps that keep a barrier's callers agreed on `parties`.
 
-        None can have joined if the queue is unchanged, or if a party with the same number is still
-        waiting. An expired party keeps no one out, so that party must be far from its expiry.
+        Normally they require that the queue is unchanged since it was read. After a conflict, they
+        require only that the newest waiter, which passed the same `parties`, is unchanged: callers
+        with another value are rejected until it expires. It must have over half of its TTL left.
         """
         newest = queue.names[-1:] if self._was_overtaken else ()
         for claim in wait_queue.read_claims(self._op, queue, newest):

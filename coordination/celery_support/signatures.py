@@ -60,8 +60,9 @@ def parse_allowed(payload: object, *, what: str = "then") -> "Signature[Any]":
     patterns = conf.current().continuations
     if not isinstance(task, str) or not any(fnmatchcase(task, pattern) for pattern in patterns):
         raise InvalidArgument(
-            f"{what} names task {short_repr(task, 100)}, which COORDINATION['CONTINUATIONS'] does "
-            "not allow."
+            f"The argument {what!r} names task {short_repr(task, 100)}, which "
+            "COORDINATION['CONTINUATIONS'] does not allow. To allow the task, add its name to "
+            "that setting."
         )
     callers.require_callback(task)
     assert isinstance(payload, dict)
@@ -75,18 +76,23 @@ def parse_allowed(payload: object, *, what: str = "then") -> "Signature[Any]":
     unknown = {*set(parts) - PARTS, *set(options) - OPTIONS}
     if unknown:
         raise InvalidArgument(
-            f"{what} may contain only {', '.join(sorted(PARTS))} and the options "
-            f"{', '.join(sorted(OPTIONS))}; not {', '.join(sorted(map(repr, unknown)))}."
+            f"The Celery signature {what!r} may contain only {', '.join(sorted(PARTS))} and the "
+            f"options {', '.join(sorted(OPTIONS))}; not {', '.join(sorted(map(repr, unknown)))}."
         )
     _check_values(parts, options, what=what)
     return Signature(**parts, options=options)
 
 
 def _check_values(parts: dict[str, Any], options: dict[str, Any], *, what: str) -> None:
-    for part, kind in (("args", list | tuple), ("kwargs", dict), ("immutable", bool)):
+    for part, kind, expected in (
+        ("args", list | tuple, "a list"),
+        ("kwargs", dict, "a dict"),
+        ("immutable", bool, "true or false"),
+    ):
         if part in parts and not isinstance(parts[part], kind):
             raise InvalidArgument(
-                f"{part} of {what} has the wrong type: {short_repr(parts[part])}."
+                f"The field {part!r} of the Celery signature {what!r} must be {expected}, not "
+                f"{short_repr(parts[part])}."
             )
     if not isinstance(options.get("queue", ""), str):
         raise InvalidArgument(
@@ -96,7 +102,10 @@ def _check_values(parts: dict[str, Any], options: dict[str, Any], *, what: str) 
     for option in ("priority", "countdown", "expires"):
         value = options.get(option, 0)
         if not isinstance(value, int | float) or isinstance(value, bool) or not value >= 0:
-            raise InvalidArgument(f"{option} of {what} must be 0 or more, not {short_repr(value)}.")
+            raise InvalidArgument(
+                f"The option {option!r} of the Celery signature {what!r} must be a number of 0 or "
+                f"more, not {short_repr(value)}."
+            )
     arguments = {"args": list(parts.get("args", ())), "kwargs": dict(parts.get("kwargs", {}))}
     json_arguments(
         arguments, what=f"arguments of {what}", bytes_max=ARGUMENTS_BYTES_MAX, typed=True

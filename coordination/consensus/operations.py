@@ -146,8 +146,8 @@ def _check_members(view: QuorumView, infos: dict[str, AcceptorInfo]) -> None:
     if sorted(infos) != recorded:
         raise ConflictError(
             f"The Paxos quorum is already bootstrapped with the acceptors {', '.join(recorded)}, "
-            f"but the settings list {', '.join(sorted(infos))}. List the quorum's acceptors in "
-            "the settings."
+            f"but the settings list {', '.join(sorted(infos))}. Restore the original list of "
+            "stores in COORDINATION['CONSENSUS']['ACCEPTORS']."
         )
     lost = [alias for alias, info in infos.items() if info.incarnation != view.incarnation(alias)]
     if lost:

@@ -105,7 +105,9 @@ def verify_request(
     matches = hmac.compare_digest(expected.encode(), signature.encode(errors="replace"))
     if not matches or request.key not in keys:
         raise BadSignature(
-            f"a request from {short_repr(request.sender, 40)} is not signed by a key of that node."
+            f"a request from {short_repr(request.sender, 40)} is not signed by a key of that "
+            "node. Check that the sender and this project are configured with the same signing "
+            "key."
         )
     if now_ms > request.expires_ms:
         late_s = (now_ms - request.expires_ms) / 1000

@@ -114,7 +114,8 @@ def unseal(
     matches = hmac.compare_digest(expected.encode(), message["mac"].encode(errors="replace"))
     if not matches or key not in keys:
         raise BadSignature(
-            f"a message from {short_repr(sender, 40)} is not signed by a key of that node."
+            f"a message from {short_repr(sender, 40)} is not signed by a key of that node. Check "
+            "that the sender and this project are configured with the same signing key."
         )
     envelope = read_unverified(message)
     if problem := _find_problem(envelope, task=task, receiver=receiver, now_ms=now_ms):

@@ -338,7 +338,9 @@ class Queue:
         dead_letter = self.declared.dead_letter
         if dead_letter is None:
             raise InvalidArgument(
-                f"Queue {self.name!r} has no dead-letter queue to redrive from.", name=self.name
+                f"Queue {self.name!r} has no dead-letter queue to redrive from, so there are no "
+                "failed messages to send back to it.",
+                name=self.name,
             )
         metadata = audit_metadata(actor, reason)
         return self._transfer(

@@ -302,7 +302,8 @@ def _check_request(request: BulkRequest) -> None:
         queue(request.to, using=request.place.store)
     elif request.verb is BulkAction.REDRIVE and source.declared.dead_letter is None:
         raise InvalidArgument(
-            f"Queue {request.place.name!r} has no dead-letter queue to redrive from."
+            f"Queue {request.place.name!r} has no dead-letter queue to redrive from, so there are "
+            "no failed messages to send back to it."
         )
 
 

@@ -344,8 +344,9 @@ class DistributedTransaction:
         if not result.created:
             if not self._is_same_work(new, result.digest):
                 raise InvalidArgument(
-                    f"key {self._key!r} of transaction {self.name!r} was used with other "
-                    "branches or arguments; use a different key for different work.",
+                    f"key {self._key!r} of transaction {self.name!r} was used with other branches "
+                    "or arguments. An idempotency key identifies one set of participants and "
+                    "arguments, so use a different key for different work.",
                     name=self.name,
                 )
             self._waiter.status = TransactionStatus(outcome=result.outcome, reason=result.reason)

@@ -46,8 +46,8 @@ class Attempts:
                 yield attempt
                 if attempt.stage is Stage.NEW:
                     raise InvalidArgument(
-                        f"The loop over optimistic({self.name!r}) did not enter its attempt. Put "
-                        "`with attempt as a:` in the loop's body.",
+                        f"The loop over optimistic({self.name!r}) did not use its loop variable "
+                        "as a context manager. Put `with attempt as a:` in the loop's body.",
                         name=self.name,
                     )
             finally:

@@ -415,7 +415,10 @@ class Tiers:
         """
         is_finite = not isinstance(amount, float) or math.isfinite(amount)
         if not isinstance(amount, int | Number | timedelta) or not is_finite:
-            raise InvalidArgument(f"delta must be a finite number, not {short_repr(amount)}.")
+            raise InvalidArgument(
+                f"delta must be a finite number, not {short_repr(amount)}. It is the amount by "
+                "which to increment or decrement the cached value."
+            )
         if type(amount) is int and amount.bit_length() <= DIGITS_BITS_MAX and not current_key_id():
             try:
                 added = self.values.add(key, amount)

@@ -166,8 +166,8 @@ class Pipeline:
             wait(self._pending[-1])
         if own_transaction and not self._pending and self._pgconn.transaction_status in IN_BLOCK:
             raise TransactionManagementError(
-                f"a statement that must commit by itself cannot run inside the open transaction "
-                f"of database {connection.alias!r}"
+                "This statement needs its own transaction, but a transaction is already open on "
+                f"database {connection.alias!r}. Make the call outside atomic()."
             )
         batch = StatementBatch(deadline=deadline, pipeline=self)
         self._connection = connection

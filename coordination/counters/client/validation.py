@@ -47,7 +47,7 @@ def validate_rules(
             validate_integer(bound, what=what, name=name)
     if type(shards) is not int or not 1 <= shards <= SHARDS_MAX:
         raise InvalidArgument(
-            f"shards of counter {name!r} must be from 1 to {SHARDS_MAX}, not "
+            f"The number of shards of counter {name!r} must be from 1 to {SHARDS_MAX}, not "
             f"{describe_value(shards)}.",
             name=name,
         )
@@ -62,8 +62,8 @@ def validate_rules(
         )
     if not rules.lowest <= initial <= rules.highest:
         raise InvalidArgument(
-            f"initial of counter {name!r} must be from {rules.lowest} to {rules.highest}, not "
-            f"{initial}.",
+            f"The initial value of counter {name!r} must be from {rules.lowest} to "
+            f"{rules.highest}, not {initial}.",
             name=name,
         )
     return rules

@@ -288,8 +288,9 @@ def node(value: object, where: str) -> str:
     elif name is not None and len(name) > _NODE_CHARS_MAX:
         cause = f" It has {len(name)} characters, and is part of every transaction id. Shorten it."
     raise SettingsError(
-        f"{where}: a node is 1 to {_NODE_CHARS_MAX} characters from a-z, 0-9, '_' and '-', and "
-        f"starts with a letter or digit. {safe_repr(value)} is not a valid node name.{cause}"
+        f"{where}: a node name must have 1 to {_NODE_CHARS_MAX} characters from a-z, 0-9, '_' and "
+        f"'-', and start with a letter or digit. {safe_repr(value)} is not a valid node "
+        f"name.{cause}"
     )
 
 

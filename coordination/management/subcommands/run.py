@@ -193,9 +193,9 @@ def _plan(options: Mapping[str, Any]) -> RunPlan:
         )
     if options["queues"] and Role.CALL in plan.skipped:
         raise CommandError(
-            "--queues is for the role called 'call', whose Celery worker consumes the extra "
-            f"queues. This command would not start that role: {plan.skipped[Role.CALL]}. "
-            "Omit --queues, or change the options or settings that leave the role out.",
+            "--queues adds queues to the Celery worker with the role 'call', but this command "
+            f"would not start that worker: {plan.skipped[Role.CALL]}. Omit --queues, or change "
+            "the options or settings that leave the worker out.",
             returncode=2,
         )
     return plan

@@ -69,8 +69,8 @@ def _joined_database(within: str | None, store: QueueStore) -> str | None:
     if within is not None:
         if within not in open_blocks and not (within in connections and testcase.is_open(within)):
             raise InvalidArgument(
-                f"within={short_repr(within)} names a database that has no open atomic() block "
-                "in this thread."
+                f"within={short_repr(within)} names a database that has no open atomic() block in "
+                "this thread. Publish inside atomic() on that database, or omit within=."
             )
         return within
     if store.database in open_blocks:

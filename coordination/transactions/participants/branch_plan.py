@@ -149,8 +149,8 @@ def _require_usable(name: str, using: str, mode: Mode) -> None:
     vendor = connections[using].vendor
     if vendor not in VENDORS[mode]:
         raise InvalidArgument(
-            f"participant {name!r} has the mode {mode.value!r}, which {using!r}, a {vendor} "
-            f"database, does not support. {unsupported_vendor_hint(vendor)}",
+            f"participant {name!r} uses the mode {mode.value!r}, but its {vendor} database "
+            f"{using!r} does not support that mode. {unsupported_vendor_hint(vendor)}",
             name=name,
             store=using,
         )

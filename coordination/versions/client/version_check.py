@@ -90,7 +90,8 @@ def _confirm(row: models.Model, using: str, snapshot: Snapshot, *, version: int)
         label = f"{row._meta.label} {short_repr(row.pk)}"
         raise ConflictError(
             f"{label} has the expected version {version}, but its values differ from those that "
-            "this instance read; nothing was written. Read the row again.",
+            "this instance read. Saving could overwrite another change, so nothing was written. "
+            "Read the row again.",
             name=label,
             store=using,
             reason="changed after it was read",

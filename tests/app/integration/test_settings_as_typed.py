@@ -117,7 +117,7 @@ CASES = [
     (top(NODE="orders\n"), {"node": "orders"}),
     (top(NODE="Orders"), Reported("E001", "write 'orders'")),
     (top(NODE="n" * 24), Reported("E001", "It has 24 characters")),
-    (top(NODE=""), Reported("E001", "a node is 1 to 16")),
+    (top(NODE=""), Reported("E001", "a node name must have 1 to 16")),
     (store("redis://<redis>/5", alias="my-redis"), {"default": "my-redis"}),
     (store("redis://<redis>/5", alias="my redis"), Reported("E001", "letters, digits")),
     # Containers

@@ -73,7 +73,7 @@ def test_invalid_service_is_reported_with_its_path(changes: dict[str, Any], patt
     ("callers", "pattern"),
     [
         (["orders"], "must be a dict"),
-        ({"Orders": CALLER}, "a node is"),
+        ({"Orders": CALLER}, "a node name must"),
         ({"shop": CALLER}, "this node itself"),
         ({"orders": {"KEYS": KEYS}}, "PARTICIPANTS"),
         ({"orders": CALLER | {"PARTICIPANT": []}}, "PARTICIPANTS"),

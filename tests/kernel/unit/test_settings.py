@@ -161,8 +161,8 @@ INVALID_SETTINGS: list[tuple[Callable[[dict[str, Any]], object], str]] = [
     ),
     (lambda raw: raw["TRANSACTIONS"].update(RETENTION=None), "['RETENTION'] must be"),
     (lambda raw: raw.update(NODES="x"), "COORDINATION: Unknown key 'NODES'. Did you mean 'NODE'?"),
-    (lambda raw: raw.update(NODE="Orders"), "COORDINATION['NODE']: a node is 1 to 16"),
-    (lambda raw: raw.update(NODE="a" * 17), "COORDINATION['NODE']: a node is 1 to 16"),
+    (lambda raw: raw.update(NODE="Orders"), "COORDINATION['NODE']: a node name must have 1 to 16"),
+    (lambda raw: raw.update(NODE="a" * 17), "COORDINATION['NODE']: a node name must have 1 to 16"),
     (lambda raw: raw.update(STORES={}), "COORDINATION['STORES'] must be a dict with at least one"),
     (lambda raw: raw.update(STORES={"redis": ""}), "COORDINATION['STORES']['redis'] is empty"),
     (lambda raw: raw.update(STORES=[]), "COORDINATION['STORES'] must be a dict with at least one"),
@@ -217,7 +217,7 @@ INVALID_SETTINGS: list[tuple[Callable[[dict[str, Any]], object], str]] = [
     (lambda raw: raw.update(PARTICIPANTS="x"), "COORDINATION['PARTICIPANTS'] must be a list"),
     (
         lambda raw: raw.update(PARTICIPANTS=[("a.*", "No")]),
-        "COORDINATION['PARTICIPANTS'][0]: a node is",
+        "COORDINATION['PARTICIPANTS'][0]: a node name must",
     ),
     (lambda raw: raw["TRANSACTIONS"].update(USNG="x"), "Did you mean 'USING'?"),
     (

@@ -151,7 +151,7 @@ def test_missing_argument_raises_in_the_caller() -> None:
         (
             lambda: tasks.run_locked("a", signature("os.system", ("true",)), op_id="1"),
             "invalid_argument",
-            "signature names task 'os.system'",
+            "'signature' names task 'os.system'",
         ),
         (
             lambda: tasks.acquire("a", op_id="1", then={"task": "test.a", "link": [{}]}),
@@ -168,17 +168,17 @@ def test_missing_argument_raises_in_the_caller() -> None:
                 "a", op_id="1", then={"task": "test.a", "options": {"countdown": "abc"}}
             ),
             "invalid_argument",
-            "countdown of then must be 0 or more",
+            "'countdown' of the Celery signature 'then' must be a number of 0 or more",
         ),
         (
             lambda: tasks.acquire("a", op_id="1", then={"task": "test.a", "args": "abc"}),
             "invalid_argument",
-            "args of then has the wrong type: 'abc'",
+            "'args' of the Celery signature 'then' must be a list, not 'abc'",
         ),
         (
             lambda: tasks.run_locked("a", {"task": "test.a"}, op_id="1", on_timeout={"task": "b"}),
             "invalid_argument",
-            "on_timeout names task 'b'",
+            "'on_timeout' names task 'b'",
         ),
     ],
 )

@@ -186,7 +186,7 @@ def _misplaced(transactional_db: None, tmp_path: Path) -> Iterator[None]:
     ("name", "match"),
     [
         ("test.bad.nowhere", "Unknown database 'nowhere'"),
-        ("test.bad.lite", "mode 'xa', which 'lite', a sqlite database"),
+        ("test.bad.lite", "mode 'xa', but its sqlite database 'lite'"),
     ],
 )
 def test_participant_on_a_missing_or_unsupported_database_is_rejected(

@@ -44,10 +44,10 @@ def test_deferred_constraint_beside_a_last_agent_aborts_with_its_reason():
     assert [ledger.amount(using) for using in ALIASES] == [100, 100, 100]
 
 
-def test_statement_that_must_commit_by_itself_is_refused_inside_a_transaction():
+def test_statement_that_needs_its_own_transaction_is_rejected_inside_atomic():
     with transaction.atomic():
         ledger.execute("default", "UPDATE ledger SET amount = 7")
-        with pytest.raises(TransactionManagementError, match="must commit by itself"):
+        with pytest.raises(TransactionManagementError, match="needs its own transaction"):
             database.start(
                 "default", Statement("UPDATE ledger SET amount = 8"), own_transaction=True
             )

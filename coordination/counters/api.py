@@ -281,16 +281,9 @@ class Counter:
                 store=self.store,
             )
         if result.status is ChangeStatus.EXCEEDED:
-            if change.operation is CounterOperation.ADD:
-                current = CounterReading(result.value, result.version)
-                raise bound_exceeded_error(self._rules, change.number, current, store=self.store)
-            low, high = self._rules.lowest, self._rules.highest
-            raise BoundExceeded(
-                f"Counter {self.name!r} is at {result.value}: {change.operation} {change.number} "
-                f"would take it outside the range from {low} to {high}. Nothing was written.",
-                name=self.name,
-                store=self.store,
-                reason=f"from {low} to {high}",
+            current = CounterReading(result.value, result.version)
+            raise bound_exceeded_error(
+                self._rules, change.number, current, store=self.store, operation=change.operation
             )
 
     def _require_unsharded(self, what: str) -> None:

@@ -9,7 +9,7 @@ to the same counter do not wait for each other's outcome.
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from coordination.counters.core.types import CounterReading, CounterRules
+from coordination.counters.core.types import CounterOperation, CounterReading, CounterRules
 from coordination.exceptions import BoundExceeded
 
 
@@ -54,22 +54,26 @@ def hold_totals(amounts: Iterable[int]) -> HoldTotals:
 
 
 def bound_exceeded_error(
-    rules: CounterRules, amount: int, current: CounterReading, *, store: str
+    rules: CounterRules,
+    number: int,
+    current: CounterReading,
+    *,
+    store: str,
+    operation: CounterOperation = CounterOperation.ADD,
 ) -> BoundExceeded:
-    """Return the BoundExceeded error for an addition that could take the counter out of its bounds.
+    """Return the BoundExceeded error for a change that could take the counter out of its bounds.
 
-    If the addition fails only because open transactions have reserved other amounts on the counter,
-    the message says so.
+    `number` is the amount to add or, for any other operation, the new value. If the change fails
+    only because open transactions have reserved amounts on the counter, the message says so.
     """
-    within = rules.lowest <= current.value + amount <= rules.highest
-    action = (
-        "together with the amounts that open transactions have reserved, adding"
-        if within
-        else "adding"
-    )
+    if operation is CounterOperation.ADD:
+        action, new_value = f"adding {number}", current.value + number
+    else:
+        action, new_value = f"setting it to {number}", number
+    if rules.lowest <= new_value <= rules.highest:
+        action = f"together with the amounts that open transactions have reserved, {action}"
     return BoundExceeded(
-        f"Counter {rules.name!r} is at {current.value}: {action} {amount} would take it "
-        "outside the "
+        f"Counter {rules.name!r} is at {current.value}: {action} would take it outside the "
         f"range from {rules.lowest} to {rules.highest}. Nothing was written.",
         name=rules.name,
         store=store,

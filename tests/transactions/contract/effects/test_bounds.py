@@ -2,6 +2,7 @@
 
 import pytest
 
+from coordination import counter
 from coordination.exceptions import BoundExceeded, QueueFull
 from coordination.transactions.core.types import ActualOutcome, Outcome, Vote
 from tests.support.databases import ALIASES
@@ -65,3 +66,18 @@ def test_late_prepare_reserves_nothing(bounded: Effect) -> None:
     bounded.do()
 
     assert bounded.seen() == 1
+
+
+@pytest.mark.parametrize(
+    "held", ["counter-redis", "counter-sqlite", "counter-zookeeper"], indirect=True
+)
+@pytest.mark.parametrize(("value", "within_bounds"), [(1, True), (2, False)])
+def test_rejected_set_says_whether_a_reservation_is_the_cause(held, value, within_bounds):
+    work = prepared(held.work())
+
+    with pytest.raises(BoundExceeded) as caught:
+        counter(held.name, using=held.using, maximum=held.room).set(value)
+    finish(work, Outcome.ABORTED)
+
+    assert ("open transactions" in str(caught.value)) is within_bounds
+    assert held.seen() == 0

@@ -133,6 +133,9 @@ class ParticipantContract:
         given = dict(self.args())
         try:
             self.driver.enlisted(given)
+        except CoordinationError as error:
+            raise AssertionError(f"{self.participant} cannot be enlisted: {error}") from error
+        try:
             received = typed_values.unwrap(
                 json.loads(json.dumps(typed_values.wrap(given), allow_nan=False))
             )

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from coordination.testing import ParticipantContract, participant_contract
+from coordination.testing.branch_driver import BranchDriver
 from coordination.testing.state_diff import IncomparableStates, diff, is_zero
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -56,6 +57,16 @@ def test_a_contract_is_collected_by_any_name_and_its_base_is_not() -> None:
     made = participant_contract("stock.reserve", args=dict, observe=lambda: 0)
     contracts = (made, Mine, Shared, ParticipantContract)
     assert [each.is_participant_contract for each in contracts] == [True, True, False, False]
+
+
+def test_an_unknown_participant_is_not_reported_as_a_json_error():
+    contract = participant_contract("no.such.participant", args=dict, observe=lambda: 0)()
+    contract.driver = BranchDriver(contract.participant, contract.patience)
+
+    with pytest.raises(AssertionError, match="Unknown participant") as caught:
+        contract.test_its_arguments_are_json()
+
+    assert "JSON" not in str(caught.value)
 
 
 def test_without_a_contract_the_plugin_changes_nothing(

@@ -158,7 +158,10 @@ def dump(instance: models.Model) -> dict[str, Any]:
 
 
 def load(instance: models.Model, dumped: dict[str, Any]) -> None:
-    """Restore the `Baseline` of an unpickled or copied instance from the result of `dump`."""
+    """Restore the record of what a model instance last read, after unpickling or copying.
+
+    The record (a `Baseline`) is rebuilt from the result of `dump`.
+    """
     baseline = Baseline(dumped["snapshot"], dumped["unconfirmed"])
     for key, *values in dumped["undo"]:
         write = find_write(key)

@@ -108,7 +108,10 @@ class EventLog:
         self.using = using
 
     def position(self) -> FeedPosition:
-        """Return the feed's position. Create the `Cursor` row that stores it if necessary."""
+        """Return the position of the event feed: the sequence number of its latest event.
+
+        Create the `Cursor` row that stores this number if necessary.
+        """
         return self._position(database.run(self.using, Statement(READ_POSITION))[0].rows)
 
     def pending(self, shards: Collection[int], *, after_id: int = 0) -> PendingPage:

@@ -99,7 +99,11 @@ Records = dict[str, dict[str, Any]]
 
 
 class ProjectionDispatcher:
-    """Dispatches each event to the projection for its object type."""
+    """Dispatches each event to the projection for its object type.
+
+    A projection updates the dashboard's tables from the events of one type of object, such as
+    locks.
+    """
 
     def __init__(self, projections: Sequence[Projection]) -> None:
         self.projections: Mapping[str, Projection] = {p.object: p for p in projections}

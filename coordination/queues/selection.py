@@ -367,10 +367,10 @@ def _require_only_selected(selection: Selection, verb: BulkAction) -> None:
     ):
         return
     raise InvalidArgument(
-        f"The action was refused, because it would affect every message in queue {name!r}, which "
-        "may hold other messages besides the selected dead letters. The selection cannot be "
-        "applied, because the store cannot list messages or the queue has more than "
-        f"{SCAN_MAX:,} messages. To act on all of them, start from the page of queue {name!r}."
+        f"Cannot pick out the selected dead letters in queue {name!r}, because its store cannot "
+        f"list messages or it has more than {SCAN_MAX:,} messages. Nothing was changed, because "
+        "the queue may hold other messages too. To move or purge the whole queue, use that "
+        "queue's page."
     )
 
 

@@ -40,7 +40,10 @@ class ServiceNotReady(RetryLater):
 
 
 class StoreUnresponsive(Exception):
-    """A store that the participant uses did not respond. `ballot` is the resulting no vote."""
+    """A store that a transaction's participant uses did not respond.
+
+    The participant therefore votes to abort, and `ballot` is that vote.
+    """
 
     def __init__(self, reason: str, ballot: BranchBallot) -> None:
         super().__init__(reason)

@@ -45,7 +45,7 @@ class DoubtPeriod:
 
     @property
     def span_us(self) -> int:
-        """The length of the period."""
+        """The length of the time span, in microseconds."""
         return self.end_us - self.start_us
 
 

@@ -69,7 +69,7 @@ class ChangeListener:
         self._reporter = StalenessReporter(self._near, ReportStore(self._values))
 
     def request_probe(self) -> None:
-        """Ping Redis (a sync probe) to confirm that the local copies are current. Never blocks.
+        """Ping Redis to confirm that the local copies are current. Never blocks.
 
         If the listener thread is not running, start it instead: it sends a ping once it has
         subscribed. No ping is sent while a recent one is still unanswered.

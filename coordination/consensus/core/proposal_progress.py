@@ -143,7 +143,7 @@ class RegisterProposal:
 
     @property
     def can_continue(self) -> bool:
-        """Whether the register's next request can be sent immediately, without a backoff."""
+        """Whether this proposal's next Paxos request can be sent at once, without a backoff."""
         if self.attempt is None:
             return self.advanced
         return self.advanced and self.attempt.phase is ProposerPhase.OFFERING

@@ -194,9 +194,9 @@ class ViewMismatchReply:
 
 @dataclass(frozen=True, slots=True)
 class Forgotten:
-    """The result for a register that was deleted because its retention period ended.
+    """The result for a write-once register that has been deleted because it is old.
 
-    `floor` is the number of the oldest retention period that is still kept.
+    Registers are grouped into numbered time periods, and all periods below `floor` are deleted.
     """
 
     floor: int
@@ -318,8 +318,9 @@ class AcceptorInfo:
 
 
 def forgotten_error(floor: int, register: Register, *, store: str) -> RegisterForgotten:
-    """Return the error for a deleted register. `floor` is the oldest retention period still
-    kept.
+    """Return the error for a write-once register that has been deleted.
+
+    Registers are grouped into numbered time periods, and all periods below `floor` are deleted.
     """
     return RegisterForgotten(
         f"Register {register.name!r} of retention period {register.period} has been deleted. "

@@ -61,10 +61,12 @@ class RegisterStore(Protocol):
         """
 
     def forget_before(self, period: int, *, deadline_ms: int | None = None) -> None:
-        """Delete the registers of retention periods below `period`, and reject calls on them.
+        """Delete old write-once registers, and reject later calls on them.
 
-        Call this only when those registers are no longer needed. Raises StoreUnavailable or
-        OutcomeUnknown. The call is safe to retry.
+        Registers are grouped into numbered time periods. All periods below `period` are deleted, so
+        call this only when their registers are no longer needed.
+
+        Raises StoreUnavailable or OutcomeUnknown. The call is safe to retry.
         """
 
 
@@ -141,15 +143,15 @@ class Acceptor(Protocol):
         """
 
     def raise_floor(self, incarnation: str, period: int, *, deadline_ms: int) -> None:
-        """Delete the registers of retention periods below `period`, and reject requests for
-        them.
+        """Delete old write-once registers, and reject later requests for them.
+
+        Registers are grouped into numbered time periods. All periods below `period` are deleted.
         """
 
     def keys(self, *, deadline_ms: int) -> Iterator[tuple[int, str]]:
-        """Yield (retention period, key) for each register in which this acceptor accepted a value.
+        """Yield (period, key) for each write-once register in which this acceptor accepted a value.
 
-        A register is a write-once value. Its retention period is a number that groups the registers
-        that are deleted together.
+        `period` numbers the group of registers that are deleted together.
         """
 
     def wipe(self, *, deadline_ms: int) -> None:

@@ -65,7 +65,7 @@ def mark_sent(row: Continuation) -> None:
 
 
 def mark_unsent(row: Continuation) -> None:
-    """Mark the continuation's Celery message as unsent, so that it is sent again."""
+    """Mark the message of a Celery task that waited for a lock as unsent, so that it is resent."""
     _update(_unchanged(row), told=False)
 
 

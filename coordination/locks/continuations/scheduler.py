@@ -112,7 +112,7 @@ class ContinuationScheduler:
 
 
 async def _wait_for_lock(row: Continuation) -> None:
-    """Wait until the continuation is granted its lock or times out, and record the result."""
+    """Wait for a lock on behalf of a Celery task, and record the grant or the timeout."""
     store = lock_store(row.store)
     result = await _wait_in_queue(row, store)
     if isinstance(result, Granted):
@@ -195,7 +195,10 @@ def _resend_messages() -> None:
 
 
 async def _requeue_dead() -> None:
-    """Requeue running continuations that no longer hold their lock, because their worker died."""
+    """Requeue the Celery tasks whose worker died while running them under a lock.
+
+    Such a task is still recorded as running, but no longer holds its lock.
+    """
     unreachable: set[str] = set()
     for row in await _in_database(repository.possibly_dead, limit=100):
         if row.store in unreachable:

@@ -46,7 +46,7 @@ def _import_handler(path: str) -> Callable[[Any], object]:
     try:
         handler = import_string(path)
     except ImportError as error:
-        raise CommandError(f"--handler {path!r}: {error}") from error
+        raise CommandError(f"--handler {path!r} cannot be imported: {error}") from error
     if not callable(handler):
         raise CommandError(
             f"--handler {path!r} is not callable. Pass the dotted path of a function."

@@ -66,7 +66,7 @@ WITH taken AS (
 
 
 def pruned_cursor(object_type: str) -> str:
-    """Return the name of the cursor up to which the events of one type have been pruned."""
+    """Return the name of the `Cursor` row that tracks the deletion of one type's old events."""
     return f"{object_type}-pruned"
 
 

@@ -37,7 +37,7 @@ def result_suffix(digest: str) -> str:
     """Return a newline followed by `digest`, or '' if `digest` is empty.
 
     `digest` is the hash of a publish call's messages. A store appends the returned text to the
-    result that it saves for retries of that call.
+    result that it saves for that call, so that it can tell whether a retry has the same messages.
     """
     return f"\n{digest}" if digest else ""
 

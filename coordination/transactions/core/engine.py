@@ -50,7 +50,10 @@ EngineEffect = Decide | SendPhase | StartContinuation
 
 
 def step(snapshot: TransactionSnapshot) -> tuple[EngineEffect, ...]:
-    """Return the actions that advance the transaction, or an empty tuple if nothing is due."""
+    """Return the actions that are due next, such as deciding the outcome or sending requests.
+
+    Return an empty tuple if nothing is due.
+    """
     if snapshot.ended:
         return ()
     if snapshot.outcome is not None:

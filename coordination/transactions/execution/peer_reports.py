@@ -29,7 +29,7 @@ from coordination.transactions.stores.backends import identity, store
 
 
 def receive(message: object) -> dict[str, Any]:
-    """Record a peer's vote or result, and advance the transaction like a local worker would.
+    """Record a remote participant's vote or result, and start the next phase if it is due.
 
     Raises BadSignature unless the branch belongs to the sender, and InvalidArgument for a malformed
     message.
@@ -86,10 +86,11 @@ def _node(snapshot: TransactionSnapshot, seq: int) -> str | None:
 
 
 def _should_advance(status: TransactionStatus, kind: str) -> bool:
-    """Return whether to advance the transaction after a message from another project.
+    """Return whether a remote participant's message lets the coordinator start the next phase.
 
-    `kind` says what the message reports. A branch's final result never advances the transaction.
-    A vote or a precommit does, if the transaction is now decided or no reply is pending.
+    `kind` is the type of the message. After a "vote" or "precommitted" message, the next phase is
+    due if the outcome is decided or every participant has replied. A "result" reports that a
+    participant has already committed or rolled back, so no phase follows it.
     """
     if kind == "result":
         return False

@@ -258,6 +258,8 @@ class Flusher:
 
         Return the changes that the cache's SOURCE rejected. Raises ShardLeaseLost if another
         flusher has taken over one of the entries' shards.
+
+        With `isolate_errors`, a rejected change does not keep the others from being written.
         """
         with _transaction(self._source_adapter.using):
             watermark_rows = self._fence({entry.shard for entry in entries})

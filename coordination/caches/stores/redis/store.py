@@ -295,8 +295,7 @@ class RedisValueStore:
         return self.store.keys(escape_glob(prefix) + b"*")
 
     def send_probe(self, channel: str, probe_id: int) -> None:
-        """Ping Redis (a sync probe), so that this process can confirm that its local copies are
-        current.
+        """Ping Redis, so that this process can confirm that its local copies are current.
 
         Redis replies by publishing the latest sequence number of every shard on `channel`, to which
         only this process subscribes.

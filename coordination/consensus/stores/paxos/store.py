@@ -134,8 +134,9 @@ class PaxosRegisters:
         return {each.register: each.result or Unknown("no request was sent") for each in proposals}
 
     def forget_before(self, period: int, *, deadline_ms: int | None = None) -> None:
-        """Delete the registers of retention periods below `period`, and reject later calls on them.
+        """Delete old write-once registers, and reject later calls on them.
 
+        Registers are grouped into numbered time periods. All periods below `period` are deleted.
         This succeeds once a majority of the acceptors has recorded the deletion. Acceptors that
         missed the deletion catch up on the next call of this method.
         """

@@ -117,8 +117,9 @@ class PostgresAcceptor:
         self._update_identity("install", incarnation, view.version, view.to_json(), deadline_ms)
 
     def raise_floor(self, incarnation: str, period: int, *, deadline_ms: int) -> None:
-        """Delete the registers of retention periods below `period`, and reject requests for
-        them.
+        """Delete old write-once registers, and reject later requests for them.
+
+        Registers are grouped into numbered time periods. All periods below `period` are deleted.
         """
         self._update_identity("floor", incarnation, period, "", deadline_ms)
 
@@ -127,7 +128,10 @@ class PostgresAcceptor:
         self._update_identity("bury", "", 0, "", deadline_ms)
 
     def keys(self, *, deadline_ms: int) -> Iterator[tuple[int, str]]:
-        """Yield the retention period and key of each register that has an accepted value."""
+        """Yield (period, key) for each write-once register in which this acceptor accepted a value.
+
+        `period` numbers the group of registers that are deleted together.
+        """
         last: tuple[int, str] = (-1, "")
         while rows := self._run(KEYS_SQL, *last, deadline_ms=deadline_ms):
             for period, key in rows:

@@ -90,10 +90,9 @@ class PostgresRegisters:
         return self.decide_many(dict.fromkeys(registers), deadline_ms=deadline_ms)
 
     def forget_before(self, period: int, *, deadline_ms: int | None = None) -> None:
-        """Delete old write-once registers, and reject any later call on them.
+        """Delete old write-once registers, and reject later requests for them.
 
-        Each register belongs to a numbered retention period. All periods below `period` are
-        deleted.
+        Registers are grouped into numbered time periods. All periods below `period` are deleted.
         """
         limit = self.deadline_ms if deadline_ms is None else deadline_ms
         self._pool.run(FORGET, (period,), deadline_ms=limit)

@@ -149,9 +149,9 @@ class RedisAcceptor:
         )
 
     def raise_floor(self, incarnation: str, period: int, *, deadline_ms: int) -> None:
-        """Delete the write-once registers whose retention period number is below `period`.
+        """Delete old write-once registers, and reject later requests for them.
 
-        The acceptor rejects later requests for them.
+        Registers are grouped into numbered time periods. All periods below `period` are deleted.
         """
         self._update_identity("floor", incarnation, period, deadline_ms=deadline_ms)
 
@@ -160,9 +160,10 @@ class RedisAcceptor:
         self._update_identity("wipe", "", 0, deadline_ms=deadline_ms)
 
     def keys(self, *, deadline_ms: int) -> Iterator[tuple[int, str]]:
-        """Yield the retention period and key of each register that has an accepted value.
+        """Yield (period, key) for each write-once register in which this acceptor accepted a value.
 
-        HSCAN can return the same register twice.
+        `period` numbers the group of registers that are deleted together. HSCAN can return the same
+        register twice.
         """
         call = self._store.call
         for period in call("SMEMBERS", PERIODS_KEY, deadline_ms=deadline_ms):

@@ -223,9 +223,9 @@ class ZooKeeperAcceptor:
         self._identity.update(incarnation, newer, self._with_deadline(deadline_ms))
 
     def raise_floor(self, incarnation: str, period: int, *, deadline_ms: int) -> None:
-        """Delete the write-once registers whose retention period number is below `period`.
+        """Delete old write-once registers, and reject later requests for them.
 
-        The acceptor rejects later requests for them.
+        Registers are grouped into numbered time periods. All periods below `period` are deleted.
         """
         send = self._with_deadline(deadline_ms)
 
@@ -245,7 +245,10 @@ class ZooKeeperAcceptor:
         self._clear(send)
 
     def keys(self, *, deadline_ms: int) -> Iterator[tuple[int, str]]:
-        """Yield the retention period and key of each register that has any state."""
+        """Yield (period, key) for each write-once register for which this acceptor has Paxos state.
+
+        `period` numbers the group of registers that are deleted together.
+        """
 
         def send(*requests: Any) -> list[Any]:
             return self._store.execute(*requests, deadline_ms=deadline_ms)

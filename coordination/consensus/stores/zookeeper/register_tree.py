@@ -28,7 +28,8 @@ SendRequests = Callable[..., list[Any]]
 class RegisterTree:
     """The tree of ZooKeeper nodes that store registers (values that can be set only once).
 
-    A register's path is ``<top>/<period>/<shard>/<key>``, where ``period`` is its retention period.
+    A register's path is ``<top>/<period>/<shard>/<key>``, where ``period`` numbers the group of
+    registers that are deleted together.
     """
 
     def __init__(self, top: str) -> None:
@@ -40,18 +41,25 @@ class RegisterTree:
         return f"{self.top}/{register.period}/{shard}/{quote_node_name(register.key)}"
 
     def periods(self, send: SendRequests) -> list[int]:
-        """Return the numbers of the retention periods that have nodes."""
+        """Return the period numbers that have a ZooKeeper node in this tree.
+
+        Registers (write-once values) are grouped into numbered time periods for deletion. Each
+        period's node is the parent of its registers.
+        """
         return sorted(int(name) for name in children(self.top, send) if name.isdigit())
 
     def keys(self, send: SendRequests) -> Iterator[tuple[int, str]]:
-        """Yield the retention period and key of each register node."""
+        """Yield (period, key) for each write-once register in this tree.
+
+        `period` numbers the group of registers that are deleted together.
+        """
         for period in self.periods(send):
             for shard in children(f"{self.top}/{period}", send):
                 for name in children(f"{self.top}/{period}/{shard}", send):
                     yield period, unquote_node_name(name)
 
     def remove(self, period: int, send: SendRequests) -> None:
-        """Delete the ZooKeeper nodes of all registers whose retention period is number `period`."""
+        """Delete the ZooKeeper nodes of all write-once registers in the group numbered `period`."""
         period_path = f"{self.top}/{period}"
         for shard in children(period_path, send):
             shard_path = f"{period_path}/{shard}"

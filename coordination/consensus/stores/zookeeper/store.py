@@ -97,9 +97,9 @@ class ZooKeeperRegisters:
         return self.decide_many(dict.fromkeys(registers), deadline_ms=deadline_ms)
 
     def forget_before(self, period: int, *, deadline_ms: int | None = None) -> None:
-        """Delete the write-once registers whose retention period number is below `period`.
+        """Delete old write-once registers, and reject later requests for them.
 
-        Later reads and writes of those registers are rejected.
+        Registers are grouped into numbered time periods. All periods below `period` are deleted.
         """
         limit = self.deadline_ms if deadline_ms is None else deadline_ms
 
@@ -123,10 +123,10 @@ class ZooKeeperRegisters:
                 self._tree.remove(old, send)
 
     def floor(self, send: SendRequests) -> tuple[int, int]:
-        """Return the oldest retention period still kept, and the version of the node that stores
-        it.
+        """Return the lowest period number that is still kept, and its ZooKeeper node's version.
 
-        Create the node if it is missing.
+        Write-once registers are grouped into numbered time periods, which are deleted oldest first.
+        The node that stores this number is created if it is missing.
         """
         if (cached := self._floor) is not None:
             return cached

@@ -35,7 +35,10 @@ class UnsupportedOperations:
         raise unsupported(Capability.PEEK, queue=queue.name, store=self.alias)
 
     def first_cursor(self, last_seq: int) -> str:
-        """Raise NotSupportedByStore: RabbitMQ has no sequence numbers to limit a move or purge."""
+        """Raise NotSupportedByStore, because RabbitMQ does not number its messages.
+
+        Other stores use those numbers to keep a move or purge from affecting newer messages.
+        """
         raise NotSupportedByStore(
             f"Store {self.alias!r} does not number its messages. Omit `last_seq`.", store=self.alias
         )

@@ -64,7 +64,7 @@ class RedisQueueHolds:
     def apply(
         self, queue: Declaration, batch: Sequence[OutgoingMessage], *, branch: str
     ) -> HoldState:
-        """Publish the messages that `hold` reserved capacity for."""
+        """Publish a committed transaction's messages, for which `hold()` reserved capacity."""
         args: list[Any] = [conf.current().queues.dedup_window_ms]
         for each in batch:
             args += codec.encode_full(each)

@@ -57,7 +57,7 @@ class SqliteQueueHolds:
     def apply(
         self, queue: Declaration, batch: Sequence[OutgoingMessage], *, branch: str
     ) -> HoldState:
-        """Publish the messages that `hold` reserved capacity for."""
+        """Publish a committed transaction's messages, for which `hold()` reserved capacity."""
         window_ms = conf.current().queues.dedup_window_ms
         with self._queues.queue_transaction(queue, branch) as tx:
             if not tx.db.execute(DELETE_HOLD, (tx.id, branch)).fetchall():
@@ -69,7 +69,7 @@ class SqliteQueueHolds:
     def cancel(
         self, queue: Declaration, batch: Sequence[OutgoingMessage], *, branch: str
     ) -> HoldState:
-        """Release the capacity that `hold` reserved."""
+        """Release the queue capacity that `hold()` reserved for a transaction's messages."""
         with self._queues.queue_transaction(queue, branch) as tx:
             tx.db.execute(DELETE_HOLD, (tx.id, branch)).fetchall()
         return HoldState.CANCELLED

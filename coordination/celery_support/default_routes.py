@@ -58,10 +58,10 @@ def install(app: Any) -> None:
 
 @celeryd_after_setup.connect(dispatch_uid=__name__)
 def _follow_rerouted_tasks(instance: Any, **_: Any) -> None:
-    """Make a worker that consumes Celery's default queue also consume the `NODE.call` queue.
+    """Make a worker that consumes Celery's default queue also consume Concord's `call` queue.
 
-    `DefaultRoute` moves Concord's tasks from the default queue to that one, and this worker may be
-    the project's only worker.
+    `DefaultRoute` sends Concord's tasks to `<NODE setting>.call` instead of the default queue. If
+    this is the project's only worker, those tasks would otherwise never run.
     """
     app = instance.app
     queues, routes = app.amqp.queues, list(app.amqp.routes)

@@ -104,9 +104,8 @@ def participants_by_alias() -> dict[str, list[Any]]:
 def probe(alias: str, roles: frozenset[str]) -> Probe:
     """Check one database. An unreachable database is reported, not raised.
 
-    Args:
-        alias: The alias in DATABASES.
-        roles: The database's roles, from ``coordinator``, ``xa``, ``tcc``, ``saga`` and ``locks``.
+    `alias` is its key in DATABASES. `roles` says what Concord uses the database for, such as locks,
+    and so which checks apply; see `roles_of`.
     """
     name = f"database {alias}"
     connection = connections[alias]
@@ -153,7 +152,10 @@ def _describe(status: PostgresServerStatus) -> str:
 def check_server(
     alias: str, roles: frozenset[str], status: PostgresServerStatus
 ) -> Iterator[CheckMessage]:
-    """Yield a message for each server setting that does not suit the database's roles."""
+    """Yield an error or warning for each server problem that affects Concord's use of a database.
+
+    `roles` says what Concord uses the database `alias` for, such as locks; see `roles_of`.
+    """
     if roles and status.number < VERSION_MIN:
         yield Error(
             f"The database {alias!r} runs PostgreSQL {status.version}, which is too old.",

@@ -193,8 +193,8 @@ class HistorySampler:
     def _period_end(self, position: HistoryPosition) -> int:
         """Return the end, in epoch seconds, of the next period to copy into the chart history.
 
-        The period is at most `PERIOD_MAX_S` seconds long. Time at its start for which there is no
-        data does not count towards that limit.
+        A backlog is copied at most `PERIOD_MAX_S` seconds at a time. These seconds are counted from
+        the oldest data still to copy, so that a long gap without data is skipped in one step.
         """
         since_s, settled_s = position.sampled_until_s, position.settled_s
         if settled_s - since_s <= PERIOD_MAX_S:

@@ -47,9 +47,11 @@ def _may_have_table(db: str, app_label: str, **hints: Any) -> bool:
 
 
 def _restore_event_table(*, using: str, **kwargs: Any) -> None:
-    """Turn the event view back into a table before `migrate` runs again with migrations disabled.
+    """Turn `concord_event` from an SQL view back into a table before `migrate` runs.
 
-    Django would take the view for a missing table. `_create_functions` creates the view again.
+    This applies only to PostgreSQL when MIGRATION_MODULES disables Concord's migrations. `migrate`
+    then creates any missing tables from the models, and would mistake the view for a missing table.
+    `_create_functions` recreates the view afterwards.
     """
     connection = connections[using]
     if connection.vendor == "postgresql" and MigrationLoader.migrations_module(LABEL)[0] is None:

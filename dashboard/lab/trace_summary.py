@@ -107,8 +107,8 @@ def displayed_events(trace: Sequence[TraceEvent]) -> list[DisplayedEvent]:
 def _without_empty_polls(trace: Sequence[TraceEvent]) -> list[TraceEvent]:
     """Return the trace without the polls in which the sweeper (the recovery process) found no work.
 
-    A poll counts as having found work if the same process's next step is not a poll and did not
-    fail to connect.
+    A poll is left out if the sweeper's next event is another poll or a failed connection, or if
+    there is no next event.
     """
     events: list[TraceEvent] = []
     next_step_did_work: dict[str, bool] = {}

@@ -59,7 +59,7 @@ Choice = TypeVar("Choice", bound=StrEnum)
 
 
 class CopyMode(StrEnum):
-    """What a read of a local copy returns (`OPTIONS["COPY"]`)."""
+    """Whether reads from process memory each get a new object or share one (`OPTIONS["COPY"]`)."""
 
     PICKLE = "pickle"
     """Each read returns a newly deserialized object, which the caller may mutate."""

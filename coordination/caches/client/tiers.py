@@ -363,7 +363,7 @@ class Tiers:
         ttl_ms: int | None,
         display_key: Mapping[bytes, object],
     ) -> list[bytes]:
-        """Write several values. Return the keys that were rejected."""
+        """Write several values to Redis. Return the keys whose write failed."""
         encoded = {
             key: self.codec.encode(value, key, display_key=display_key[key])[0]
             for key, value in values.items()

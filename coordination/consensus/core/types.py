@@ -59,7 +59,7 @@ This ballot may propose only one value: the one declared in advance as `Register
 class Register:
     """The identity of a write-once register (a named value that can be set only once).
 
-    Registers that differ in `name`, `period` or `opening` are separate registers.
+    Two callers refer to the same register only if all three fields match, not just `name`.
     """
 
     name: str
@@ -94,9 +94,9 @@ class Register:
 
     @property
     def key(self) -> str:
-        """The register's storage key: its name, plus its fast-path value (`opening`) if any.
+        """The key under which the register is stored: `name`, followed by `opening` if that is set.
 
-        The key does not include `period`, so it is unique only among the registers of one period.
+        Registers that differ only in `period` have the same key.
         """
         name = quote_name(self.name)
         return name if self.opening is None else f"{name} {self.opening}"

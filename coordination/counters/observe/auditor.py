@@ -128,9 +128,10 @@ class CounterAuditor(HistoryAuditor[CounterAuditState]):
                 self._op_ids.check(event)
 
     def _eras(self, audit_pass: AuditPass, comparer: StoreComparer) -> dict[str, int]:
-        """Return the event stream generation of each store that writes directly to the event log.
+        """Return the current era, a number that changes whenever events are lost, by store alias.
 
-        The generation (era) is a number that rises whenever events are lost.
+        Only stores that write their events directly to this database are included, not those whose
+        events the observer imports.
         """
         direct = set(comparer.aliases).difference(self._stores)
         return dict.fromkeys(direct, era_after(audit_pass.dropped))

@@ -22,9 +22,10 @@ class _Shard:
 
 
 class MergedOpIds:
-    """Remembers the op ids of counter changes that the importer merged, to detect duplicates.
+    """Remembers the op ids of imported counter changes, to detect a change that was applied twice.
 
-    It holds at most `capacity` op ids of one store, grouped by event stream (shard).
+    The importer merges consecutive changes into one event, so the auditor cannot check all their op
+    ids. An instance holds at most `capacity` op ids of one store, grouped by event stream (shard).
     """
 
     def __init__(self, *, capacity: int) -> None:

@@ -274,11 +274,13 @@ class Grant:
         self.due_at = sent_at + self.lease_s / RENEWALS_PER_LEASE
 
     def read_confirmation(self, *, timeout_s: float) -> bool:
-        """Wait up to `timeout_s` for the store's reply that extends this grant's initial lease.
+        """Wait up to `timeout_s` for the store to extend this grant's lease to the full TTL.
 
-        A waiter that is passed a released lock gets only a short lease, and sends a confirmation to
-        extend it to the full TTL. Return True if the reply arrived and the lease was extended.
-        Return False otherwise, including when no confirmation is pending.
+        When a released lock is handed directly to a waiter, the lease is short at first. The waiter
+        sends the store a confirmation to get the full TTL, and this method reads the reply.
+
+        Return True if the lease was extended. Return False otherwise, including when no
+        confirmation is pending.
         """
         with self._mutex:
             confirmation = self._confirmation

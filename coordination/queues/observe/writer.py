@@ -171,7 +171,10 @@ class QueueProjection:
         return {}
 
     def version(self, _record: None) -> int:
-        """Return 1: the event table stores each queue event under its own name, with version 1."""
+        """Return the version of the last applied event, which is always 1 for queue events.
+
+        The event table numbers events per object, and treats each queue event as a separate object.
+        """
         return 1
 
     def batch(self, _records: dict[str, None]) -> QueueBatch:

@@ -20,9 +20,9 @@ _PRIMARY_KEY: Final = ("queue_id", "stage", "sort", "seq")
 def scan_messages(using: str, cursor: str | None, rewrite: bool) -> ScannedBatch:
     """Scan one page of the queue messages in database `using`, and re-encrypt them if `rewrite`.
 
-    The scan can miss a message whose state changes, because its row may move to an earlier page. So
-    instead of counting page by page, one query after the last page counts how many values use each
-    encryption key.
+    The final call of a scan also reports how many values use each encryption key, counted in one
+    query. Adding up the pages could miss a message, because a change of state can move its row to a
+    page that was already scanned.
     """
     messages, batch = QueueMessage.objects.using(using), ScannedBatch()
     page = _page_after(messages, None if cursor is None else json.loads(cursor))

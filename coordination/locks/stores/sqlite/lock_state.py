@@ -183,11 +183,10 @@ class SqliteLockState:
         return waiters, expiry_us
 
     def blocked_until_us(self) -> int | None:
-        """Return when the exclusive holder's lease expires.
+        """Return when the exclusive holder's lease expires, or None if the lock may need updating.
 
-        Return None if there is no exclusive holder, or if any holder or waiter has expired. So if a
-        time is returned, the caller can skip removing expired requests and granting the lock to
-        waiters.
+        The result is None if there is no exclusive holder, or if any holder or waiter has expired.
+        Only then does the caller need to remove expired requests and offer the lock to waiters.
         """
         row = self.db.execute(BLOCKED_UNTIL, (*self._key, self.now_us)).fetchone()
         return None if row is None else row[0]

@@ -46,11 +46,10 @@ def to_prepare(snapshot: TransactionSnapshot) -> tuple[BranchSnapshot, ...]:
 
 
 def to_finish(snapshot: TransactionSnapshot) -> tuple[BranchSnapshot, ...]:
-    """Return the steps of a decided saga that can be completed or compensated now.
+    """Return the steps of a decided saga that can be finished (completed or compensated) now.
 
-    After an abort, a step is due once all the steps that depend on it have finished. After a
-    commit, a step that follows the pivot (the deciding step) is due once its predecessors have
-    finished, and all other steps are due at once.
+    These are the unfinished steps that are not waiting for another step. `_must_finish_first`
+    defines the order.
     """
     unfinished = (branch for branch in snapshot.branches if not branch.finished)
     return tuple(
@@ -61,11 +60,12 @@ def to_finish(snapshot: TransactionSnapshot) -> tuple[BranchSnapshot, ...]:
 def _must_finish_first(
     snapshot: TransactionSnapshot, branch: BranchSnapshot
 ) -> tuple[BranchSnapshot, ...]:
-    """Return the saga steps that must finish before `branch` may finish.
+    """Return the saga steps that `branch` must wait for before it is completed or compensated.
 
-    After an abort these are its successors, because compensations run in reverse order. After a
-    commit, a step that follows the pivot waits for its predecessors, and other steps wait for
-    nothing.
+    If the saga aborted, these are its successors, because compensations run in reverse order.
+
+    If the saga committed, only the steps after the pivot (the step that decides the outcome) have
+    yet to run. Such a step waits for its predecessors. Any other step does not wait.
     """
     if snapshot.outcome is Outcome.ABORTED:
         return tuple(other for other in snapshot.branches if branch.seq in other.after)

@@ -149,12 +149,12 @@ class IncidentTracker:
             database_pool(self._using).run(_PRUNE, (), deadline_ms=DEADLINE_MS)
 
     def _without_stale_start(self, problem: Problem) -> Problem:
-        """Return `problem`, with `since_ms` cleared if that time is too early to be true.
+        """Return `problem`, without its start time (`since_ms`) if that time is known to be wrong.
 
-        For a missing process, `since_ms` is the last heartbeat of any process of that kind. A clean
-        shutdown removes the process's heartbeat, so the last one may be from an earlier process
-        that crashed up to an hour ago. The time is cleared if this tracker saw such a process
-        running well after it.
+        When a background process is not running, the problem is dated from the last heartbeat of
+        any process of that kind. A process deletes its heartbeat on a clean shutdown, so the last
+        one left may belong to another process that crashed up to an hour ago. The start time is
+        therefore wrong if this tracker saw a process of that kind running well after that time.
         """
         # Twice the limit, because a process that has crashed counts as running for `SILENT_MS`.
         earliest_ms = self._running_ms.get(problem.cause, 0) - 2 * SILENT_MS

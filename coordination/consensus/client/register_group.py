@@ -95,9 +95,9 @@ def register_group(
 ) -> RegisterGroup:
     """Return a group of write-once registers, to read or write in batches. This does no I/O.
 
-    `period` is a number by which old registers are deleted together. `opening` is the one value
-    that Paxos can write in a single round trip. `using` is "paxos" or a store alias. See `register`
-    for details.
+    `period` labels the registers for deletion: `forget_before(n)` deletes those whose `period` is
+    below n. `opening` is the fast-path value: Paxos can write it in one round trip, and needs two
+    for any other value. `using` is "paxos" or a store alias. See `register` for details.
 
     Raises InvalidArgument, InvalidName or NotSupportedByStore.
     """

@@ -92,11 +92,11 @@ def collect_waits(infos: Iterable[LockInfo]) -> list[BlockedRequest]:
 
 
 def _held_by_waiters(infos: list[LockInfo]) -> list[LockInfo]:
-    """Return only the locks that may be deadlocked, because one of their holders is waiting too.
+    """Return the locks that may be part of a deadlock.
 
-    The filter repeats on the remaining locks until it removes no more, so waiting for a removed
-    lock does not count. It runs before the wait-for graph is built because it is cheaper: linear
-    rather than quadratic in the length of a wait queue.
+    Each returned lock has a holder that is itself waiting for one of the returned locks. Ruling out
+    the other locks first saves time: this check is linear in the length of a wait queue, whereas
+    building the wait-for graph is quadratic.
     """
     while True:
         waiting = {waiter.context for info in infos for waiter in info.waiters}

@@ -15,9 +15,10 @@ from coordination.locks.core.events import SESSION_ENDED
 
 @dataclass(slots=True)
 class SuspectedOverlap:
-    """A grant that conflicts with holders whose sessions may have ended before it.
+    """A lock grant that was made while conflicting holders still appeared to hold the lock.
 
-    The field names are stored as JSON keys.
+    The overlap may not be real: ZooKeeper may already have removed those holders, without an event,
+    because their sessions had ended. The field names are stored as JSON keys.
     """
 
     grant: dict[str, Any]
@@ -31,7 +32,11 @@ class SuspectedOverlap:
 def confirmed_by(
     event: StoreEvent, suspected: Iterable[SuspectedOverlap]
 ) -> list[SuspectedOverlap]:
-    """Update the suspected overlaps with `event`, and return those that it proves to be real."""
+    """Return the suspected overlaps of lock holders that `event` proves to be real.
+
+    If the event shows that an earlier holder still held the lock, each overlap that involves that
+    holder is updated in place. An overlap is proved when its `needed` count reaches 0.
+    """
     if not _proves_presence(event):
         return []
     holder_id = event.data["id"]
@@ -45,10 +50,11 @@ def confirmed_by(
 def undecided(
     suspected: Iterable[SuspectedOverlap], holder_ids: Container[str]
 ) -> list[SuspectedOverlap]:
-    """Return the suspected overlaps that the lock's remaining holders can still confirm.
+    """Return the suspected overlaps of lock holders that later events could still prove to be real.
 
-    Of those that need the same proof, only the first is kept. Otherwise every grant that follows a
-    dead holder would add an entry.
+    Only events of the lock's remaining holders, `holder_ids`, can do that. If several overlaps have
+    the same remaining holders and `needed` count, only the first is kept. Otherwise one dead holder
+    would make the list grow with every later grant.
     """
     by_proof: dict[tuple[frozenset[str], int], SuspectedOverlap] = {}
     for each in suspected:
@@ -60,7 +66,10 @@ def undecided(
 
 
 def _proves_presence(event: StoreEvent) -> bool:
-    """Return whether the store recorded the event while it changed or deleted the holder's node."""
+    """Return whether the event proves that its lock holder's ZooKeeper node still existed.
+
+    That is true of events that the store writes together with an update or deletion of the node.
+    """
     if event.kind == "lock.expired":
         return event.data.get("reason") != SESSION_ENDED
     return event.kind in ("lock.renewed", "lock.released", "lock.forced")

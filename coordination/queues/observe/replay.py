@@ -19,8 +19,10 @@ from coordination.queues.stores.protocol import MessageCounter
 
 
 def replay(using: str, counters: Sequence[MessageCounter]) -> ReplayResult:
-    """Check all recorded queue events for invariant violations, and check the message counts of the
-    stores in `counters`.
+    """Check all recorded queue events, and the current message counts, for invariant violations.
+
+    The events are read from the database `using`. Each item of `counters` counts the messages in
+    one store's queues.
     """
     counts, findings, states = QueueCheckCounts(), list[Finding](), dict[str, QueueAuditState]()
     for event in retained_events(using, OBJECT):

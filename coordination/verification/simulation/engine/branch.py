@@ -132,9 +132,10 @@ class SimulatedBranch:
             self._holder = None
 
     def require_session(self) -> None:
-        """Release the branch's lock at the end of an attempt to run the participant's code.
+        """Check that the simulated database session is still alive, then release the branch's lock.
 
-        Raises ConnectionBroken instead if the attempt's database session was lost in the meantime.
+        This is called after the participant's code has run. Raises ConnectionBroken if the session
+        was lost while that code ran.
         """
         # A database crash or a broken connection ends the session.
         is_alive = self._holder is self.sim.current and self._generation == self.server.generation

@@ -82,7 +82,10 @@ class LastChange:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CounterDisplayRow:
-    """One counter as the pages display it. `seq` is its position in the live event feed."""
+    """One counter as the pages display it.
+
+    `seq` is the position of the counter's latest event in the live event feed.
+    """
 
     key: str
     seq: int

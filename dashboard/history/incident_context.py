@@ -78,6 +78,6 @@ def read_transactions(incident: IncidentRow) -> IncidentTransactions:
 
 
 def read_interventions(from_ms: int, to_ms: int) -> tuple[InterventionRow, ...]:
-    """Return the latest interventions of a period with their reasons, newest first."""
+    """Return the latest operator actions in a period, with the reasons given, newest first."""
     with query_timeout() as using:
         return latest_interventions(using, limit=MARKERS_MAX, period_ms=(from_ms, to_ms))

@@ -58,7 +58,9 @@ class InlineResult(NamedTuple):
 
 
 def commit_inline(begin: PendingBegin) -> InlineResult:
-    """Prepare, vote for and finish a new transaction's branches that run in the caller's process.
+    """Run the branches of a new transaction that belong to the caller's process.
+
+    Prepare them and record their votes. If the outcome is then decided, commit or roll them back.
 
     `begin` inserts the transaction's rows. If the insert fails, its error is raised, and this
     process has made no participant's work durable.
@@ -250,8 +252,8 @@ class BranchGroup:
     def _run_one_by_one(self, wave: Sequence[BranchWork]) -> None:
         """Prepare branches one after another, and stop at the first no vote.
 
-        This is for branches that cannot run concurrently, including XA branches whose deadline has
-        passed.
+        This is for branches that cannot run concurrently. It also handles XA branches whose
+        deadline has passed, because they must still cast a vote.
         """
         self._wait_for_rows()
         for work in wave:
@@ -354,8 +356,9 @@ class BranchGroup:
     def branches_to_finish(self, *, finish_locally: bool) -> list[BranchWork]:
         """Return this group's branches that must now commit or roll back.
 
-        If all votes are in or this process decided the outcome, also start the next phase for the
-        transaction's branches outside this group.
+        This also sends requests to the transaction's branches outside this group. In three-phase
+        commit, they are asked to pre-commit once all votes are in. If this process decided the
+        outcome, they are asked to commit or roll back.
         """
         status = self.status
         if status is not None and status.outcome is None and status.pending == 0:

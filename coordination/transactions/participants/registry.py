@@ -86,7 +86,8 @@ class Participant:
     def notify_committed(self, args: Mapping[str, Any]) -> None:
         """Call the participant's `on_committed` hook, if any, after its branch has committed.
 
-        The hook is skipped if `args` is empty. A CoordinationError from the hook is ignored.
+        The hook is skipped if `args` is empty, as it is when the branch's arguments could not be
+        decrypted. A CoordinationError from the hook is ignored.
         """
         if self.on_committed is not None and args:
             with suppress(CoordinationError):

@@ -175,8 +175,9 @@ class RedisValueStore:
         ttl_ms: int | None,
         send_value: Mapping[bytes, bool],
     ) -> list[ValueVersion | CoordinationError]:
-        """Write several values in one round trip. A rejected write gets an error in place of its
-        version.
+        """Write several values in one round trip.
+
+        Return one item for each key: its new version, or the error if Redis rejected the write.
         """
         calls = [
             self._set_call(key, payload, ttl_ms=ttl_ms, send_value=send_value[key])

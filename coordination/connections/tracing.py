@@ -96,9 +96,10 @@ def start(
     Args:
         name: the span's name.
         attributes: the span's initial attributes.
-        parent: the `traceparent` header of the parent span. By default, or if the current span is
-            in the same trace as `parent`, the current span is the parent. A current span in another
-            trace is added as a link. If `parent` is malformed, no span is started.
+        parent: the `traceparent` header of a span whose trace the new span joins. If the current
+            span is already in that trace, or `parent` is empty, the new span is a child of the
+            current span. Otherwise it is a child of `parent`, with a link to any current span.
+            If `parent` is malformed, no span is started.
         link: the traceparent of a span to link to. It is ignored if it is malformed.
         kind: the name of a `SpanKind`.
         since_ns: the start time in nanoseconds since the epoch, if it is in the past.

@@ -24,9 +24,9 @@ def has_column(model: type[models.Model], field: str) -> bool:
 def unfiltered(base_qs: Any, using: str) -> models.QuerySet[Any]:
     """Return the queryset for Django's `_do_update`, without the base manager's filters.
 
-    A plain QuerySet is returned unchanged. If a model inherits from both FencedModel and
-    VersionedModel, one of them passes such a queryset to the other, and its filter on the fencing
-    token or version must stay.
+    If a model inherits from both FencedModel and VersionedModel, the first class filters on the
+    fencing token or version, and passes its queryset to the second. That filter must stay. Such a
+    queryset is recognized by its type (`QuerySet` itself, not a subclass) and returned unchanged.
     """
     if type(base_qs) is models.QuerySet:
         return base_qs

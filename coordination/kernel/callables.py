@@ -60,8 +60,8 @@ def layers(function: Any, *, decorators: bool) -> Iterator[Any]:
     """Yield `function`, then each callable that it wraps, from the outermost to the innermost.
 
     This unwraps partials, bound methods and objects with `__call__`. With `decorators`, it also
-    follows `__wrapped__`. A decorator may return a different kind of result than the function that
-    it wraps, so a decorated function is only a hint of what a call returns.
+    follows `__wrapped__`. A function found that way is only a hint of what calling `function`
+    returns: for example, a decorator may turn an async function into a sync one.
     """
     for _ in range(sys.getrecursionlimit()):  # `__wrapped__` may be circular
         yield function

@@ -179,7 +179,8 @@ class RaisedTokenFloor:
 def raise_floor(to: str, *, sources: tuple[str, ...] = (), reason: str = "") -> RaisedTokenFloor:
     """Prepare to move locks to the store `to` without their fencing tokens decreasing.
 
-    Every future token of `to` will be greater than any token that `sources` issue within a day.
+    Every future token of `to` will be greater than any token that `sources` have issued, or will
+    issue in the next 24 hours. That leaves the operator a day to route the locks to `to`.
 
     Args:
         to: The alias of the store that will serve the locks.

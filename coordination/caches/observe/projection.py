@@ -110,7 +110,11 @@ class CacheBatch:
             )
 
     def row(self, event: StoreEvent) -> dict[str, Any] | None:
-        """Return the version of the cache's latest processed event, for the event feed."""
+        """Return the data that the dashboard's feed carries about the event's cache.
+
+        The only key, `version`, is the number of the cache's latest processed event. Return None if
+        that number is unknown.
+        """
         version = self._versions.get(event.name)
         return None if version is None else {"version": version}
 

@@ -30,10 +30,12 @@ class FencedValueStore(Protocol):
     ) -> FencedWriteResult:
         """Write the value (None deletes it), unless the stored token is newer than `fence`.
 
-        With `expected`, write only if it equals the SHA-1 of the stored JSON text (of "" if there
-        is no value). A mismatch is recorded as a conflict. With `return_differing`, a mismatch
-        records nothing and returns the stored text, which the caller can decrypt and compare. With
-        `fence=None`, neither the token nor `expected` is checked.
+        `expected` makes the write a compare-and-set. It is the SHA-1 of the JSON text that the
+        caller expects to replace, or of "" for no value. On a mismatch, the store keeps its value
+        and records a conflict event. With `return_differing`, the store records nothing and returns
+        its text instead, so that the caller can decrypt and compare that text.
+
+        With `fence=None`, neither the token nor `expected` is checked.
         """
 
     def claim(self, name: str, *, fence: int, call: FencedWriteId) -> FencedWriteResult:

@@ -202,7 +202,7 @@ def _plan(options: Mapping[str, Any]) -> RunPlan:
 
 
 def _parsed_roles(value: str | list[Role] | None) -> list[Role]:
-    """Return the value of `--only` or `--except` as a list of roles.
+    """Return the kinds of background process (roles) that `--only` or `--except` lists.
 
     The value can still be a string, because keyword arguments of `call_command` bypass argparse.
     """

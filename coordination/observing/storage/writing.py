@@ -41,8 +41,9 @@ def insert_events(events: Sequence[StoreEvent], guessed_end: int | None = None) 
     `Intervention` refers to it by id. Values that PostgreSQL cannot store, such as NaN, are
     replaced in `events` by text, because a failing insert would block all later events.
 
-    If the events' feed positions are provisional, pass the transaction's last provisional position
-    as `guessed_end`. The SQL then corrects them (see `FEED_SHIFT`).
+    The observer guesses the events' feed positions (`seq`) before it reserves the real ones. For
+    such events, `guessed_end` is the guessed position of the last event in the database
+    transaction. The SQL uses it to turn the guesses into the real positions (see `FEED_SHIFT`).
     """
     statements = _statements(events, guessed_end)
     texts = [each for statement in statements for each in statement.params if type(each) is str]

@@ -84,10 +84,10 @@ class BarrierRows:
         return execute(self.using, INSERT_BARRIER, self.gid, op, reason, timezone.now()) == 1
 
     def reason(self, op: str) -> str | None:
-        """Return which step inserted the barrier row that stops the step `op` from running again.
+        """Return which step inserted the barrier row of the step `op`, or None if there is no row.
 
-        This is usually `op` itself, but a cancel step inserts the reserve step's row to block a
-        late reserve. Return None if the row does not exist.
+        A step normally inserts its own row, so that it cannot run twice. But a cancel step inserts
+        the reserve step's row, to block a reserve request that arrives late.
         """
         if self.serializable:
             with transaction.atomic(using=self.using):

@@ -124,9 +124,10 @@ def prepare(local: LocalState, body: Vote, *, mode: Mode = Mode.XA) -> tuple[Loc
 def finish(
     local: LocalState, outcome: Outcome, *, mode: Mode = Mode.XA, form: Form = Form.PREPARE
 ) -> tuple[LocalState, ActualOutcome]:
-    """Return a branch's next state, and how it really finished, once it is told the outcome.
+    """Return a branch's next state and actual outcome after a request to commit or roll back.
 
-    `local` is the branch's current state in its participant's database.
+    `local` is the branch's current state in its participant's database. The actual outcome can
+    differ from the requested `outcome`, for example if the branch was already rolled back by hand.
     """
     return finish_table(mode, form)[local, outcome]
 
@@ -134,9 +135,10 @@ def finish(
 def finish_table(
     mode: Mode, form: Form
 ) -> dict[tuple[LocalState, Outcome], tuple[LocalState, ActualOutcome]]:
-    """Return the table that says how a branch with this `mode` and `form` commits or rolls back.
+    """Return the transition table for committing or rolling back one kind of branch.
 
-    It maps (branch's state, transaction's outcome) to (next state, how the branch really finished).
+    `mode` is the branch's mechanism, such as XA or saga. `form` is its role in the commit protocol.
+    The table maps (branch's state, transaction's outcome) to (next state, branch's actual outcome).
     """
     if mode is not Mode.SAGA:
         return FINISH
@@ -250,8 +252,8 @@ def enlist(row: ModelTransaction, parent: int, number: int) -> ModelTransaction:
     `parent` is the branch whose participant opened the nested transaction. The row is unchanged if
     `parent` has already added branches or has voted, or if the outcome is set.
 
-    The new branches may vote no. A branch whose own commit would have decided the outcome therefore
-    becomes an ordinary branch that prepares.
+    Because the new branches may vote no, an existing `Form.LAST` or `Form.ONE_PHASE` branch can no
+    longer decide the outcome by committing. It becomes an ordinary branch, which prepares first.
     """
     known = any(branch.parent == parent for branch in row.branches)
     if known or row.outcome is not None or row.branches[parent - 1].vote is not None:

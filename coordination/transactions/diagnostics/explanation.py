@@ -155,9 +155,9 @@ def explain(progress: TransactionProgress, *, stuck_ms: int, resend_after_ms: in
 
     Args:
         progress: the state of the transaction's rows.
-        stuck_ms: the time after the decision by which every branch should have finished.
-        resend_after_ms: the time after the deadline by which a sweeper should have
-            decided the transaction.
+        stuck_ms: a decided transaction is stuck if it is unfinished this long after the decision.
+        resend_after_ms: an undecided transaction is stuck once it is this far past its deadline,
+            because a sweeper should have decided it by then.
     """
     if progress.ended:
         return _explain_ended(progress)

@@ -223,10 +223,11 @@ def hand_over(
 
 
 def hand_over_if_late(shared: SharedStoreState, op: ZooKeeperOperation, resource: Resource) -> bool:
-    """Offer the lock to waiters whose turn has come but that have not taken it in time.
+    """Keep stalled waiters from blocking the queue. Return whether to check again later.
 
-    A waiter that does not accept the offer promptly expires, so a stalled waiter cannot block the
-    queue. Return whether the caller should check again later.
+    A waiter whose turn has come normally takes the lock by itself. If it has not done so after
+    `PICKUP_MS`, hand the lock over to it. The waiter must then confirm within `HANDOVER_TTL_MS`, or
+    lose its place in the queue.
     """
     queue = read_queue(shared, op, resource)
     if queue is None:

@@ -215,8 +215,9 @@ class ThreePhaseCoordinator(SimulatedCoordinator):
     ) -> Steps:
         """Continue the transaction after this process has recorded its branches' votes.
 
-        If the transaction is still undecided, first advance it, which pre-commits the branches once
-        all have voted yes. If it is then decided, commit or roll back this process's own branches.
+        If the transaction is undecided, first run its next actions. Once all votes are yes, those
+        actions pre-commit the branches. Then, if the outcome is decided, commit or roll back this
+        process's own branches.
         """
         if decision is not None and decision[0] is None:
             own = [seq for seq, ballot in ballots if BALLOTS[ballot][1] is None]

@@ -140,7 +140,7 @@ class EventLog:
     def history(self, object_type: str, name: str, ids: Sequence[int] = ()) -> list[StoreEvent]:
         """Return one object's event rows in version order.
 
-        Events without a feed position are left out, unless their id is in `ids`.
+        Events that no observer has processed yet are left out, unless their id is in `ids`.
         """
         statement = Statement(HISTORY, (object_type, name, list(ids)))
         return parse_rows(database.run(self.using, statement)[0].rows[0][0])
@@ -148,10 +148,10 @@ class EventLog:
     def sequenced(
         self, object_type: str, after: tuple[str, int], *, limit: int
     ) -> list[StoreEvent]:
-        """Return up to `limit` event rows of one object type that have a feed position.
+        """Return up to `limit` event rows of one object type that an observer has processed.
 
-        They are ordered by object name and then version, and start after the (name, version) pair
-        `after`.
+        Processing gives a row its sequence number (`seq`). The rows are ordered by object name and
+        then version, and start after the (name, version) pair `after`.
         """
         statement = Statement(SEQUENCED, (object_type, *after, limit))
         return parse_rows(database.run(self.using, statement)[0].rows[0][0])

@@ -191,12 +191,12 @@ class DistributedTransaction:
     def cancel(self, reason: str = "cancelled by its caller") -> str | None:
         """Abort the transaction unless it is already decided, and return its outcome.
 
-        Return None if the transaction was not submitted.
+        Return None if the transaction was not submitted, or if it may be too late to abort.
 
-        Also return None if it may be too late to abort; call `result` to learn the outcome. This
-        happens while the transaction waits for a participant whose own commit decides the outcome,
-        because that commit may already have happened. Such a participant is the transaction's only
-        one, a last resource (a participant that cannot be undone) or a saga's pivot.
+        Some participants decide the outcome by their own commit: a transaction's only participant,
+        a last resource (a participant that cannot be undone) and a saga's pivot. While the
+        transaction waits for one of these, that commit may already have happened. `cancel` then
+        returns None; call `result` to learn the outcome.
         """
         reason = note_text(reason, what="reason")
         self._open = False

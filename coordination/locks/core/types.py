@@ -245,16 +245,16 @@ class LastPoll(NamedTuple):
 
 
 class PendingConfirmation(Protocol):
-    """An in-flight call by which a waiter accepts a released lock that the store passed to it.
+    """An in-flight call by which a waiter accepts a lock that the store has offered.
 
-    The waiter starts its work on a short lease without waiting for the reply, which extends the
-    lease to its full length.
+    The store offers a released lock to the next waiter with only a short lease. This call extends
+    that lease to its full length. The waiter starts its work without waiting for the reply.
     """
 
     def read(self, *, timeout_s: float) -> AcquiredLease | None:
-        """Wait for the store's reply to the confirmation, and return the lease at its full length.
+        """Wait for the store to extend the offered lock's short lease, and return the new lease.
 
-        Return None if the reply did not arrive within `timeout_s`. Call this only once.
+        Return None if the store's reply did not arrive within `timeout_s`. Call this only once.
         """
 
 

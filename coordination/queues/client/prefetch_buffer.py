@@ -18,9 +18,12 @@ STOP_CHECK_S = 1.0
 class PrefetchBuffer(Generic[M]):
     """Buffers a consumer's reserved messages for its worker threads, and their unsent acks.
 
-    Each batch of messages has a deadline. Until then, a worker handles one message after another,
-    and its acks collect here to be sent together. After the deadline, workers take no more
-    prefetched messages, and send each ack at once.
+    To save calls to the store, the consumer reserves extra messages in advance (prefetching), and
+    acks collect here to be sent together.
+
+    So that a slow handler cannot hold up those messages and acks, each batch of messages has a
+    deadline. After the deadline, workers take no more prefetched messages, and send each ack at
+    once.
     """
 
     def __init__(self, *, workers: int, stop: threading.Event) -> None:
@@ -125,9 +128,12 @@ class PrefetchBuffer(Generic[M]):
     def wait_for_demand(self) -> None:
         """Wait until a worker thread needs a message or the consumer stops, with a timeout.
 
-        The wait ends at the deadline last passed to `fill`, so that the caller can send pending
-        acks and release unstarted messages. If that deadline has passed and there is nothing to ack
-        or release, the timeout is `STOP_CHECK_S`.
+        A slow handler must not hold up unsent acks and prefetched messages. The wait therefore
+        times out at the current batch's deadline (see `fill`), so that the caller can send the acks
+        and put the messages back in the queue.
+
+        A call after that deadline returns at once if such acks or messages remain. If none remain,
+        it waits up to `STOP_CHECK_S`.
         """
         with self._mutex:
             timeout_s = self._deadline - clock.monotonic()
@@ -144,8 +150,9 @@ class PrefetchBuffer(Generic[M]):
     def is_stalled(self) -> bool:
         """Return whether the message handlers are too slow for prefetching.
 
-        They are if the deadline last passed to `fill` has expired, and either prefetched messages
-        are still waiting or every worker thread is still running a handler.
+        Workers are expected to get through each batch by its deadline (see `fill`). After that
+        deadline, return True if a prefetched message is still waiting, or if every worker thread is
+        still running a handler.
         """
         with self._mutex:
             is_backed_up = bool(self._prefetched) or self._handling == self._workers

@@ -150,7 +150,10 @@ def _fold_queue(events: Sequence[StoreEvent], omitted: Mapping[str, bool]) -> li
 
 
 def _apply(history: MessageHistory, event: StoreEvent, index: int) -> None:
-    """Record in `history` what `event` did to the message at `index` in its list of messages."""
+    """Record in `history` what `event` did to one message.
+
+    An event can cover several messages. `index` is this message's position among them.
+    """
     try:
         changed = _CHANGES[event.kind](event, index)
     except (KeyError, IndexError, TypeError, ValueError, OverflowError):

@@ -200,9 +200,9 @@ class XaAttempt:
             self._enter_request = database.start(using, check, own_transaction=True)
 
     def run(self) -> None:
-        """Wait for the branch's lock, then run the participant's function.
+        """Wait for the reply to `enter`'s lock request, then run the participant's function.
 
-        The function is skipped if another attempt holds the lock, or has already prepared,
+        The function is skipped if another attempt holds the branch's lock, or has already prepared,
         committed or aborted the branch.
         """
         if self._enter_request is None:
@@ -250,13 +250,14 @@ class XaAttempt:
     def start_seal(self, *final_statements: Statement) -> StatementBatch:
         """Start making the participant's work durable, without waiting for the reply.
 
-        This sends the insert of the row that proves the branch's commit (its witness row), and then
-        `final_statements` (PREPARE or COMMIT).
+        Normally, this sends two things together: the insert of the row that proves the branch's
+        commit (its witness row), and `final_statements` (PREPARE or COMMIT). If the participant
+        wrote nothing, the insert fails on purpose, so that `final_statements` are skipped.
 
-        If the participant wrote nothing, the insert fails on purpose to skip `final_statements`,
-        and PostgreSQL logs an error. To avoid that log entry, a participant that wrote nothing on
-        its previous run is handled in two steps: this call only checks for writes and inserts the
-        row, and `finish_seal` sends `final_statements` if there were writes.
+        PostgreSQL logs each such failure as an error. To keep the log quiet, this process remembers
+        which participants wrote nothing the last time they ran. For those, this call only checks
+        for writes and inserts the row. `finish_seal` then sends `final_statements` if there were
+        writes.
         """
         if not self.can_persist:
             raise RuntimeError(
@@ -405,9 +406,9 @@ class XaAttempt:
     def _handle_failure(self, error: Exception) -> None:
         """Roll back after an exception in this attempt, and store why the branch votes no.
 
-        The server is asked whether the participant's code had issued its own COMMIT, because that
-        work cannot be rolled back. If the database is unreachable or that query fails, the attempt
-        is marked as in doubt instead.
+        A rollback cannot undo a COMMIT that the participant's code issued itself, so a query checks
+        for such a commit. If the database is unreachable or that query fails, some work may have
+        committed. The branch then does not vote, and the attempt is marked as in doubt.
         """
         if isinstance(error, UNREACHABLE) or self._disconnected(error):
             self._mark_in_doubt(error)

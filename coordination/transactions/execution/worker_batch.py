@@ -155,10 +155,13 @@ class WorkerBatch:
 
 
 def _record_votes(groups: Sequence[BranchGroup]) -> None:
-    """Record the votes of several transactions in one commit, and set each group's `status`.
+    """Record the votes of several transactions in one commit.
 
-    If the database rejects that commit, record them one transaction at a time. Transactions whose
-    outcome is stored outside the coordinator's database are also handled one at a time.
+    Each of `groups` holds this worker's branches of one transaction. The group's `status` is set to
+    that transaction's new status.
+
+    If the database rejects the commit, the votes are recorded one transaction at a time. A
+    transaction whose outcome is stored outside the coordinator's database is always handled alone.
     """
     separate = {group.gid for group in groups if group.quorum is not None}
     ballots = {group.gid: group.ballots for group in groups if group.gid not in separate}

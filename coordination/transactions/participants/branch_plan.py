@@ -231,12 +231,15 @@ def build_branches(
     ranks: Sequence[Rank] | None = None,
     all_phases: bool = False,
 ) -> tuple[NewBranch, ...]:
-    """Number the branches from 1 and assign each its role in the protocol (`Form`).
+    """Build a branch for each enlisted participant, numbered from 1.
+
+    Each branch gets a `Form`, which says when the branch runs, and whether its own commit decides
+    the transaction's outcome.
 
     Args:
         coordinator: the alias of the coordinator's database.
-        ranks: the order of a saga's branches, which determines their roles.
-        all_phases: prepare every branch, so that none decides by its own commit.
+        ranks: for a saga, each branch's `Form` and the steps that must run before that branch.
+        all_phases: make every branch prepare and then wait for the outcome. Ignored for a saga.
     """
     if ranks is None:
         forms = (

@@ -45,10 +45,10 @@ class EngineWorld:
 
     A subclass for another commit protocol can override:
 
-    - `coordinator_class`: how coordinators vote, decide and advance.
+    - `coordinator_class`: how votes are recorded, the outcome is decided and messages are sent.
     - `branch_class` and `database_class`: the state of a branch and of the coordinator's rows.
     - `check_state`: the invariants.
-    - `outcome` and `external_state`: for a protocol whose outcome is not stored in the row.
+    - `outcome` and `external_state`: if the outcome is stored outside the coordinator's database.
     """
 
     phases: tuple[Phase, ...] = (Phase.PREPARE, Phase.FINISH)

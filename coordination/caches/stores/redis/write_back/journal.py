@@ -53,7 +53,10 @@ class ShardCounts(NamedTuple):
 
 
 class WriteBackJournal:
-    """The journal of one cache. Every method can raise StoreUnavailable or OutcomeUnknown."""
+    """The log in Redis of one cache's changes that are waiting to be written to the database.
+
+    Every method can raise StoreUnavailable or OutcomeUnknown.
+    """
 
     def __init__(self, values: JournalValueStore) -> None:
         self._store = values.store

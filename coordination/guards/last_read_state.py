@@ -40,7 +40,10 @@ class Undo(NamedTuple):
 
 @dataclass(slots=True)
 class Baseline:
-    """The state of its row that a model instance last read or wrote, used to detect conflicts."""
+    """What a model instance remembers of its database row, to detect changes by other writers.
+
+    This is the state of the row when the instance last read or saved it.
+    """
 
     snapshot: Snapshot = field(default_factory=dict)
     """The column values that the instance last read or wrote.

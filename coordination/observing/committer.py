@@ -78,12 +78,15 @@ class EventCommitter:
         Both happen in one transaction. Raises CursorMoved if one of `claims` fails, and the errors
         of `database.run`.
 
+        The caller must read its inputs in this order: its cursors (how far events have been
+        processed), then `position`, then `records`.
+
         Args:
             events: grouped by object type, with each object's events in version order. Events
                 whose type is not in `BATCHED` must already be saved in `concord_event_row`.
-            records: the objects' records, loaded after `position` was read.
-            position: the end of the feed. Read it after reading the cursors that `claims` check.
-            claims: compare-and-set updates of cursors, which ensure that only one observer commits.
+            records: the read model rows of the objects that the events refer to.
+            position: the end of the feed.
+            claims: compare-and-set updates of the cursors, so that only one observer commits.
         """
         for seq, event in enumerate(events, position.seq + 1):
             event.seq = seq

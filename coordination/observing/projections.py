@@ -24,9 +24,10 @@ class ProjectionBatch(Protocol):
     """Applies one batch of events to records in memory, and then saves each record once."""
 
     def apply(self, events: Sequence[StoreEvent]) -> None:
-        """Update the records with `events`, which have their `id` and `seq`. Does no I/O.
+        """Apply `events` to the records in memory. May be called several times for one batch.
 
-        It can be called several times. Each object's events must come in version order.
+        Each event's `id` and `seq` (its position in the feed) must already be set. Each object's
+        events must come in version order.
         """
 
     def row(self, event: StoreEvent) -> dict[str, Any] | None:
@@ -61,9 +62,10 @@ class Projection(Protocol):
         """Return the version of the last event applied to `record`, an object's dashboard row."""
 
     def batch(self, records: dict[str, Any]) -> ProjectionBatch:
-        """Start a batch that updates `records` in place, and adds the records of new objects.
+        """Return a `ProjectionBatch` that applies events to `records`, the rows from `load`.
 
-        If the batch is not saved, `records` no longer match the database and must be discarded.
+        The batch changes `records` in place, and adds a record for each new object. If the batch is
+        not saved, `records` no longer match the database and must be discarded.
         """
 
     def clear(self) -> list[Statement]:
@@ -117,11 +119,11 @@ class ProjectionDispatcher:
         return records
 
     def versions(self, events: Iterable[StoreEvent], records: Records) -> dict[ObjectKey, int]:
-        """Return the version of the last event that was applied to each object of `events`.
+        """Return the last applied event version of each object that `events` refer to.
 
-        An object without a read model row is normally left out. But if its type has no projection,
-        the object gets the version just before the oldest of its `events`, so that this event can
-        be applied next.
+        The version comes from the object's row in `records`. An object that has no row yet is left
+        out. Object types without a projection never have rows. For such an object, return its
+        lowest version in `events` minus 1, so that its oldest event counts as the next to apply.
         """
         versions: dict[ObjectKey, int] = {}
         for event in events:

@@ -156,7 +156,7 @@ class LiveList(Generic[Row]):
 
 
 class LiveListSet(Generic[Row]):
-    """All live lists of one row type, one for each filter in use.
+    """Keeps a list page's rows up to date in memory, with one `LiveList` for each filter in use.
 
     Args:
         first_rows: Reads the first rows of a list. It may raise QueryTimeoutError.

@@ -40,9 +40,7 @@ class PolledStatus:
 
     @property
     def is_overdue(self) -> bool:
-        """Whether polling the system health or the observer's progress has not succeeded for
-        `HEALTH_STALE_S` seconds.
-        """
+        """Whether the polled health or observer progress is over `HEALTH_STALE_S` seconds old."""
         return monotonic() - min(self._health_read_at, self._freshness_read_at) > HEALTH_STALE_S
 
     @property

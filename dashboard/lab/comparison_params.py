@@ -54,9 +54,9 @@ class SimulatedSide:
 class ProtocolComparison:
     """The parameters for simulating two commit protocols side by side with the same seed.
 
-    If `drawn` is set, the simulated scenario is generated from the seed, as in `manage.py concord
-    simulate --seed`. Otherwise the default scenario is used. The URL parameters `world=drawn`,
-    `world=seed` and `fault=seed` all set `drawn`. The last two also discard manually chosen faults.
+    `drawn` replaces the default scenario with a random one, generated from the seed as in
+    `manage.py concord simulate --seed`. In a URL, `world=drawn` sets `drawn` and keeps manually
+    chosen faults. `world=seed` or `fault=seed` sets `drawn` and discards those faults.
 
     `shared_fault` is injected into both protocols, and works only with the default scenario.
     `internals` gives each process its own row in the timeline.

@@ -144,14 +144,14 @@ class StalenessTracker:
         self.max_stale_us = self.max_stale_error_us = 0
 
     def record_probe(self, *, sent_at: float, received_at: float, at_us: int) -> None:
-        """Process Redis's reply to a ping, and check the recent reads of outdated local copies.
+        """Use Redis's reply to a ping to check whether recent cache reads were too stale.
 
-        The reply refines the estimated offset to Redis's clock. Each queued read is then compared
-        with its staleness bound: how far out of date the read was allowed to be.
+        The reply refines the estimated offset to Redis's clock. The staleness of each read that
+        `record_outdated` queued is then compared with how stale that read was allowed to be.
 
-        `sent_at` and `received_at` are the ping's times in monotonic seconds, and `at_us` is the
-        Redis time in the reply. The two times are saved for `bound_at`, because any copy that is
-        read after `received_at` was current at `sent_at`.
+        `sent_at` and `received_at` are the ping's times in monotonic seconds. Both are saved for
+        `bound_at`, because any local copy that is read after `received_at` was current at
+        `sent_at`. `at_us` is the Redis time in the reply.
         """
         measured = ClockOffset.from_probe(at_us, sent_at, received_at)
         offset = measured if self.clock_offset is None else self.clock_offset.narrowed(measured)

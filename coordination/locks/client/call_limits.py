@@ -33,7 +33,11 @@ class CallLimit:
     """Limits concurrent calls to one lock store, from threads and from each event loop's tasks."""
 
     def __init__(self, alias: str, *, threads: int | None, tasks: int) -> None:
-        """Allow concurrent calls from `threads` threads (None: no limit) and `tasks` tasks."""
+        """Set how many callers may use the store `alias` at the same time.
+
+        `threads` is the limit for threads, or None for no limit. `tasks` is the limit for the
+        asyncio tasks of each event loop.
+        """
         self._alias = alias
         self._threads = None if threads is None else SignalSafeSemaphore(threads)
         self._tasks_max = tasks
@@ -42,12 +46,13 @@ class CallLimit:
         self._answered_at = 0.0
 
     def run(self, call: Callable[[int], T], *, deadline_ms: int, until: float = math.inf) -> T:
-        """Wait until the concurrency limit allows another call, then return `call(timeout_ms)`.
+        """Wait for a free slot under the concurrency limit, then return `call(remaining_ms)`.
 
-        The wait and the call together may take `deadline_ms`. While this call waits, that timeout
-        restarts each time the store answers another call, because the store is then busy rather
-        than down. It no longer restarts after the monotonic time `until`. Raises StoreUnavailable
-        if the timeout expires during the wait.
+        `deadline_ms` is the timeout for the wait and `call` together. Raises StoreUnavailable if it
+        expires during the wait.
+
+        So that a busy store is not mistaken for one that is down, the timeout restarts whenever the
+        store answers another caller during the wait. Restarts stop at the monotonic time `until`.
         """
         turns, left_ms = self._threads, deadline_ms
         # The main thread takes no turn, because an exception from a signal handler could leak it.

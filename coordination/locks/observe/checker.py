@@ -311,7 +311,7 @@ def _grant_ended(
 def _check_still_holder(
     state: LockAuditState, event: StoreEvent, hold: AuditedHold | None, action: str
 ) -> list[_Violation]:
-    """Report a violation if the request that renewed or released was not a current holder."""
+    """Report a violation if a client renewed or released a lock that it no longer held."""
     if hold is not None and hold.until_us > event.at_us:
         return []
     if not state.known and (hold is None or not hold.effective):

@@ -37,10 +37,12 @@ The dashboard's rate of grants is averaged over whole periods, so it stays exact
 def grant_rows(grants: GrantChanges) -> list[dict[str, Any]]:
     """Return `LockGrant` rows for the grants in a batch of events, sorted by lock and token.
 
-    Routine grants are sampled if there are many. A grant is routine if it was acquired and released
-    within the batch, with no renewal or revoke request. They are grouped by lock and by time window
-    (`SAMPLE_PERIOD_US`), and only the latest of each group get a row. The `omitted` column of a
-    group's first row counts the grants that got none.
+    To keep the history small, some routine grants get no row if there are many. A grant is routine
+    if it was acquired and released within the batch, with no renewal or revoke request.
+
+    Routine grants are grouped by lock and by time window (`SAMPLE_PERIOD_US`). In each group, the
+    latest `sample_size()` grants get a row. The first of those rows counts the group's skipped
+    grants in its `omitted` column.
     """
     omitted: dict[tuple[str, int], int] = {}
     routine: dict[tuple[str, int], list[int]] = defaultdict(list)

@@ -179,9 +179,9 @@ class ParticipantBreakers:
     def _was_reset(self, name: str, using: str) -> bool:
         """Return whether an operator reset all breakers since calls to `name` began to fail.
 
-        To limit queries, the coordinator's database is read at most once per `RESET_POLL_MS`, and
-        calls in between return False. Return True without a query if the breaker's failures have
-        already been cleared.
+        If this process has already cleared the breaker's failures, return True without a query.
+        Otherwise query the coordinator's database, at most once per `RESET_POLL_MS`. Return False
+        if it is too soon for another query.
         """
         now_ms = _now_ms()
         with self._lock:

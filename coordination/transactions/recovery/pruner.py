@@ -130,7 +130,10 @@ WITH old AS (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PruneCandidate:
-    """A transaction that began more than one retention period ago."""
+    """A transaction that the pruner considers for deletion because of its age.
+
+    It began longer ago than the TRANSACTIONS["RETENTION"] setting, but may still be needed.
+    """
 
     gid: str
     began_at: datetime

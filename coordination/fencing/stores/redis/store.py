@@ -51,9 +51,11 @@ class RedisFencedValueStore:
     ) -> FencedWriteResult:
         """Write the value (None deletes it), unless the stored fencing token is newer than `fence`.
 
-        With `expected`, write only if it equals the SHA-1 of the stored JSON text (of "" if there
-        is no value). With `return_differing`, a mismatch returns the stored text and is not
-        recorded as a conflict. With `fence=None`, neither the token nor `expected` is checked.
+        For a compare-and-set, pass as `expected` the SHA-1 of the JSON text that was read (of "" if
+        there was no value). If the stored text has changed, nothing is written and a conflict is
+        recorded. With `return_differing`, the stored text is returned instead of a conflict.
+
+        With `fence=None`, neither the token nor `expected` is checked.
         """
         operation = "delete" if value is None else "set"
         check = (expected or "", "1" if return_differing else "")

@@ -76,10 +76,11 @@ class OwnerCheckedScript(BatchedScript):
             store: the cache's Redis.
             operation: the name of the wrapped script.
             prefix: the prefix of the cache's Redis keys.
-            ownership: the keys that this node owns.
+            ownership: tracks the keys that this process owns.
             next_owner: chooses the owner of a key that had none before the call.
-            mode: how to treat another process that owns the key. REQUEST asks it to release the
-                key, and PASSIVE only reads. FORCE assigns even a contended key to `next_owner`.
+            mode: what to do if another process owns the key. REQUEST asks that process to release
+                the key. PASSIVE only reads, and leaves the owner alone. FORCE is like REQUEST, but
+                also assigns a key that is being kept unowned because processes competed for it.
             number_at: the index of the version number among the fields of a reply.
         """
         super().__init__(

@@ -327,8 +327,8 @@ def _copy_registers(
     """Copy all registers to a majority of the remaining acceptors, before one acceptor is wiped.
 
     A register's value is safe only while a majority has it, and the wiped acceptor may be part of
-    that majority. Every register for which a remaining acceptor has accepted a value is copied. So
-    is the number of the oldest retention period still kept, so that deleted registers stay deleted.
+    that majority. Every register for which a remaining acceptor has accepted a value is copied. The
+    cutoff before which old registers were deleted is copied too, so that they stay deleted.
     """
     listed, floor, errors, copied = 0, 0, dict[str, str](), set[tuple[int, str]]()
     for acceptor in registers.acceptors:

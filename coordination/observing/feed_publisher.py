@@ -149,9 +149,11 @@ class FeedPublisher:
         return all((e.name, e.version) == (newest["name"], newest["version"]) for e in events)
 
     def _fill(self, position: FeedPosition, tail: int) -> None:
-        """Copy events from the database to the Redis feed, each with its object's current record.
+        """Copy the events that the Redis feed is missing from the database, up to `position`.
 
-        `tail` is the stream's last position, or 0 if the stream is empty.
+        `tail` is the sequence number of the feed's last entry, or 0 if the feed is empty. An empty
+        feed gets only the last `TAIL_EVENTS` events. Each event is sent with the current record of
+        the object that it affects, such as a lock.
         """
         using = self._event_log.using
         after = tail or max(0, position.seq - TAIL_EVENTS)
@@ -172,8 +174,12 @@ class FeedPublisher:
     def _append(self, changes: Sequence[FeedChange], after: int, *, tail: int, epoch: str) -> bool:
         """Append `changes` to the Redis feed, and return whether the feed accepted them all.
 
-        `after` is the position that precedes the first change. The feed accepts them only if it has
-        the id `epoch` and already reaches position `tail`.
+        Each entry names the previous entry's sequence number, so that readers can detect a gap. The
+        first new entry names `after`.
+
+        The feed rejects the changes if it was restarted (its id is not `epoch`), or lacks earlier
+        entries (it ends before the sequence number `tail`). `tail` equals `after`, except that it
+        is 0 when an empty feed is being refilled.
         """
         for start in range(0, len(changes), APPEND_MESSAGES_MAX):
             entries = []

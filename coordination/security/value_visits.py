@@ -39,7 +39,11 @@ def visit_bytes(
 def visit_json_text(
     batch: ScannedBatch, stored: str, context: str, replace: Replace[str] | None
 ) -> None:
-    """Count and optionally re-encrypt one serialized JSON value. See `visit_bytes`."""
+    """Record in `batch` which encryption key the JSON text `stored` uses.
+
+    If `replace` is given and the text does not use the current key, first re-encrypt the text and
+    call `replace` to save it.
+    """
     key_id = None
     try:
         key_id = encryption.key_id_of(json.loads(stored))

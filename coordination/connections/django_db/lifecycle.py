@@ -90,7 +90,7 @@ def has_pools() -> bool:
 
 
 def without_pool(using: str) -> BaseDatabaseWrapper:
-    """Return a new connection object that bypasses Django's pool, or that of its backend.
+    """Return a new connection object that uses neither Django's pool nor a third-party pool.
 
     Use it when a thread needs a second connection while it holds one. If all holders of pooled
     connections requested another from the pool, they would deadlock.

@@ -38,9 +38,11 @@ database. A participant uses the second one while the first has a transaction op
 def run(participant: Participant, work: BranchWork, context: Context) -> None:
     """Run the participant's function, allowing it to write only to its branch's database.
 
-    Raises VotedNo if the function writes to another database. The participant's `autonomous`
-    databases are exempt, and there is no restriction for a saga step after the pivot or for a
-    participant with `external_store`. The function's own exceptions propagate.
+    Raises VotedNo if the function writes to another database that is not listed in the
+    participant's `autonomous` option. The function's own exceptions propagate.
+
+    Writes are not restricted for a participant with `external_store`, or for a saga step that runs
+    after the saga has committed and so can no longer vote no.
     """
     if participant.external_store:
         context.call(participant.body, work.require_args())

@@ -118,11 +118,12 @@ class GroupCommit(Generic[Item]):
         return is_waiting
 
     def _lead(self) -> bool:
-        """Process the items of the waiting threads as one batch, and return whether that succeeded.
+        """Run one group commit for this thread and other waiting ones; return whether it succeeded.
 
-        The batch starts with this thread's own item. The call first waits out the minimum interval
-        between group commits. Afterwards it wakes the batch's threads and makes the next waiting
-        thread the leader.
+        First sleep until the minimum interval between group commits has elapsed. Then call
+        `perform` with a batch of the items that were given to `join`, this thread's item first.
+        Finally, put the next waiting thread in charge of the next batch, and wake the threads of
+        this batch.
         """
         members: list[_GroupMember[Item]] = []
         done = False

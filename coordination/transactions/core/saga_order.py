@@ -22,7 +22,10 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Rank:
-    """A step's position in a saga: the steps that it waits for (`after`), and its role (`form`).
+    """When a step of a saga runs, and whether its commit decides the saga.
+
+    `after` holds the numbers of the steps that it waits for. `form` says whether the step runs
+    before the decision, makes the decision, or runs after the saga has committed.
 
     Do not rename this class, its fields or `Form`. Their repr is part of a stored hash, which shows
     whether an idempotency key is being reused for the same work.
@@ -90,14 +93,14 @@ class SagaOrder:
         return any(number == self._pivot or number in self._after_pivot for number in numbers)
 
     def ranks(self, effects: int) -> list[Rank]:
-        """Return the predecessors and role (`Rank`) of every branch of the saga.
+        """Return the order in which the saga's branches run, as one `Rank` for each branch.
 
-        `effects` is the number of extra branches that come from `tx.add()` and `tx.publish()`. In
-        the result, they follow the enlisted steps.
+        The list has the enlisted steps first, then the branches that `tx.add()` and `tx.publish()`
+        created. `effects` is the number of those counter and queue branches.
 
-        The extra branches run as late as possible, because other transactions wait for their locks
-        and reservations. They run just before the pivot (the step whose commit decides the saga),
-        after all other steps that may vote no.
+        Counter and queue branches take locks and reservations that block other transactions, so
+        they run as late as possible: after all ordinary steps that may vote no, and just before the
+        pivot (the step whose commit decides the saga).
         """
         voting = [
             number

@@ -38,8 +38,11 @@ from coordination.runtime import clock
 class AcceptorIdentity:
     """What a Paxos acceptor (a voting member of the quorum) stores about itself in ZooKeeper.
 
-    `incarnation` is the random id that it got when it was initialized. `view` is the quorum's
-    membership, and `floor` is the oldest retention period whose registers it still keeps.
+    `incarnation` is the random id that the acceptor got when it was initialized. `view` is the
+    quorum's membership, and `version` is that membership's version.
+
+    Registers (write-once values) are grouped into numbered time periods, so that old ones can be
+    deleted together. `floor` is the number of the oldest period that the acceptor still keeps.
     """
 
     incarnation: str
@@ -48,11 +51,7 @@ class AcceptorIdentity:
     floor: int = 0
 
     def encode(self) -> bytes:
-        """Return the JSON to store in the acceptor's ZooKeeper node.
-
-        It holds the quorum's membership (`view`), the membership's `version`, and the oldest
-        retention period still kept (`floor`).
-        """
+        """Return `[version, view, floor]` as JSON, to store in the acceptor's ZooKeeper node."""
         return json.dumps([self.version, self.view, self.floor]).encode()
 
 

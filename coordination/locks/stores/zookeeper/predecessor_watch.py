@@ -19,8 +19,10 @@ POSITION_MAX = 32
 def can_follow(ahead: ClaimName, own: ClaimName, *, position: int) -> bool:
     """Return whether the waiter `own` should set a data watch on `ahead`, the node before it.
 
-    Both requests must be exclusive, and the waiter's queue index `position` at most `POSITION_MAX`.
-    Their sequence numbers must be consecutive, which proves that no node lies between them.
+    The watch lets the waiter take the released lock without reading the whole queue again. That is
+    safe only if both requests are exclusive and no node lies between them, which consecutive
+    sequence numbers prove. Each heartbeat also fires the watch, so it is not used if the waiter's
+    `position` in the queue is above `POSITION_MAX`.
     """
     both_exclusive = ahead.mode is own.mode is LockMode.EXCLUSIVE
     return both_exclusive and own.number == ahead.number + 1 and position <= POSITION_MAX

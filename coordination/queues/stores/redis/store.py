@@ -331,16 +331,25 @@ class RedisQueues:
         return sorted(name.decode() for names in replies for name in names)
 
     def permit_targets(self) -> list[str]:
-        """Return the names of the queues that may have permits to receive encrypted messages."""
+        """Return the names of all queues, because any of them may have permits.
+
+        A permit lets messages that were encrypted for one queue be decrypted in another.
+        """
         return self.names()
 
     def permits(self, queue: str) -> dict[str, str]:
-        """Return the permits that let encrypted messages move into `queue`, by source queue."""
+        """Return the permits that are saved for `queue`, keyed by source queue.
+
+        A permit lets messages that were moved from the source queue be decrypted in `queue`.
+        """
         pairs = field_pairs(self._store.call("HGETALL", key_of(queue, "permits")))
         return {source.decode(): permit.decode() for source, permit in pairs}
 
     def save_permit(self, queue: str, source: str, permit: str) -> None:
-        """Save or replace the permit for moving encrypted messages from `source` to `queue`."""
+        """Save `permit`, which lets messages that are moved from `source` be decrypted in `queue`.
+
+        It replaces any earlier permit for the same source and target.
+        """
         self._store.call("HSET", key_of(queue, "permits"), source, permit)
 
     def _notifier(self, queue: Declaration) -> RedisNotifier:

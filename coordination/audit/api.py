@@ -150,8 +150,8 @@ def new_entry(
 ) -> dict[str, Any]:
     """Return the columns of an audit log entry that says that an action has started.
 
-    `texts` holds the values of text columns, such as `actor`. The entry point and address default
-    to those of the enclosing `origin()` block.
+    `texts` holds the values of text columns, such as `actor`. The columns `entry_point` (such as
+    "dashboard") and `address` (the client's) default to those of the enclosing `origin()` block.
     """
     entry_point, address = _origin.get()
     texts = {"entry_point": entry_point, "address": address or identity(), **texts}

@@ -47,8 +47,9 @@ def register(
         name: Identifies the register, together with `period` and `opening`. Callers
             that differ in any of the three use different registers. It may be a str,
             an int, a UUID or a path.
-        period: A number, chosen by the caller, that groups registers for deletion with
-            `forget_before` (the retention period). By default, the register is never deleted.
+        period: A number, chosen by the caller, that groups registers for deletion. It is not a
+            duration: `forget_before(n)` deletes the registers whose `period` is below `n`.
+            By default, the register is never deleted.
         opening: The fast-path value: the only value that a Paxos quorum can choose in
             a single round trip. Any other value takes two.
         using: "paxos", or the alias of a PostgreSQL or ZooKeeper store. The default is
@@ -63,7 +64,7 @@ def register(
 
 
 def forget_before(period: int, *, using: str | None = None) -> None:
-    """Delete the write-once registers whose retention period number is below `period`.
+    """Delete the write-once registers that were created with a lower `period` than this one.
 
     The caller must know that all work that depends on these registers' values has finished
     everywhere. A later call on one of them raises RegisterForgotten, and never returns a different

@@ -126,8 +126,8 @@ def unseal(
 def read_unverified(message: Mapping[str, str]) -> Envelope:
     """Return the envelope in a signed message, without checking the signature.
 
-    Call `sender_of` first, which validates the message's keys. Raises BadSignature if
-    `message["text"]` is malformed or uses an unsupported version of the envelope format.
+    Call `sender_of` first, which checks that `message` has the required fields. Raises BadSignature
+    if `message["text"]` is malformed or uses an unsupported version of the envelope format.
     """
     subject = f"a message from {short_repr(message['from'], 40)}"
     try:

@@ -65,13 +65,14 @@ def count_within_limit(datas: Iterable[Mapping[str, Any]], *, most: int) -> int:
 def select_events(
     pending: Iterable[PendingEvent], *, versions: Mapping[tuple[str, str], int], now: datetime
 ) -> EventSelection:
-    """Split `pending` so that each object's events enter the feed in version order, without gaps.
+    """Choose which pending events can enter the feed now, and which must wait.
 
-    An event whose predecessor is missing waits, together with its successors, until it is older
-    than `GAP_TIMEOUT`. An event that arrives after its version was skipped makes its object `late`.
+    Each object's events should enter in version order. If a version is missing, each later event
+    of that object waits for it, until that event is older than `GAP_TIMEOUT`. If the missing event
+    arrives after that, it still enters the feed, and the result lists its object in `late`.
 
     Args:
-        pending: the unsequenced events, in any order.
+        pending: the events that have no sequence number in the feed yet, in any order.
         versions: the last applied version of each object. The default is 0.
         now: the database's current time.
     """

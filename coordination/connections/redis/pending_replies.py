@@ -102,7 +102,10 @@ class PendingCommands:
 
 
 class PendingScript:
-    """A Lua script call that was sent to Redis and whose reply is still to be read, only once."""
+    """A Lua script call that was sent to Redis and whose reply has not been read yet.
+
+    Call `reply()` at most once, because it releases or closes the connection.
+    """
 
     def __init__(self, pool: RedisPool, connection: RedisConnection) -> None:
         self._pool = pool

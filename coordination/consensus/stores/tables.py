@@ -46,8 +46,9 @@ class AcceptorCell(models.Model):
 class ConsensusSeat(models.Model):
     """Metadata about this database as a store of registers (values that can be set only once).
 
-    It holds the database's id, the members of its quorum and its oldest retention period. There is
-    one row for each role: `acceptor` (in Paxos) or `registers` (storing registers by itself).
+    It holds the database's id, the members of its quorum, and which old registers were deleted
+    (`floor`). There is one row for each way in which the database is used: `role` is "acceptor"
+    for a member of a Paxos quorum, and "registers" for storing registers by itself.
     """
 
     role = models.TextField(primary_key=True)
@@ -60,9 +61,7 @@ class ConsensusSeat(models.Model):
     version = models.IntegerField()
     view = models.TextField()
     floor = models.IntegerField()
-    """The oldest retention period still kept. Registers of lower periods are deleted, and requests
-    for them are rejected.
-    """
+    """Registers whose `period` is below this number are deleted, and calls on them are rejected."""
 
     class Meta:
         db_table = "concord_consensus_seat"

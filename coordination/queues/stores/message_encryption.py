@@ -39,7 +39,8 @@ def binding(*queues: str) -> str:
 def encrypt_batch(batch: Sequence[OutgoingMessage], queue: str) -> Sequence[OutgoingMessage]:
     """Return the messages encrypted for `queue`, or unchanged if encryption is off.
 
-    Compute the batch's hash (`digest_of`) first, because the ciphertext differs on every call.
+    The ciphertext differs on every call. A caller that needs the batch's hash (`digest_of`) must
+    therefore compute it from the unencrypted messages.
     """
     if (key_id := encryption.current_key_id()) is None:
         return batch

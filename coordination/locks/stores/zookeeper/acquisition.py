@@ -181,11 +181,13 @@ class AcquireOperation:
             return None
 
     def _party_guards(self, queue: ClaimQueue) -> Sequence[Step]:
-        """Return the transaction steps that keep a barrier's callers agreed on `parties`.
+        """Return transaction steps that ensure a barrier's waiters all use the same `parties`.
 
-        Normally they require that the queue is unchanged since it was read. After a conflict, they
-        require only that the newest waiter, which passed the same `parties`, is unchanged: callers
-        with another value are rejected until it expires. It must have over half of its TTL left.
+        Normally the steps fail if the wait queue has changed since it was read. If this request has
+        already lost such a race, they only check that the newest waiter's node is unchanged.
+
+        That weaker check is used only if the newest waiter has this request's `parties` and over
+        half of its TTL left. Until that waiter expires, callers with another value are rejected.
         """
         newest = queue.names[-1:] if self._was_overtaken else ()
         for claim in wait_queue.read_claims(self._op, queue, newest):
@@ -219,8 +221,9 @@ class AcquireOperation:
     def _create_claim(self, *guards: Step, holding: bool) -> AcquireResult | None:
         """Create the request's ephemeral holder or waiter node, and log an event, atomically.
 
-        `guards` are steps of that ZooKeeper transaction, and the last creates or updates the parent
-        node. If one fails because another client changed the queue, ZooKeeperRefused is raised.
+        `guards` are extra steps for the same ZooKeeper transaction. If another client's change to
+        the queue makes a guard fail, ZooKeeperRefused is raised. The last guard must create or
+        update the parent node, which supplies the new node's time and transaction id.
 
         Return the lease for a holder, or `RequestFinished` if the request id was already used.
         Return None if the acquire has no result yet, for example because the request is now

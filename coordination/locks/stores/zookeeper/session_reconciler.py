@@ -23,7 +23,10 @@ END_EVENTS = frozenset({"lock.released", "lock.expired", "lock.gave_up", "lock.f
 
 
 class SessionReconciler:
-    """Tracks the requests that still hold or wait for a lock according to the event log."""
+    """Finds the lock holders and waiters that vanished when their ZooKeeper session ended.
+
+    The event log still shows them as active, so this class records the missing events.
+    """
 
     def __init__(self, shared: SharedStoreState) -> None:
         self._shared = shared
@@ -54,7 +57,7 @@ class SessionReconciler:
     ) -> list[LockLogEvent]:
         """Return those of `open_events` whose holder or waiter no longer has a node in ZooKeeper.
 
-        `open_events` has one event for each request that still holds or waits according to the log.
+        `open_events` has one event for each lock holder or waiter that the log shows as active.
         """
         tree = self._shared.tree
         replies = op.send(*(GetChildren(tree.name(event.resource)) for event in open_events))
@@ -69,7 +72,7 @@ class SessionReconciler:
         ]
 
     def _read_batch(self) -> bool:
-        """Read the next batch of the event log, and update which requests still hold or wait.
+        """Update `_open`, the active lock holders and waiters, from the log's next events.
 
         Return whether there were any new events.
         """

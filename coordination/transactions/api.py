@@ -516,8 +516,9 @@ class NestedTransaction(DistributedTransaction):
 
     def _reject(self, verb: str, advice: str) -> NoReturn:
         raise InvalidArgument(
-            f"transaction {self.name!r} is nested in transaction {self.gid}, so it cannot be "
-            f"{verb} inside the participant's function that began it: {advice}.",
+            f"transaction {self.name!r} cannot be {verb} here. It was started inside a "
+            f"participant's function, so it is part of the outer transaction {self.gid} and has "
+            f"no outcome of its own. Instead, {advice}.",
             name=self.name,
         )
 

@@ -79,8 +79,9 @@ class Register:
         validate_name(self.name, what="a register's name")
         if not isinstance(self.period, int) or not 0 <= self.period <= KEEP_FOREVER:
             raise InvalidArgument(
-                f"The retention period of register {self.name!r} must be an int from 0 to "
-                f"{KEEP_FOREVER}, not {short_repr(self.period)}.",
+                f"The `period` argument of register {self.name!r} must be an int from 0 to "
+                f"{KEEP_FOREVER}, not {short_repr(self.period)}. It numbers a group of registers "
+                "that are deleted together.",
                 name=self.name,
             )
         if self.opening is not None:

@@ -167,8 +167,9 @@ class PaxosRegisters:
         if done < view.majority:
             self.views.invalidate(view)
             raise OutcomeUnknown(
-                f"Only {done} Paxos acceptors deleted the old registers of the retention periods "
-                f"below {period}, which is not a majority: {format_errors(errors)}.",
+                f"Only {done} Paxos acceptors confirmed deleting the registers whose `period` is "
+                f"below {period}, which is not a majority: {format_errors(errors)}. The call is "
+                "safe to retry.",
                 store=self.alias,
             )
 

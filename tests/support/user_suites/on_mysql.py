@@ -55,7 +55,7 @@ class OnMySQL(ConcordTestMixin, TransactionTestCase):
         assert CacheDeadLetter.objects.count() == 1
 
     def test_what_needs_postgresql_is_refused(self):
-        with self.assertRaisesRegex(InvalidArgument, "a mysql database"):
+        with self.assertRaisesRegex(InvalidArgument, "mysql database 'default'"):
             with distributed_transaction("checkout") as tx:
                 tx.add("sold", 1)
         with self.settings(COORDINATION=settings.COORDINATION | {"CONTINUATIONS": ["shop.*"]}):

@@ -22,6 +22,10 @@ from tests.support.health import all_processes_running
 pytestmark = MARKS
 
 LONG_NAME = "x" * 196
+# The feedback disappears after two seconds, so polling can miss it on a busy machine.
+RECORD_FEEDBACK = """element => new MutationObserver(() => {
+  element.dataset.shown ||= element.textContent;
+}).observe(element, { childList: true, characterData: true, subtree: true })"""
 
 
 def expect_health(page, status):
@@ -47,8 +51,9 @@ def test_problems_come_first_with_their_fixes(web, open_tab):
         tell("prepare", "bank.prepare", ago_s=60)
         expect_health(page, "down")
         problem = page.locator("[data-cause=prepare_worker_missing]")
+        problem.get_by_role("status").evaluate(RECORD_FEEDBACK)
         problem.get_by_label("Copy the command").click()
-        expect(problem.get_by_role("status")).to_have_text("Copied")
+        expect(problem.get_by_role("status")).to_have_attribute("data-shown", "Copied")
         assert page.evaluate("navigator.clipboard.readText()").endswith("run --only prepare")
         expect(page.locator(".rail [data-rail=workers]")).to_contain_text("1")
         expect(page.locator("[data-cause=dead_letters] .btn")).to_have_attribute(

@@ -123,7 +123,10 @@ def test_roles_and_sizes_are_read_as_people_type_them(capsys):
         ("--concurrency=sweep=2", "sweep has no concurrency"),
         ("--concurrency=call=0", "from 1 to 1000"),
         ("--drain-timeout=nan", "number of seconds"),
-        ("--queues=celery --except=call", "would not start that worker"),
+        (
+            "--queues=celery --except=call",
+            "--queues adds queues to the Celery worker with the role 'call'",
+        ),
     ],
 )
 def test_bad_options_are_refused_with_the_cause(options, message):

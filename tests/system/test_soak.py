@@ -170,3 +170,15 @@ def test_steady_growth_is_told_from_storage_that_levels_off():
 
     growing = list(usage.still_growing(samples))
     assert growing == ["table that grows", "memory that leaks", "objects that leak"]
+
+
+def test_a_brief_spike_in_a_table_neither_counts_as_growth_nor_hides_it():
+    samples = [
+        {
+            "table that is level": 15 if minute == 25 else 9,
+            "table that grows": 30 if minute == 15 else minute,
+        }
+        for minute in range(30)
+    ]
+
+    assert list(usage.still_growing(samples)) == ["table that grows"]

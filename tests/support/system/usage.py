@@ -1,5 +1,7 @@
 """Samples the memory and disk space of a running system, and finds what keeps growing."""
 
+from statistics import median
+
 import psutil
 
 from bench.system import readings
@@ -8,9 +10,14 @@ from tests.support.system import live_objects
 MIB = 2**20
 DATABASES = ("default", "bank_a", "bank_b")
 RISE_MAX = {
-    "table": 0.2,  # The peak depends on how long a fault has delayed the pruning.
+    "table": 0.2,  # The size depends on how long a fault has delayed the pruning.
     "memory": 0.04,
     "objects": 0.04,
+}
+LEVEL = {
+    "table": median,  # A table spikes briefly after a fault, and a sample may miss the spike.
+    "memory": max,
+    "objects": min,  # The minimum leaves out the work in progress.
 }
 
 
@@ -31,18 +38,11 @@ def sample(pids, objects_folder):
 
 
 def levels(samples):
-    """Return each figure's level in each third of the run.
-
-    That is the peak for space, which pruning makes oscillate. For objects it is the minimum, which
-    leaves out the work in progress.
-    """
+    """Return each figure's level in each third of the run."""
     third = len(samples) // 3
     parts = samples[:third], samples[third:-third], samples[-third:]
     return {
-        name: [
-            (min if name.startswith("objects") else max)(each[name] for each in part)
-            for part in parts
-        ]
+        name: [LEVEL[name.split()[0]](each[name] for each in part) for part in parts]
         for name in samples[0]
     }
 

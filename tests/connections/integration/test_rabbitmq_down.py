@@ -11,7 +11,12 @@ from contextlib import AbstractContextManager, contextmanager
 import pytest
 
 from coordination import queue, registry
-from coordination.connections.rabbitmq.store import ConnectionRole, RabbitMQConnection, Steps
+from coordination.connections.rabbitmq.store import (
+    ConnectionKey,
+    ConnectionRole,
+    RabbitMQConnection,
+    Steps,
+)
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.queues.api import Queue
 from coordination.queues.observe.records import QueueRecord
@@ -150,7 +155,8 @@ def test_unresponsive_server_does_not_mark_a_queue_as_suspect(node: Node, q: Que
     # A call that is sent on a connection which the server is closing also blames its queue.
     until(lambda: not store._connections)
     unacked = [one(each) for each in both]
-    assert node.control("list_connections", "name").count("->") == 1
+    # The server's list of connections would include those of other clients.
+    assert list(store._connections) == [ConnectionKey(ConnectionRole.CONSUME)]
     for message in unacked:
         message.ack()
 

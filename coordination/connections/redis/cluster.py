@@ -10,9 +10,10 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from coordination.connections.redis.commands import Command
 from coordination.connections.redis.connection import RedisConnection
 from coordination.connections.redis.errors import RedisReplyError, translate_reply
-from coordination.connections.redis.single_server_client import Command, RedisServer
+from coordination.connections.redis.single_server_client import RedisServer
 from coordination.connections.redis.slots import (
     NodeAddress,
     SlotMap,

@@ -15,6 +15,7 @@ import hiredis
 from redis.connection import AbstractConnection
 from redis.exceptions import TimeoutError as RedisTimeoutError
 
+from coordination.connections.redis.commands import encode_commands
 from coordination.connections.redis.errors import RedisReplyError
 from coordination.runtime import clock
 
@@ -82,7 +83,7 @@ class RedisConnection:
 
     def call(self, *command: str, until: float) -> Any:
         """Send one command and return its reply. Raises RedisConnectionLost or RedisReplyError."""
-        self.send(hiredis.pack_command(command), until)  # type: ignore[arg-type]
+        self.send(encode_commands([command]), until)
         reply = self.read(until)
         if isinstance(reply, RedisReplyError):
             raise reply

@@ -4,7 +4,6 @@ import weakref
 from collections.abc import Mapping
 from typing import Any
 
-import hiredis
 from redis.connection import (
     AbstractConnection,
     Connection,
@@ -16,6 +15,7 @@ from redis.exceptions import RedisError
 from coordination.connections import tls
 from coordination.connections.idle_pool import AbandonedCall, IdlePool, drop_abandoned
 from coordination.connections.redis.address import address_of, moved_to
+from coordination.connections.redis.commands import Command, encode_commands
 from coordination.connections.redis.connection import (
     RedisConnection,
     RedisConnectionLost,
@@ -120,7 +120,7 @@ class RedisPool(IdlePool[RedisConnection, AbandonedCall]):
             raise self._setup_error(describe_failure(error, "connecting")) from error
         connection = RedisConnection(raw)
         try:
-            connection.send(b"".join(map(hiredis.pack_command, handshake)), until)
+            connection.send(encode_commands(handshake), until)
             for command in handshake:
                 reply = connection.read(until)
                 # The name is only a label: an account that may not set it can still work.
@@ -164,7 +164,7 @@ class RedisPool(IdlePool[RedisConnection, AbandonedCall]):
         )
 
 
-def _handshake_commands(options: ConnectionOptions, *, protocol: int) -> list[Any]:
+def _handshake_commands(options: ConnectionOptions, *, protocol: int) -> list[Command]:
     """Return the commands that set up a new connection. Raises RedisConnectionLost."""
     try:
         credentials = options.credentials()
@@ -173,7 +173,7 @@ def _handshake_commands(options: ConnectionOptions, *, protocol: int) -> list[An
             f"the credential provider raised {type(error).__name__}, so the connection to Redis "
             "could not be authenticated"
         ) from error
-    commands: list[Any] = []
+    commands: list[Command] = []
     if credentials:
         commands.append(("AUTH", *credentials))
     if options.database:

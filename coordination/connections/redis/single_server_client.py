@@ -3,8 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
-import hiredis
-
+from coordination.connections.redis.commands import Command, encode_commands
 from coordination.connections.redis.connection import RedisConnection, RedisConnectionLost
 from coordination.connections.redis.errors import READONLY, RedisReplyError, translate_reply
 from coordination.connections.redis.pending_replies import PendingCommands
@@ -16,10 +15,6 @@ from coordination.exceptions import (
     StoreUnavailable,
 )
 from coordination.runtime import clock
-
-Argument = bytes | str | int | float
-Command = Sequence[Argument]
-_NUMBERS = frozenset({int, float})
 
 
 class RedisServer:
@@ -145,25 +140,13 @@ class RedisServer:
 
     def _pack(self, commands: Sequence[Command]) -> bytes:
         try:
-            # The type stub allows only commands of one element.
-            return b"".join(
-                [hiredis.pack_command(_stringify_numbers(command)) for command in commands]  # type: ignore[arg-type]
-            )
+            return encode_commands(commands)
         except TypeError as error:
             raise InvalidArgument(
                 f"Redis store {self.alias!r} accepts only bytes, str, int and float as arguments "
                 f"of a command: {error}",
                 store=self.alias,
             ) from None
-
-
-def _stringify_numbers(command: Command) -> tuple[Argument, ...]:
-    """Convert the numbers in a command to strings.
-
-    hiredis 3.5 can do that itself, but crashes with SIGSEGV if a signal handler raises at that
-    moment, as on Ctrl-C or Celery's soft time limit.
-    """
-    return tuple([repr(part) if type(part) in _NUMBERS else part for part in command])
 
 
 def _is_readonly(reply: Any) -> bool:

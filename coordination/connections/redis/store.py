@@ -14,6 +14,7 @@ from typing import Any
 
 from coordination.connections import per_test_namespace
 from coordination.connections.redis.cluster import ClusterRouter, is_redirect
+from coordination.connections.redis.commands import Argument, Command
 from coordination.connections.redis.connection import (
     RedisConnection,
     RedisConnectionLost,
@@ -27,7 +28,7 @@ from coordination.connections.redis.errors import (
 )
 from coordination.connections.redis.pending_replies import PendingCommands, PendingScript
 from coordination.connections.redis.sentinel import make_pool
-from coordination.connections.redis.single_server_client import Argument, Command, RedisServer
+from coordination.connections.redis.single_server_client import RedisServer
 from coordination.connections.redis.slots import slot_of, slot_of_key
 from coordination.exceptions import CoordinationError, InvalidArgument, StoreUnavailable
 from coordination.runtime import clock

@@ -23,19 +23,31 @@ WOKEN_WITHIN_S = 0.7
 """Shorter than a waiter's polling interval, so only a notification is this fast."""
 
 
-@pytest.mark.timeout(60)
-def test_waiters_are_still_notified_after_interrupted_waits() -> None:
+def output_of(module: str, argument: int) -> str:
+    """Run a program and return its output. A crash fails the test with the program's stack."""
     ran = subprocess.run(
-        [sys.executable, "-m", "tests.support.runtime.interrupted_waits", str(SECONDS)],
+        [sys.executable, "-X", "faulthandler", "-m", module, str(argument)],
         env=os.environ,
         capture_output=True,
         text=True,
         timeout=50,
         check=False,
     )
+    assert ran.returncode == 0, ran.stderr
+    return ran.stdout
 
-    assert ran.returncode == 0, ran.stderr[-2000:]
-    counts = json.loads(ran.stdout)
+
+@pytest.mark.timeout(60)
+def test_an_interrupted_handshake_does_not_crash_the_process(own_redis: OwnRedis) -> None:
+    interrupted = int(output_of("tests.support.connections.interrupted_connects", own_redis.port))
+
+    assert interrupted > 0
+
+
+@pytest.mark.timeout(60)
+def test_waiters_are_still_notified_after_interrupted_waits() -> None:
+    counts = json.loads(output_of("tests.support.runtime.interrupted_waits", SECONDS))
+
     assert counts["interrupted"] > 20
     assert counts["granted"] > 20
     assert counts["slowest_s"] < WOKEN_WITHIN_S

@@ -4,6 +4,7 @@ import asyncio
 import pickle
 import uuid
 import zlib
+from collections import Counter
 from contextlib import suppress
 
 import pytest
@@ -12,6 +13,8 @@ from django.utils.functional import lazystr
 from coordination.caches.backends.coherent import CoherentCache
 from coordination.caches.backends.write_back import WriteBackCache
 from coordination.caches.backends.write_migrate import WriteMigrateCache
+from coordination.caches.stores.redis.store import PAGE
+from coordination.connections.redis.single_server_client import RedisServer
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
 from tests.support.caches.backends import Make
 from tests.support.connections.own_redis import OwnRedis, own_redis
@@ -164,10 +167,21 @@ def test_many_methods(cache: CoherentCache) -> None:
     assert cache.get_many(["a", "b", "c"]) == {"c": "c"}
 
 
-def test_large_batches_get_a_deadline_per_page(make: Make) -> None:
-    cache, keys = make(options={"DEADLINE": 1, "L1": False}), [f"key-{n}" for n in range(20_000)]
-    assert cache.set_many(dict.fromkeys(keys, "x" * 1000)) == []
-    assert len(cache.get_many(keys)) == len(keys)
+def test_large_batches_get_a_deadline_per_page(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    cache = make(options={"DEADLINE": 30, "L1": False})
+    values = {f"key-{n}": n for n in range(3 * PAGE + 1)}
+    send, commands_by_deadline = RedisServer.send, Counter()
+
+    def counting_send(server, commands, until):
+        commands_by_deadline[until] += len(commands)
+        return send(server, commands, until)
+
+    monkeypatch.setattr(RedisServer, "send", counting_send)
+
+    assert cache.set_many(values) == []
+    assert cache.get_many(values) == values
+    # A page needs about two commands per key. Without pages, each key would add at least one.
+    assert PAGE <= max(commands_by_deadline.values()) < len(values)
 
 
 def test_clear(make: Make) -> None:

@@ -79,9 +79,16 @@ def own(
 ) -> ZooKeeperLocks:
     """Return a lock store under this test's root node."""
     locks = use(f"{own_zookeeper.hosts}{root}")
-    # A server that has just started is slower than these deadlines at first.
-    until(lambda: _answers(locks))
+    wait_until_initialized(locks)
     return locks
+
+
+def wait_until_initialized(locks: ZooKeeperLocks) -> None:
+    """Connect and create the store's nodes.
+
+    On a server that has just started, that can take longer than the short deadline of these tests.
+    """
+    until(lambda: _answers(locks))
 
 
 def _answers(locks: ZooKeeperLocks) -> bool:

@@ -59,6 +59,7 @@ def zookeeper(own_zookeeper: OwnZooKeeper, root: str, settings: Settings) -> Ite
     location = f"{own_zookeeper.hosts}{root}"
     options = {"CONNECT": DEADLINE_S, "SESSION": 2.0}
     configure(settings, "own", BACKEND="zookeeper", LOCATION=location, OPTIONS=options)
+    zookeeper_store.wait_until_initialized(lock_store("own"))
     yield partial(zookeeper_store.frozen, own_zookeeper)
     zookeeper_store.close_for_good(registry.zookeeper_store("own"))
 

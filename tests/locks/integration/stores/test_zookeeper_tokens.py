@@ -8,7 +8,16 @@ from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
 from tests.support.connections.own_zookeeper import LosingProxy, OwnZooKeeper, own_zookeeper
 from tests.support.locks.store_requests import expect_granted, held, make_request, until
-from tests.support.locks.zookeeper_store import SESSION_S, claims, client_of, names, own, root, use
+from tests.support.locks.zookeeper_store import (
+    SESSION_S,
+    claims,
+    client_of,
+    names,
+    own,
+    root,
+    use,
+    wait_until_initialized,
+)
 
 __all__ = ["own", "own_zookeeper", "root", "use"]
 
@@ -17,7 +26,7 @@ def test_claims_and_rising_tokens_outlive_a_restart(
     own_zookeeper: OwnZooKeeper, use: Callable[..., ZooKeeperLocks], root: str
 ) -> None:
     # A starting server may be unresponsive for longer than the usual short test session.
-    use(f"{own_zookeeper.hosts}{root}", session_s=20)
+    use(f"{own_zookeeper.hosts}{root}", deadline_s=5, session_s=20)
     grant = held(lock("a", ttl=60).acquire())
     own_zookeeper.kill()
     own_zookeeper.start()
@@ -32,7 +41,7 @@ def test_claim_outlives_a_handshake_that_gets_no_reply(
     own_zookeeper: OwnZooKeeper, use: Callable[..., ZooKeeperLocks], root: str
 ) -> None:
     with LosingProxy(own_zookeeper.port) as proxy:
-        use(f"{proxy.hosts}{root}", session_s=10)
+        wait_until_initialized(use(f"{proxy.hosts}{root}", session_s=10))
         grant = held(lock("a", ttl=60).acquire())
         proxy.ignore_next_connection()
         proxy.cut()

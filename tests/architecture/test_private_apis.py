@@ -73,7 +73,7 @@ PRIVATE = {
         "psycopg_pool:ConnectionPool": "self._closed",
     },
     "redis": {
-        "redis.asyncio.connection:AbstractConnection": "redis_connect_func= driver_info=",
+        "redis.asyncio.connection:AbstractConnection": "_writer redis_connect_func= driver_info=",
         "redis.connection:AbstractConnection": "_get_socket redis_connect_func= driver_info=",
     },
 }

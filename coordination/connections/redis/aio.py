@@ -23,9 +23,24 @@ from coordination.connections.redis.store import CONNECT_MS, DEADLINE_MS, Argume
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.runtime import timeouts
 
+
+class _AbortingSSLConnection(SSLConnection):
+    """A TLS connection that closes its socket without waiting for the server.
+
+    asyncio otherwise keeps the socket open until the server confirms the TLS shutdown, and leaks it
+    if the event loop ends first.
+    """
+
+    async def disconnect(self, *args: Any, **kwargs: Any) -> None:
+        # redis-py has no public name for the stream.
+        if self._writer is not None and not self._writer.is_closing():
+            self._writer.transport.abort()
+        await super().disconnect(*args, **kwargs)
+
+
 _CLASSES: Mapping[str, type[AbstractConnection]] = {
     "redis": Connection,
-    "rediss": SSLConnection,
+    "rediss": _AbortingSSLConnection,
     "unix": UnixDomainSocketConnection,
 }
 

@@ -17,7 +17,7 @@ from coordination.caches.backends.write_migrate import WriteMigrateCache
 from coordination.caches.backends.write_notify import WriteNotifyCache
 from coordination.connections.redis import sentinel
 from coordination.doctor import redis as redis_probe
-from coordination.exceptions import StoreUnavailable
+from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.membership import Membership
 from tests.support.connections.certificates import KEY_PASSWORD, MISTAKES, certificates
 from tests.support.connections.own_redis import OwnRedis
@@ -221,6 +221,31 @@ def test_mistake_is_named_without_the_password(use, sentinel_port, options, mess
             with pytest.raises(StoreUnavailable, match=message) as caught:
                 client()
             assert "hunter" not in str(caught.value)
+
+
+@pytest.mark.parametrize("ending", ["close", "timeout"])
+def test_async_socket_closes_without_a_reply_from_the_server(use, server, ending):
+    use()
+
+    async def run():
+        connection = registry.aconnection("redis")
+        await connection.call("PING")
+        opened = connection._connection._writer.get_extra_info("socket")
+        server.freeze()
+        if ending == "close":
+            await connection.aclose()
+        else:
+            with pytest.raises((OutcomeUnknown, StoreUnavailable)):
+                await connection.call("PING", deadline_ms=50)
+        return opened
+
+    try:
+        with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+            opened = runner.run(run())
+    finally:
+        server.thaw()
+
+    assert opened.fileno() == -1
 
 
 def test_async_call_without_a_certificate_or_login_is_known_not_to_be_applied(use, settings):

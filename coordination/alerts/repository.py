@@ -67,10 +67,10 @@ _RETRY = """
 UPDATE concord_alert_delivery SET error = %s, due_at = now() + %s * interval '1 millisecond'"""
 _FAILED = "UPDATE concord_alert_delivery SET error = %s, state = 'failed', ended_at = now()"
 _PRUNE = """
-DELETE FROM concord_alert_delivery WHERE id IN (
+DELETE FROM concord_alert_delivery WHERE id = ANY(ARRAY(
     SELECT id FROM concord_alert_delivery d
     WHERE NOT EXISTS (SELECT FROM concord_incident i WHERE i.id = d.incident_id)
-    FOR UPDATE SKIP LOCKED)"""
+    FOR UPDATE SKIP LOCKED))"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

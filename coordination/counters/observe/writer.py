@@ -11,6 +11,7 @@ from typing import Any
 
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
+from coordination.connections.django_db.query_plans import with_index_lookups
 from coordination.counters.observe import projection
 from coordination.counters.observe.projection import CounterRecordState
 from coordination.kernel.events import StoreEvent
@@ -75,27 +76,22 @@ FROM concord_counter_record r WHERE r.counter = ANY(%s::text[]) AND r.shard > 0
 ON CONFLICT (key) DO NOTHING
 """  # noqa: S608
 SUM_SHARDS = """
-WITH cells AS (
-    SELECT * FROM concord_counter_record WHERE counter = ANY(%s::text[])
-), sums AS (
-    SELECT counter, sum(coalesce((cell->>'value')::bigint, CASE shard WHEN 0 THEN initial END, 0))
-            AS value,
-        sum(version) AS edition, sum((cell->>'changes')::bigint) AS changes,
-        max((cell->>'changed_at')::timestamptz) AS changed_at, max(feed_seq) AS feed_seq,
-        count(*) AS rows, bool_or((cell->>'gap')::boolean) AS gap,
+UPDATE concord_counter_record r
+SET (value, edition, changes, changed_at, feed_seq, rows, gap, last) = (
+    SELECT sum(coalesce((cell->>'value')::bigint, CASE shard WHEN 0 THEN initial END, 0)),
+        sum(version), sum((cell->>'changes')::bigint), max((cell->>'changed_at')::timestamptz),
+        max(feed_seq), count(*), bool_or((cell->>'gap')::boolean),
         (array_agg(cell->'last' ORDER BY (cell->>'changed_at')::timestamptz DESC)
-            FILTER (WHERE cell->>'last' IS NOT NULL))[1] AS last
-    FROM cells GROUP BY counter HAVING count(*) > 1
-), buckets AS (
-    SELECT counter, jsonb_agg(jsonb_build_array(at, changes) ORDER BY at) AS rates FROM (
-        SELECT counter, (each->>0)::bigint AS at, sum((each->>1)::bigint) AS changes
-        FROM cells, jsonb_array_elements(cell->'rates') AS each GROUP BY 1, 2) AS b
-    GROUP BY counter
+            FILTER (WHERE cell->>'last' IS NOT NULL))[1]
+    FROM concord_counter_record WHERE counter = r.key
+), rates = (
+    SELECT coalesce(jsonb_agg(jsonb_build_array(at, changes) ORDER BY at), '[]') FROM (
+        SELECT (each->>0)::bigint AS at, sum((each->>1)::bigint) AS changes
+        FROM concord_counter_record, jsonb_array_elements(cell->'rates') AS each
+        WHERE counter = r.key GROUP BY 1) AS buckets
 )
-UPDATE concord_counter_record r SET value = s.value, edition = s.edition, changes = s.changes,
-    changed_at = s.changed_at, feed_seq = s.feed_seq, rows = s.rows, gap = s.gap, last = s.last,
-    rates = coalesce(b.rates, '[]')
-FROM sums s LEFT JOIN buckets b USING (counter) WHERE r.key = s.counter
+WHERE key = ANY(%s::text[])
+    AND (SELECT count(*) FROM concord_counter_record WHERE counter = r.key) > 1
 """
 CLEAR = (
     Statement("DELETE FROM concord_counter_record"),
@@ -193,7 +189,7 @@ class CounterBatch:
         if sharded:
             statements += [
                 Statement(ENSURE_FIRST_SHARD, (sharded,)),
-                Statement(SUM_SHARDS, (sharded,)),
+                *with_index_lookups(Statement(SUM_SHARDS, (sharded,))),
             ]
         return statements + interventions.save(list(self._interventions.values()))
 

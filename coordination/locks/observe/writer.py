@@ -125,9 +125,10 @@ CLEAR = (
             AND e.kind IN ('lock.forced', 'lock.revoke_asked')
     """),
 )
+# Use ARRAY(), because PostgreSQL may rerun an IN subquery for each row of the table.
 _PRUNE = """
-DELETE FROM {table} WHERE id IN (SELECT id FROM {table}
-    WHERE at < now() - %s * interval '1 day' ORDER BY at LIMIT %s)
+DELETE FROM {table} WHERE id = ANY(ARRAY(SELECT id FROM {table}
+    WHERE at < now() - %s * interval '1 day' ORDER BY at LIMIT %s))
 """
 
 

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement, StatementResult
+from coordination.connections.django_db.query_plans import with_index_lookups
 from coordination.kernel.events import StoreEvent
 from coordination.observing.audit.queries import (
     CREATE_CURSOR,
@@ -50,11 +51,13 @@ READ_PUBLISHED_TOTAL: Final = """
 SELECT coalesce(sum((state->>'published')::bigint), 0)::bigint FROM concord_queue_watch
 """
 READ_QUEUE_STATES: Final = "SELECT key, state FROM concord_queue_watch WHERE key = ANY(%s::text[])"
-READ_MESSAGE_STATES: Final = """
+# The LIMIT keeps PostgreSQL from turning the lookup into a join, whose order it could reverse.
+_GIVEN_MESSAGES: Final = """unnest(%s::text[], %s::text[]) AS x(key, message), LATERAL (
+    SELECT * FROM concord_queue_watched WHERE key = x.key AND message = x.message LIMIT 1) m"""
+READ_MESSAGE_STATES: Final = f"""
 SELECT m.key, m.message, m.generation, m.acked, m.attempt, m.taker, m.until_us, m.at_us
-FROM unnest(%s::text[], %s::text[]) AS x(key, message)
-JOIN concord_queue_watched m ON m.key = x.key AND m.message = x.message
-"""
+FROM {_GIVEN_MESSAGES}
+"""  # noqa: S608
 SAVE_QUEUE_STATES: Final = """
 INSERT INTO concord_queue_watch (key, state)
 SELECT key, state FROM jsonb_to_recordset(%s::jsonb) AS x(key text, state jsonb)
@@ -70,10 +73,9 @@ ON CONFLICT (key, message) DO UPDATE SET generation = excluded.generation, acked
     attempt = excluded.attempt, taker = excluded.taker, until_us = excluded.until_us,
     at_us = excluded.at_us
 """
-DELETE_MESSAGE_STATES: Final = """
-DELETE FROM concord_queue_watched m USING unnest(%s::text[], %s::text[]) AS x(key, message)
-WHERE m.key = x.key AND m.message = x.message
-"""
+DELETE_MESSAGE_STATES: Final = f"""
+DELETE FROM concord_queue_watched WHERE id = ANY(ARRAY(SELECT m.id FROM {_GIVEN_MESSAGES}))
+"""  # noqa: S608
 RECORD_GAPS: Final = """
 UPDATE concord_queue_record SET gap_at = clock_timestamp() WHERE key = ANY(%s::text[])
 """
@@ -198,7 +200,9 @@ class QueueAuditRepository:
         if not messages:
             return
         keys, ids = [key for key, _ in messages], [id_ for _, id_ in messages]
-        for row in database.run(self._using, Statement(READ_MESSAGE_STATES, (keys, ids)))[0].rows:
+        read = Statement(READ_MESSAGE_STATES, (keys, ids))
+        _, found, _ = database.run(self._using, *with_index_lookups(read))
+        for row in found.rows:
             key, message, generation, acked, attempt, reserved_by, until_us, at_us = row
             if generation == states[key].generation:
                 states[key].messages[message] = MessageAuditState(
@@ -279,7 +283,7 @@ def _save_message_states(
     statements = []
     if gone:
         values = [key for key, _ in gone], [message for _, message in gone]
-        statements.append(Statement(DELETE_MESSAGE_STATES, values))
+        statements += with_index_lookups(Statement(DELETE_MESSAGE_STATES, values))
     if rows:
         statements.append(Statement(SAVE_MESSAGE_STATES, (json.dumps(rows),)))
     return statements

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from coordination import conf
 from coordination.connections.django_db.database import Statement
+from coordination.connections.django_db.query_plans import with_index_lookups
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import us_to_iso
 from coordination.observing import interventions
@@ -92,12 +93,13 @@ _APPEND_HISTORY = (
 )
 _SPECIAL_COLUMNS = ("key", "message", "life", "event_id", "changed_at")
 # Pruning may delete a row at any time. Only the observer that advanced the cursor inserts rows.
+# The `|| ''` rules out the index on `key`, which would yield every message of the queue.
 SAVE_HISTORIES: Final = f"""
 MERGE INTO concord_message_record r
 USING (SELECT * FROM jsonb_to_recordset(%s::jsonb) AS y(
     {", ".join(f'"{column}" {type_}' for column, type_ in _COLUMNS.items())},
     update_only boolean, uncounted_attempts int)) x
-ON r.message = x.message AND r.key = x.key
+ON r.message = x.message AND r.key || '' = x.key
 WHEN MATCHED AND x.event_id >= r.event_id THEN UPDATE SET
     {", ".join(_assignment(column) for column in _COLUMNS if column not in _SPECIAL_COLUMNS)},
     event_id = x.event_id, changed_at = x.changed_at, {_APPEND_HISTORY}
@@ -151,9 +153,9 @@ DELETE FROM concord_message_record WHERE id = ANY(ARRAY(
     ORDER BY id LIMIT %s FOR UPDATE SKIP LOCKED))
 """
 _DELETE_OLD_BUCKETS: Final = """
-DELETE FROM concord_queue_bucket WHERE id IN (
+DELETE FROM concord_queue_bucket WHERE id = ANY(ARRAY(
     SELECT id FROM concord_queue_bucket WHERE start < now() - %s * interval '1 hour'
-    ORDER BY start LIMIT %s)
+    ORDER BY start LIMIT %s))
 """
 
 
@@ -224,10 +226,13 @@ class QueueBatch:
         histories = projection.fold([events for _, events in queues])
         tables = (
             (SAVE_QUEUES, [_queue_row(key, events) for key, events in queues]),
-            (SAVE_HISTORIES, [history.as_row() for history in histories]),
             (SAVE_INTERVENTIONS, [row for row in actions if row is not None]),
         )
-        return [Statement(sql, (json.dumps(rows),)) for sql, rows in tables if rows]
+        statements = [Statement(sql, (json.dumps(rows),)) for sql, rows in tables if rows]
+        if histories:
+            messages = json.dumps([history.as_row() for history in histories])
+            statements += with_index_lookups(Statement(SAVE_HISTORIES, (messages,)))
+        return statements
 
     def written(self) -> list[RecordKeys]:
         """Return the keys of the changed queues."""

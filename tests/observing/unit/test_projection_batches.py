@@ -29,7 +29,7 @@ Row = dict[str, Any]
 def saved(batch: ProjectionBatch, events: Sequence[StoreEvent]) -> dict[str, list[Row]]:
     """Apply the events, and return the rows that each statement saves, by the statement's SQL."""
     batch.apply(events)
-    return {each.sql: json.loads(each.params[0]) for each in batch.statements()}
+    return {each.sql: json.loads(each.params[0]) for each in batch.statements() if each.params}
 
 
 def damaged(events: list[StoreEvent], data: st.DataObject) -> list[StoreEvent]:

@@ -71,7 +71,7 @@ def account() -> Account:
 
 
 def stands() -> list[tuple[str, int, int]]:
-    return list(Account.objects.values_list("name", "balance", "fence_token"))
+    return list(Account.objects.order_by("name").values_list("name", "balance", "fence_token"))
 
 
 def test_admin_save_keeps_the_stored_token(client: Client) -> None:

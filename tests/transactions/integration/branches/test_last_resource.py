@@ -188,7 +188,7 @@ def test_last_resource_is_the_pivot_in_a_saga() -> None:
         tx.enlist("test.till.move", cents=10, pivot=True)
 
     assert (tx.result(until="applied"), held()) == ("committed", (110, 100, 90))
-    assert list(Branch.objects.filter(transaction=tx.gid).values_list("form")) == [
+    assert list(Branch.objects.filter(transaction=tx.gid).order_by("seq").values_list("form")) == [
         ("prepare",),
         ("pivot",),
     ]

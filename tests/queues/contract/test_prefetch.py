@@ -52,7 +52,9 @@ def run_until(q: Queue, handler: Callable[[Delivery], object], *, calls: int) ->
 def test_fast_handler_gets_batches_in_order(q: Queue, calls: QueueCallLog) -> None:
     done: list[int] = []
     q.publish_many(range(300))
-    run_until(q, lambda message: done.append(message.body), calls=300)
+    # Stop only after the last ack. A stop during a batch sends the acks so far in an extra call.
+    with running(q, lambda message: done.append(message.body), concurrency=1):
+        until(lambda: len(done) == 300 and not calls.held())
     assert done == list(range(300))
     assert len(calls.settled) == len(calls.reserved) < 60
     assert max(map(len, calls.reserved)) <= 64

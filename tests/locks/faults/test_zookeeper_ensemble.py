@@ -241,6 +241,7 @@ def test_without_a_majority_calls_meet_their_deadline_and_grant_nothing(
     assert errors.keys() >= {*CALLS, "release"} - {"info"}
     for error in errors.values():
         assert error.applied is (None if isinstance(error, OutcomeUnknown) else False)
+    ensemble.heal()
     highest_token_with_retries(store)
     wait_for_cleanup(ensemble.servers, root)
     for name in ("tried", "asked"):

@@ -27,8 +27,9 @@ class Ensemble:
     def heal(self) -> None:
         """Restart the killed servers and wait until all are serving."""
         self._start()
-        if not self._lets_anybody_in():
+        if not self._accepts_sessions():
             # After a freeze, each server may report that it is serving while no session can start.
+            # The likely cause is ZOOKEEPER-4409, which kills a follower's SyncThread in 3.8.0.
             for each in self.servers:
                 each.kill()
             self._start()
@@ -39,7 +40,7 @@ class Ensemble:
                 each.launch()
         until(lambda: all(each.mode() for each in self.servers), within_s=30)
 
-    def _lets_anybody_in(self) -> bool:
+    def _accepts_sessions(self) -> bool:
         with suppress(KazooTimeoutError), self.servers[0].client():
             return True
         return False

@@ -23,8 +23,8 @@ _SETTINGS: Final = (
 def with_index_lookups(statement: Statement) -> list[Statement]:
     """Return three statements for one transaction, in which `statement` looks rows up by index.
 
-    The first changes the planner's settings, and the last resets them. These settings do not fix
-    the join order, so `statement` must use an outer join or a correlated subquery.
+    The first changes the planner's settings, and the last resets them. These settings do not
+    determine the join order, so `statement` must use an outer join or a correlated subquery.
     """
     return [_set_all("'off'"), statement, _set_all("NULL")]
 

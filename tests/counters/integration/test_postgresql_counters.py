@@ -251,8 +251,14 @@ def test_cleanup_reads_no_live_results() -> None:
     )
     execute("default", "ANALYZE concord_counter_answer")
 
-    plan = execute("default", f"EXPLAIN ANALYZE {postgresql_store.CLEAN_UP}")
-    assert "Rows Removed by Filter: 5000" not in str(plan)
+    rows_read = (
+        "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables "
+        "WHERE relid = 'concord_counter_answer'::regclass"
+    )
+    with transaction.atomic():
+        before = execute("default", rows_read)
+        execute("default", postgresql_store.CLEAN_UP)
+        assert execute("default", rows_read) == before
 
 
 def test_inside_a_transaction_only_op_ids_are_remembered() -> None:

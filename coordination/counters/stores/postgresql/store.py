@@ -68,15 +68,7 @@ SELECT * FROM concord_counter_change(
     {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}, {}::jsonb)
 """
 CHANGE_MANY = "SELECT * FROM concord_counter_change_many({}, {}, {}, {}, {}, {}::jsonb)"
-# The subquery makes the time a constant, so that the index scan stops at the first live result. The
-# event table's trigger cannot cap it if every writer is SERIALIZABLE, so that is done here too.
-CLEAN_UP = """
-WITH expired AS (
-    DELETE FROM concord_counter_answer WHERE ctid = ANY (ARRAY(
-        SELECT ctid FROM concord_counter_answer WHERE until_us <= (SELECT concord_now_us())
-        ORDER BY until_us LIMIT 2000 FOR UPDATE SKIP LOCKED))
-) SELECT concord_event_cap(max(id)) FROM concord_event_row
-"""
+CLEAN_UP = "SELECT concord_counter_clean_up()"
 
 Value = str | int | None
 Rows = Sequence[tuple[Any, ...]]

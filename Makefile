@@ -47,7 +47,7 @@ bench: setup servers $(VENV)/.bench ## Measure side by side (ONLY=locks,queues)
 
 soak: setup servers ## Run the full simulations, model checks, crash grids, partitions and system soak (MINUTES=60)
 	SIMULATE_SCHEDULES=$$(( $(MINUTES) * 100000 )) SIMULATE_SEED=$$(date +%s) \
-		$(BIN)/pytest tests/verification/unit/simulation/test_invariants.py --timeout 0 -s
+		$(BIN)/pytest tests/simulator/unit/test_invariants.py --timeout 0 -s
 	SOAK_MINUTES=$(MINUTES) $(BIN)/pytest --soak --timeout 0
 
 services: $(VENV)/.runtime servers ## Start the servers in the background; prints shell exports

@@ -16,7 +16,7 @@ from coordination.fencing.client import lost_update_check
 from coordination.fencing.client.cascade_deletes import cascading
 from coordination.fencing.model import FencedModel
 from coordination.fencing.tokens import TOKEN_MAX, UNFENCED
-from coordination.guards.displayed_state_field import (
+from coordination.fencing_versions_base.displayed_state_field import (
     CONFLICT,
     conflict_message,
     extend_fieldsets,

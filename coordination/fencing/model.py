@@ -18,9 +18,9 @@ from coordination.fencing.client.stale_write_reports import report_stale_writes
 from coordination.fencing.queryset import FencedManager, FencedQuerySet
 from coordination.fencing.tokens import REMEDY, Fence, Token, Way, validate_token
 from coordination.fencing.versioned import combine_managers
-from coordination.guards import column_snapshots, last_read_state
-from coordination.guards.model import GuardedModel
-from coordination.guards.model_introspection import (
+from coordination.fencing_versions_base import column_snapshots, last_read_state
+from coordination.fencing_versions_base.model import GuardedModel
+from coordination.fencing_versions_base.model_introspection import (
     Assignment,
     has_column,
     unfiltered,

@@ -17,7 +17,7 @@ from coordination.fencing.client.cascade_deletes import cascade_token, cascading
 from coordination.fencing.client.stale_write_reports import report_stale_writes
 from coordination.fencing.client.token_check import FIELD, claim
 from coordination.fencing.tokens import UNFENCED, Token, Way, validate_token
-from coordination.guards.model_introspection import table_of
+from coordination.fencing_versions_base.model_introspection import table_of
 
 M = TypeVar("M", bound=models.Model)
 

@@ -18,7 +18,7 @@ from django.utils import timezone
 from django.utils.translation import gettext
 
 from coordination.exceptions import ConflictError
-from coordination.guards.displayed_state_field import extend_fieldsets, extend_form
+from coordination.fencing_versions_base.displayed_state_field import extend_fieldsets, extend_form
 from coordination.versions.forms import VERSION_FIELD, VersionedFormMixin
 
 

@@ -6,7 +6,7 @@ from django.db import models
 from django.db.models.query_utils import DeferredAttribute
 
 from coordination.exceptions import ConflictError
-from coordination.guards import column_snapshots, last_read_state
+from coordination.fencing_versions_base import column_snapshots, last_read_state
 
 
 class SubmittedVersion(int):

@@ -12,13 +12,13 @@ from django.forms.formsets import DELETION_FIELD_NAME
 from django.http import HttpResponse
 
 from coordination.exceptions import ConflictError
-from coordination.guards.displayed_state_field import (
+from coordination.fencing_versions_base.displayed_state_field import (
     CONFLICT,
     DisplayedStateField,
     conflict_message,
     extend_form,
 )
-from coordination.guards.last_read_state import is_versioned
+from coordination.fencing_versions_base.last_read_state import is_versioned
 from coordination.versions.client.version_check import FIELD
 
 VERSION_FIELD = "concord_version"

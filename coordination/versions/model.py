@@ -11,9 +11,9 @@ from django.db.models.signals import class_prepared
 from coordination.connections.django_db.atomic_blocks import guarded_save
 from coordination.connections.django_db.deadlines import atomic_with_deadline
 from coordination.exceptions import ConflictError
-from coordination.guards import column_snapshots, last_read_state
-from coordination.guards.model import GuardedModel
-from coordination.guards.model_introspection import (
+from coordination.fencing_versions_base import column_snapshots, last_read_state
+from coordination.fencing_versions_base.model import GuardedModel
+from coordination.fencing_versions_base.model_introspection import (
     Assignment,
     has_column,
     unfiltered,

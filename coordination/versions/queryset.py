@@ -11,7 +11,7 @@ from django.db.models import F, QuerySet
 
 from coordination.connections.django_db.deadlines import atomic_with_deadline, translate_timeouts
 from coordination.exceptions import InvalidArgument
-from coordination.guards.model_introspection import has_column, table_of
+from coordination.fencing_versions_base.model_introspection import has_column, table_of
 from coordination.versions.client import uncommitted_versions
 from coordination.versions.client.version_check import FIELD, bump
 from coordination.versions.fields import SubmittedVersion

@@ -9,7 +9,7 @@ from rest_framework import exceptions, serializers, status
 from rest_framework.fields import SkipField
 
 from coordination.exceptions import ConflictError
-from coordination.guards.last_read_state import is_versioned
+from coordination.fencing_versions_base.last_read_state import is_versioned
 from coordination.versions.client.version_check import FIELD
 from coordination.versions.fields import SubmittedVersion, VersionField
 

@@ -9,10 +9,10 @@ import threading
 from dataclasses import dataclass
 from typing import Final
 
-from coordination.verification.simulation.many_seeds import Campaign, run_campaign
-from coordination.verification.simulation.protocols import adapter
-from coordination.verification.simulation.run import SimulationRun
-from coordination.verification.simulation.shrinker import shrink
+from coordination.simulator.many_seeds import Campaign, run_campaign
+from coordination.simulator.protocols import adapter
+from coordination.simulator.run import SimulationRun
+from coordination.simulator.shrinker import shrink
 
 SCHEDULES: Final = 1_000
 """The number of simulated runs per protocol. The slowest protocol needs about 1 s of CPU time."""

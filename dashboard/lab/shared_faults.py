@@ -12,9 +12,9 @@ from dataclasses import replace
 from enum import StrEnum
 from typing import Final
 
-from coordination.verification.simulation.events import EventKind, TraceEvent
-from coordination.verification.simulation.faults import BY_TIME, Fault, FaultKind
-from coordination.verification.simulation.run import SimulationRun
+from coordination.simulator.events import EventKind, TraceEvent
+from coordination.simulator.faults import BY_TIME, Fault, FaultKind
+from coordination.simulator.run import SimulationRun
 
 from .lanes import CLASSIC_COORDINATOR, LOG
 

@@ -10,10 +10,10 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_safe
 
+from coordination.simulator import fault_syntax
+from coordination.simulator.events import EventKind
+from coordination.simulator.run import SimulationRun
 from coordination.translatable import Text
-from coordination.verification.simulation import fault_syntax
-from coordination.verification.simulation.events import EventKind
-from coordination.verification.simulation.run import SimulationRun
 
 from ..web.page import render_page
 from ..web.permissions import viewer_required

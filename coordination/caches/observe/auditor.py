@@ -30,7 +30,8 @@ from coordination.caches.core.staleness_check import (
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.exceptions import CoordinationError
-from coordination.observing.audit.queries import (
+from coordination.observing.cursors import FEED_CURSOR, move_cursor, run_if_cursor_unchanged
+from coordination.observing.guarantee_checks.queries import (
     CREATE_CURSOR,
     PERIOD_S,
     READ_EVIDENCE,
@@ -39,8 +40,11 @@ from coordination.observing.audit.queries import (
     flag_violated_records,
     is_within,
 )
-from coordination.observing.audit.violations import ORDINAL_MAX, ViolationRow, save_violations
-from coordination.observing.cursors import FEED_CURSOR, move_cursor, run_if_cursor_unchanged
+from coordination.observing.guarantee_checks.violations import (
+    ORDINAL_MAX,
+    ViolationRow,
+    save_violations,
+)
 from coordination.observing.verdict_state import VerdictState
 
 logger = logging.getLogger(__name__)

@@ -8,7 +8,7 @@ from typing import Any
 from coordination.caches.core.staleness_check import COUNTER_FIELDS, check_balance, diff_reports
 from coordination.caches.observe.auditor import AuditTarget
 from coordination.exceptions import CoordinationError
-from coordination.observing.audit.replay import ReplayResult
+from coordination.observing.guarantee_checks.replay import ReplayResult
 
 
 def check_cache_reports(caches: Sequence[AuditTarget]) -> ReplayResult:

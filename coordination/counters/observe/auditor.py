@@ -19,15 +19,15 @@ from coordination.counters.observe.store_comparison import StoreComparer, StoreC
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import to_us
 from coordination.kernel.violations import Finding
-from coordination.observing.audit.auditor import (
+from coordination.observing.dropped_events import era_after
+from coordination.observing.guarantee_checks.auditor import (
     PASS_EVENTS_MAX,
     AuditPass,
     AuditSpec,
     HistoryAuditor,
     PassResult,
 )
-from coordination.observing.audit.violations import ORDINAL_MAX, ViolationRow
-from coordination.observing.dropped_events import era_after
+from coordination.observing.guarantee_checks.violations import ORDINAL_MAX, ViolationRow
 from coordination.observing.storage.reading import read_events
 
 VERDICT = "counter_history"

@@ -9,7 +9,11 @@ from coordination.counters.observe.checker import CounterAuditCounts, CounterAud
 from coordination.counters.observe.projection import OBJECT
 from coordination.counters.observe.recent_op_ids import RecentOpIds
 from coordination.kernel.violations import Finding
-from coordination.observing.audit.replay import ReplayResult, replay_result, retained_events
+from coordination.observing.guarantee_checks.replay import (
+    ReplayResult,
+    replay_result,
+    retained_events,
+)
 
 OP_IDS_REMEMBERED = 2_000_000
 

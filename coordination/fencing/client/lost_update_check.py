@@ -14,9 +14,9 @@ from django.db.models import F, QuerySet
 
 from coordination.exceptions import ConflictError
 from coordination.fencing.client.token_check import FIELD, stale_token_error
-from coordination.guards import column_snapshots, last_read_state
-from coordination.guards.column_snapshots import UNKNOWN, Snapshot
-from coordination.guards.model_introspection import row_key, table_of
+from coordination.fencing_versions_base import column_snapshots, last_read_state
+from coordination.fencing_versions_base.column_snapshots import UNKNOWN, Snapshot
+from coordination.fencing_versions_base.model_introspection import row_key, table_of
 from coordination.kernel.reprs import short_repr
 
 Fields = Sequence["models.Field[Any, Any]"]

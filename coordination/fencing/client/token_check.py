@@ -14,7 +14,7 @@ from django.db.models.functions import Greatest
 
 from coordination.exceptions import ConflictError, StaleToken
 from coordination.fencing.tokens import Fence, Way
-from coordination.guards.model_introspection import Assignment, table_of
+from coordination.fencing_versions_base.model_introspection import Assignment, table_of
 from coordination.kernel.reprs import short_repr
 
 FIELD = "fence_token"

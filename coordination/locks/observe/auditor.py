@@ -10,8 +10,13 @@ from coordination.kernel.events import StoreEvent
 from coordination.kernel.violations import Finding
 from coordination.locks.observe.checker import LockAuditCounts, LockAuditState, check_event
 from coordination.locks.observe.projection import OBJECT
-from coordination.observing.audit.auditor import AuditPass, AuditSpec, HistoryAuditor, PassResult
-from coordination.observing.audit.checker_state import CheckerStateTable
+from coordination.observing.guarantee_checks.auditor import (
+    AuditPass,
+    AuditSpec,
+    HistoryAuditor,
+    PassResult,
+)
+from coordination.observing.guarantee_checks.checker_state import CheckerStateTable
 
 VERDICT = "mutual_exclusion"
 AUDIT = "lock-audit"

@@ -7,7 +7,11 @@ from dataclasses import asdict
 from coordination.kernel.violations import Finding
 from coordination.locks.observe.checker import LockAuditCounts, LockAuditState, check_event
 from coordination.locks.observe.projection import OBJECT
-from coordination.observing.audit.replay import ReplayResult, replay_result, retained_events
+from coordination.observing.guarantee_checks.replay import (
+    ReplayResult,
+    replay_result,
+    retained_events,
+)
 
 
 def replay_lock_history(using: str) -> ReplayResult:

@@ -10,11 +10,11 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
-from coordination.verification.simulation.faults import KINDS
-from coordination.verification.simulation.many_seeds import Campaign, run_campaign
-from coordination.verification.simulation.protocols import ADAPTERS, adapter
-from coordination.verification.simulation.run import ProtocolAdapter, SimulationRun, run
-from coordination.verification.simulation.shrinker import shrink
+from coordination.simulator.faults import KINDS
+from coordination.simulator.many_seeds import Campaign, run_campaign
+from coordination.simulator.protocols import ADAPTERS, adapter
+from coordination.simulator.run import ProtocolAdapter, SimulationRun, run
+from coordination.simulator.shrinker import shrink
 
 EXIT_VIOLATION, EXIT_INCONCLUSIVE = 1, 2
 

@@ -15,8 +15,8 @@ from coordination.caches.observe import audited_caches
 from coordination.caches.observe.checker import check_cache_reports as replay_caches
 from coordination.counters.observe.replay import replay as replay_counters
 from coordination.locks.observe.replay import replay_lock_history as replay_locks
-from coordination.observing.audit.replay import ReplayResult
 from coordination.observing.dropped_events import recently_dropped
+from coordination.observing.guarantee_checks.replay import ReplayResult
 from coordination.queues.observe.replay import replay as replay_queues
 from coordination.queues.stores import backends
 from coordination.transactions.observe import audit_queries

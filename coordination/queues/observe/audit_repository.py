@@ -14,7 +14,9 @@ from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement, StatementResult
 from coordination.connections.django_db.query_plans import with_index_lookups
 from coordination.kernel.events import StoreEvent
-from coordination.observing.audit.queries import (
+from coordination.observing.cursors import FEED_CURSOR, move_cursor, run_if_cursor_unchanged
+from coordination.observing.dropped_events import count_dropped
+from coordination.observing.guarantee_checks.queries import (
     CREATE_CURSOR,
     PERIOD_S,
     READ_EVIDENCE,
@@ -23,9 +25,7 @@ from coordination.observing.audit.queries import (
     flag_violated_records,
     oldest_unsequenced_query,
 )
-from coordination.observing.audit.violations import ViolationRow, save_violations
-from coordination.observing.cursors import FEED_CURSOR, move_cursor, run_if_cursor_unchanged
-from coordination.observing.dropped_events import count_dropped
+from coordination.observing.guarantee_checks.violations import ViolationRow, save_violations
 from coordination.observing.storage.reading import read_events
 from coordination.observing.verdict_state import VerdictState
 from coordination.queues.core.events import OBJECT

@@ -19,7 +19,7 @@ from coordination import failpoints
 from coordination.exceptions import CoordinationError
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.violations import Finding
-from coordination.observing.audit.violations import violation_from_finding
+from coordination.observing.guarantee_checks.violations import violation_from_finding
 from coordination.queues.core.events import queue_key, queue_key_of_event
 from coordination.queues.core.message_counts import QueueCounts
 from coordination.queues.observe import checker, verdict

@@ -7,7 +7,7 @@ from coordination.connections.django_db.orm_isolation import retry_read_committe
 from coordination.connections.django_db.replicas import is_replica
 from coordination.queues.outbox.relay import has_outbox
 from coordination.queues.outbox.tables import OutboxMessage
-from coordination.queues.stores.rewriting import MessageRewrite
+from coordination.queues.stores.message_reencryption import MessageRewrite
 from coordination.security.reencryption import ScannedBatch
 
 PAGE_SIZE: Final = 100

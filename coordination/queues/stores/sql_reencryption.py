@@ -9,7 +9,7 @@ from django.db.models.functions import Left, StrIndex, Substr
 
 from coordination.connections.django_db.orm_isolation import retry_read_committed
 from coordination.queues.core.encrypted_formats import BODY_PREFIX, ERROR_TAG
-from coordination.queues.stores.rewriting import MessageRewrite
+from coordination.queues.stores.message_reencryption import MessageRewrite
 from coordination.queues.stores.tables import QueueMessage, QueueRow
 from coordination.security.reencryption import ScannedBatch
 

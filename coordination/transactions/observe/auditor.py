@@ -18,10 +18,10 @@ from django.db import connections
 from coordination.connections.django_db import database
 from coordination.connections.django_db.database import Statement
 from coordination.kernel.transaction_ids import parse_branch_gid
-from coordination.observing.audit.auditor import GAP_REPORTED_FOR
-from coordination.observing.audit.queries import PERIOD_S, READ_EVIDENCE
-from coordination.observing.audit.violations import ViolationRow, save_violations
 from coordination.observing.dropped_events import count_dropped
+from coordination.observing.guarantee_checks.auditor import GAP_REPORTED_FOR
+from coordination.observing.guarantee_checks.queries import PERIOD_S, READ_EVIDENCE
+from coordination.observing.guarantee_checks.violations import ViolationRow, save_violations
 from coordination.observing.verdict_state import VerdictState
 from coordination.runtime import clock
 from coordination.transactions.observe import audit_queries

@@ -10,10 +10,10 @@ from collections.abc import Iterable
 
 from django.db import models
 
-from coordination.guards import column_snapshots, last_read_state
-from coordination.guards.last_read_state import Undo
-from coordination.guards.model_introspection import row_key, table_of
-from coordination.guards.rollback_tracker import existing_log, open_log
+from coordination.fencing_versions_base import column_snapshots, last_read_state
+from coordination.fencing_versions_base.last_read_state import Undo
+from coordination.fencing_versions_base.model_introspection import row_key, table_of
+from coordination.fencing_versions_base.rollback_tracker import existing_log, open_log
 from coordination.versions.client.version_check import FIELD
 
 

@@ -9,9 +9,9 @@ from django.db.models import F, QuerySet, Value
 from django.db.models.functions import Greatest
 
 from coordination.exceptions import ConflictError, InvalidArgument
-from coordination.guards import column_snapshots, last_read_state
-from coordination.guards.column_snapshots import Snapshot
-from coordination.guards.model_introspection import Assignment, table_of
+from coordination.fencing_versions_base import column_snapshots, last_read_state
+from coordination.fencing_versions_base.column_snapshots import Snapshot
+from coordination.fencing_versions_base.model_introspection import Assignment, table_of
 from coordination.kernel.reprs import short_repr
 
 FIELD = last_read_state.VERSION

@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from coordination.caches.client import notification_listener
-from coordination.verification.linearizability import Linearizable, check
 from tests.support.caches.cache_nodes import newest
 from tests.support.caches.owner_agents import (
     CallLog,
@@ -21,6 +20,7 @@ from tests.support.caches.owner_agents import (
     histories,
     start,
 )
+from tests.support.linearizability.checker import Linearizable, check
 from tests.support.stack import wait_until
 
 

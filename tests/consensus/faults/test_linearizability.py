@@ -13,13 +13,6 @@ import pytest
 from coordination.consensus.core.types import Register
 from coordination.consensus.stores.paxos.store import PaxosRegisters
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
-from coordination.verification.linearizability import (
-    Linearizable,
-    NotLinearizable,
-    RecordedCall,
-    check,
-)
-from coordination.verification.register_model import EMPTY, NO_RESPONSE, RegisterModel
 from tests.support.connections.losing_proxy import LosingProxy
 from tests.support.consensus.fixtures import (
     RedisQuorumServers,
@@ -27,6 +20,13 @@ from tests.support.consensus.fixtures import (
     elect,
     servers_of_quorum,
 )
+from tests.support.linearizability.checker import (
+    Linearizable,
+    NotLinearizable,
+    RecordedCall,
+    check,
+)
+from tests.support.linearizability.register_model import EMPTY, NO_RESPONSE, RegisterModel
 
 __all__ = ["_quorum_servers", "elect", "servers_of_quorum"]
 

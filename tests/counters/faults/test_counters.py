@@ -13,8 +13,6 @@ from django.db import connections
 
 from coordination import counter
 from coordination.exceptions import BoundExceeded
-from coordination.verification.counter_model import CounterModel
-from coordination.verification.linearizability import Linearizable, check
 from tests.support.counters import counter_agents
 from tests.support.counters.counter_stores import (
     STORES,
@@ -24,6 +22,8 @@ from tests.support.counters.counter_stores import (
     sqlite_counters,
     zookeeper_counters,
 )
+from tests.support.linearizability.checker import Linearizable, check
+from tests.support.linearizability.counter_model import CounterModel
 from tests.support.locks import lock_agents
 from tests.support.locks.lock_agents import Agent, AgentLog
 from tests.support.locks.store_requests import pass_time

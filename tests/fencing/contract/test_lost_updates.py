@@ -13,7 +13,7 @@ from django.db.models.signals import post_init
 from django.test.utils import CaptureQueriesContext
 
 from coordination.exceptions import ConflictError, InvalidArgument, StaleToken
-from coordination.guards import column_snapshots
+from coordination.fencing_versions_base import column_snapshots
 from coordination.models import UNFENCED
 from tests.support.guarded.models import (
     Account,

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from coordination import lock
-from coordination.verification.linearizability import Linearizable, RecordedCall, check
-from coordination.verification.lock_model import LockModel, with_expiries
+from tests.support.linearizability.checker import Linearizable, RecordedCall, check
+from tests.support.linearizability.lock_model import LockModel, with_expiries
 from tests.support.locks import lock_agents
 from tests.support.locks.lock_agents import Agent, AgentLog, FencedRow
 from tests.support.locks.lock_stores import (

@@ -11,7 +11,7 @@ from coordination.queues.api import Message
 from coordination.queues.core.types import Capability
 from coordination.queues.outbox import relay
 from coordination.queues.outbox.tables import OutboxMessage
-from coordination.queues.stores.rewriting import MessageRewrite
+from coordination.queues.stores.message_reencryption import MessageRewrite
 from tests.support.databases import ALIASES
 from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import DEADLINE_S, balanced, drained, one, until

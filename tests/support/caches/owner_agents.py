@@ -18,7 +18,7 @@ from coordination import failpoints
 from coordination.caches.backends.write_migrate import WriteMigrateCache
 from coordination.caches.stores.redis.write_migrate import store
 from coordination.exceptions import CoordinationError
-from coordination.verification.linearizability import RecordedCall
+from tests.support.linearizability.checker import RecordedCall
 from tests.support.runtime.forked_child import fork
 from tests.support.stack import wait_until
 

@@ -10,8 +10,8 @@ from typing import Any
 from coordination import counter
 from coordination.counters.api import Counter
 from coordination.exceptions import CoordinationError
-from coordination.verification.counter_model import UNSEEN
-from coordination.verification.linearizability import RecordedCall
+from tests.support.linearizability.checker import RecordedCall
+from tests.support.linearizability.counter_model import UNSEEN
 from tests.support.locks.lock_agents import Agent, AgentLog
 from tests.support.locks.store_requests import pass_time
 

@@ -17,7 +17,7 @@ from django.db import connections
 from coordination import lock
 from coordination.exceptions import CoordinationError, LockLost, NotOwner
 from coordination.locks.client.grant import Grant
-from coordination.verification.linearizability import RecordedCall
+from tests.support.linearizability.checker import RecordedCall
 from tests.support.locks.store_requests import pass_time
 from tests.support.runtime.forked_child import fork
 

@@ -12,13 +12,13 @@ from coordination.counters.core.types import (
     CounterReading,
     CounterRules,
 )
-from coordination.verification.counter_model import UNSEEN, CounterModel
-from coordination.verification.linearizability import (
+from tests.support.linearizability.checker import (
     Linearizable,
     NotLinearizable,
     RecordedCall,
     check,
 )
+from tests.support.linearizability.counter_model import UNSEEN, CounterModel
 
 
 def call(

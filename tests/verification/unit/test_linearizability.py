@@ -7,14 +7,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from coordination.verification.linearizability import (
+from tests.support.linearizability.checker import (
     Linearizable,
     NotLinearizable,
     RecordedCall,
     SearchLimitReached,
     check,
 )
-from coordination.verification.lock_model import LockModel, with_expiries
+from tests.support.linearizability.lock_model import LockModel, with_expiries
 
 
 def call(

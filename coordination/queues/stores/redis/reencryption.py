@@ -6,9 +6,9 @@ from typing import Final
 
 from coordination.connections.redis.hash_scan import field_pairs
 from coordination.connections.redis.store import RedisStore
+from coordination.queues.stores.message_reencryption import MessageRewrite
 from coordination.queues.stores.redis.keys import key_of
 from coordination.queues.stores.redis.store import RedisQueues
-from coordination.queues.stores.rewriting import MessageRewrite
 from coordination.security.reencryption import ScannedBatch
 
 _PAGE_SIZES: Final = {"blocks": 10, "taken": 100, "messages": 100}

@@ -2,6 +2,14 @@
 
 from dataclasses import replace
 
+from coordination.simulator.engine.transaction_shapes import BranchKind
+from coordination.simulator.protocols.saga import (
+    SHAPES,
+    SagaAdapter,
+    SagaCoordinator,
+    SagaTransitionCache,
+    SagaWorld,
+)
 from coordination.transactions.core import engine, state_machines
 from coordination.transactions.core.engine import Decide, EngineEffect, SendPhase, StartContinuation
 from coordination.transactions.core.state_machines import LocalState, ModelTransaction
@@ -11,14 +19,6 @@ from coordination.transactions.core.types import (
     Outcome,
     Phase,
     TransactionSnapshot,
-)
-from coordination.verification.simulation.engine.transaction_shapes import BranchKind
-from coordination.verification.simulation.protocols.saga import (
-    SHAPES,
-    SagaAdapter,
-    SagaCoordinator,
-    SagaTransitionCache,
-    SagaWorld,
 )
 from tests.support.verification.mutants.mutant import NO_END, Mutant, subclass
 

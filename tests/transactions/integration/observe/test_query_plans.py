@@ -8,7 +8,7 @@ from django.db import connection, transaction
 
 from coordination.doctor import transactions as probe
 from coordination.metrics import queries
-from coordination.observing.audit.queries import flag_violated_records
+from coordination.observing.guarantee_checks.queries import flag_violated_records
 from coordination.observing.storage.reading import EVENTS_BETWEEN
 from coordination.queues.core.types import MessageState
 from coordination.queues.stores.postgresql.store import PEEK

@@ -1,0 +1,301 @@
+"""The base class of auditors, which check recorded events for violations of a guarantee.
+
+An auditor checks each event once, and saves its conclusion as a `Verdict` row. The verdict is HOLDS
+only if there is evidence for that. It is UNPROVEN if a store's events are not being imported, if
+events were lost in the last minute, or after an hour without activity. It also expires when the
+auditor stops.
+
+Any number of auditors may run. Each batch is one transaction that first advances a shared cursor
+row by compare-and-set, so only one auditor commits it.
+"""
+
+from __future__ import annotations
+
+import json
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from typing import Any, ClassVar, Generic
+
+from coordination import failpoints
+from coordination.connections.django_db import database
+from coordination.connections.django_db.database import Statement, StatementResult
+from coordination.kernel.events import StoreEvent
+from coordination.kernel.timestamps import from_us
+from coordination.kernel.violations import Finding
+from coordination.observing.cursors import FEED_CURSOR, move_cursor, run_if_cursor_unchanged
+from coordination.observing.dropped_events import count_dropped
+from coordination.observing.event_import.repository import UNIMPORTED_MAX
+from coordination.observing.guarantee_checks.checker_state import CheckerStateTable, StateT
+from coordination.observing.guarantee_checks.queries import (
+    CREATE_CURSOR,
+    PERIOD_S,
+    READ_EVIDENCE,
+    READ_POSITIONS,
+    SAVE_VERDICT,
+    ImportStatus,
+    flag_violated_records,
+    import_status_query,
+    is_within,
+    oldest_unsequenced_query,
+    parse_import_status,
+)
+from coordination.observing.guarantee_checks.violations import (
+    ViolationRow,
+    save_violations,
+    violation_from_finding,
+)
+from coordination.observing.storage.reading import read_events
+from coordination.observing.verdict_state import VerdictState
+
+PASS_EVENTS_MAX = 20_000
+"""The most events of the feed, of any object type, that one audit pass covers."""
+FINDINGS_MAX = 50
+"""The most violations that one audit pass saves. A corrupt store can produce far more."""
+LAG_MAX = timedelta(seconds=2 * PERIOD_S)
+IMPORT_FRESH_S = 8.0
+"""An auditor counts as caught up only if every shard was read within this many seconds.
+
+It is shorter than the time after which a write without an event is reported as a violation.
+"""
+GAP_REPORTED_FOR = timedelta(seconds=60)
+EVIDENCE_AGE_MAX = timedelta(hours=1)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AuditSpec:
+    """The configuration of one auditor: which events it checks, and where it saves its results.
+
+    The fields name the type of object to audit (such as "lock"), the table that lists those
+    objects, and the rows in which the auditor saves its verdict and its progress.
+    """
+
+    object_type: str
+    """The type of object to audit, such as "lock". It selects events by their `object` column."""
+    verdict: str
+    cursor: str
+    records_table: str
+    """The table with one row per audited object, such as `concord_lock_record`.
+
+    If an object has an unacknowledged violation, the auditor writes the violation's description to
+    the `disputed` column of the object's row.
+    """
+    failpoint: str
+    """The name of the fault injection point that is hit before an audit pass commits."""
+    checked_count: str
+    """The key of `PassResult.counts` that is added to `Verdict.checked`, such as "grants"."""
+    activity: str
+    """The kind of activity that the auditor checks: "grant" or "change".
+
+    The verdict is HOLDS only if such activity has happened recently. The time of the latest
+    activity is `last_<activity>_us` in `PassResult.counts`, and `last_<activity>_at` in the
+    verdict's evidence.
+    """
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AuditPass:
+    """The inputs for checking one batch of events (an audit pass).
+
+    The batch is the events whose sequence number in the ordered event feed is above `after` and at
+    most `until`. The other fields describe the previous verdict and the remaining backlog.
+    """
+
+    after: int
+    until: int
+    feed_seq: int
+    now: datetime
+    checked: int
+    evidence: Mapping[str, Any]
+    """The running totals and status details that were saved with the previous verdict."""
+    imports: ImportStatus
+    oldest_unsequenced_at: datetime | None
+    dropped: int
+    """How many events PostgreSQL has ever deleted before an observer had read them."""
+    extra_results: Sequence[StatementResult]
+    """The results of the subclass's additional SQL queries, `HistoryAuditor.extra_statements`."""
+
+    @property
+    def is_caught_up(self) -> bool:
+        """Whether every recorded event will have been checked after this pass."""
+        waiting = self.oldest_unsequenced_at is not None or self.imports.remaining
+        stalled = self.imports.problems or self.imports.age_s > IMPORT_FRESH_S
+        return not (waiting or stalled or self.until < self.feed_seq)
+
+
+@dataclass(slots=True, kw_only=True)
+class PassResult(Generic[StateT]):
+    """The results of one audit pass, which are saved in one transaction."""
+
+    states: dict[str, StateT]
+    counts: Mapping[str, int]
+    """The counts of this pass, which are added to the running totals saved with the verdict.
+
+    They must include `gaps`, which counts the places where events were lost.
+    """
+    findings: list[Finding]
+    evidence: dict[str, Any] = field(default_factory=dict)
+    """Extra entries for the statistics that are saved with the verdict (`Verdict.evidence`).
+
+    Unlike `counts`, they replace the previous values instead of being added to them.
+    """
+
+
+class HistoryAuditor(ABC, Generic[StateT]):
+    """Base class of the auditors that check recorded events for violations of a guarantee.
+
+    A subclass handles one object type, such as locks, and implements `check`.
+    """
+
+    spec: ClassVar[AuditSpec]
+    state_table: CheckerStateTable[StateT]
+    extra_statements: ClassVar[Sequence[Statement]] = ()
+    """Additional SQL queries that a subclass needs before each batch of events is checked. They are
+    sent with the batch's first queries, and their results are in `AuditPass.extra_results`.
+    """
+
+    def __init__(self, using: str, *, stores: Sequence[str]) -> None:
+        """Set up an auditor for the events in the database `using`.
+
+        `stores` are the aliases of the stores whose events must first be imported into that
+        database. While the import from one of them is not running, the verdict is UNPROVEN.
+        """
+        self.using, self._stores = using, stores
+
+    @abstractmethod
+    def check(
+        self, audit_pass: AuditPass, events: Sequence[StoreEvent], states: dict[str, StateT]
+    ) -> PassResult[StateT]:
+        """Check a batch of events in order for violations of the guarantee. A subclass implements
+        this.
+
+        `states` has the checker's state for each object (such as a lock) that the events concern.
+        """
+
+    def violation_row(self, finding: Finding) -> ViolationRow:
+        """Convert a violation that the checker found to a row for the `concord_violation` table."""
+        return violation_from_finding(finding)
+
+    def step(self) -> int:
+        """Check the next batch of events for violations, and save the verdict.
+
+        Return how many sequence numbers the batch covered, or 0 if the auditor has caught up.
+        Raises CursorMoved if another auditor committed first, and the errors of `database.run`.
+        """
+        audit_pass = self._begin_pass()
+        events = read_events(self.using, audit_pass.after, audit_pass.until, self.spec.object_type)
+        states = self.state_table.load(self.using, {event.name for event in events})
+        result = self.check(audit_pass, events, states)
+        failpoints.hit(self.spec.failpoint)
+        self._save(audit_pass, result, last_event_at=events[-1].at if events else None)
+        database.run(self.using, flag_violated_records(self.spec.records_table, self.spec.verdict))
+        return audit_pass.until - audit_pass.after if audit_pass.until < audit_pass.feed_seq else 0
+
+    def _begin_pass(self) -> AuditPass:
+        spec = self.spec
+        cursor, verdict, imports, unsequenced, dropped, *extra_results = database.run(
+            self.using,
+            Statement(READ_POSITIONS, (FEED_CURSOR, spec.cursor)),
+            Statement(READ_EVIDENCE, (spec.verdict,)),
+            import_status_query(spec.object_type),
+            oldest_unsequenced_query(spec.object_type),
+            count_dropped(spec.object_type),
+            *self.extra_statements,
+        )
+        if not cursor.rows:
+            database.run(self.using, Statement(CREATE_CURSOR, (spec.cursor,)))
+            return self._begin_pass()
+        after, feed_seq, now = cursor.rows[0]
+        checked, evidence = verdict.rows[0] if verdict.rows else (0, {})
+        return AuditPass(
+            after=after,
+            until=max(after, min(after + PASS_EVENTS_MAX, feed_seq)),
+            feed_seq=feed_seq,
+            now=now,
+            checked=checked,
+            evidence=database.load_json(evidence),
+            imports=parse_import_status(imports, spec.object_type, self._stores),
+            oldest_unsequenced_at=unsequenced.rows[0][0] if unsequenced.rows else None,
+            dropped=dropped.rows[0][0],
+            extra_results=extra_results,
+        )
+
+    def _save(
+        self, audit_pass: AuditPass, result: PassResult[StateT], *, last_event_at: datetime | None
+    ) -> None:
+        spec, counts = self.spec, dict(result.counts)
+        active_us = counts.pop(f"last_{spec.activity}_us")
+        active_at = from_us(active_us) if active_us else None
+        evidence = _evidence(spec, audit_pass, counts, len(result.findings), active_at)
+        evidence |= result.evidence
+        state, reason = _verdict(spec, audit_pass, evidence, last_event_at)
+        checked = audit_pass.checked + counts[spec.checked_count]
+        verdict = (spec.verdict, state.value, reason, checked, active_at, PERIOD_S)
+        violations = [self.violation_row(finding) for finding in result.findings[:FINDINGS_MAX]]
+        run_if_cursor_unchanged(
+            self.using,
+            move_cursor(spec.cursor, before=audit_pass.after, after=audit_pass.until),
+            self.state_table.save(result.states),
+            *save_violations(spec.verdict, violations),
+            Statement(SAVE_VERDICT, (*verdict, json.dumps(evidence))),
+        )
+
+
+def _evidence(
+    spec: AuditSpec,
+    audit_pass: AuditPass,
+    counts: Mapping[str, int],
+    findings: int,
+    active_at: datetime | None,
+) -> dict[str, Any]:
+    """Return the statistics to save with the verdict (its evidence), updated with this batch.
+
+    They are the running totals, the backlog, the time of the last activity, and the time at which
+    lost events were last detected.
+    """
+    previous, last_activity = audit_pass.evidence, f"last_{spec.activity}_at"
+    has_dropped = audit_pass.dropped != previous.get("dropped", 0)
+    has_gap = counts["gaps"] or audit_pass.imports.lost or has_dropped
+    return {
+        **{name: previous.get(name, 0) + count for name, count in counts.items()},
+        "findings_left_out": previous.get("findings_left_out", 0) + max(0, findings - FINDINGS_MAX),
+        last_activity: previous.get(last_activity) if active_at is None else active_at.isoformat(),
+        "last_gap_at": audit_pass.now.isoformat() if has_gap else previous.get("last_gap_at"),
+        "dropped": audit_pass.dropped,
+        "behind": audit_pass.feed_seq - audit_pass.until,
+        "unimported": audit_pass.imports.remaining,
+        "stores": dict(audit_pass.imports.problems),
+    }
+
+
+def _verdict(
+    spec: AuditSpec,
+    audit_pass: AuditPass,
+    evidence: Mapping[str, Any],
+    last_event_at: datetime | None,
+) -> tuple[VerdictState, str]:
+    """Decide whether the audit is complete enough to report that the guarantee holds.
+
+    Return HOLDS, or CHECKING or UNPROVEN with a reason. The `SAVE_VERDICT` statement overrides that
+    state if there are unacknowledged violations.
+    """
+    now, imports, oldest = audit_pass.now, audit_pass.imports, audit_pass.oldest_unsequenced_at
+    if imports.problems:
+        return VerdictState.UNPROVEN, "; ".join(sorted(imports.problems.values()))
+    observer_lags = oldest is not None and now - oldest > LAG_MAX
+    auditor_lags = (
+        last_event_at is not None
+        and now - last_event_at > LAG_MAX
+        and audit_pass.until < audit_pass.feed_seq
+    )
+    if observer_lags or auditor_lags or imports.remaining > UNIMPORTED_MAX:
+        return VerdictState.CHECKING, f"some {spec.object_type} events have not been checked yet"
+    if is_within(evidence["last_gap_at"], GAP_REPORTED_FOR, now):
+        return VerdictState.UNPROVEN, f"events were lost until {evidence['last_gap_at']}"
+    activity, last = f"{spec.object_type} {spec.activity}", evidence[f"last_{spec.activity}_at"]
+    if last is None:
+        return VerdictState.UNPROVEN, f"there has been no {activity} to check yet"
+    if not is_within(last, EVIDENCE_AGE_MAX, now):
+        return VerdictState.UNPROVEN, f"there has been no {activity} to check since {last}"
+    return VerdictState.HOLDS, ""

@@ -1,1 +1,0 @@
-"""Pure verification tools: a linearizability checker with its models, and a protocol simulator."""

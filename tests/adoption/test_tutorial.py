@@ -19,7 +19,7 @@ from config.servers import binaries
 from config.servers.ports import free_port
 from tests.support.adoption.tutorial_reader import CodeBlock, TutorialReader, blocks_of
 from tests.support.scratch_databases import drop_database
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
@@ -113,7 +113,7 @@ def is_listening(port):
 def signed_in(reader, chromium):
     """Open the tutorial's dashboard URL, sign in, and fail on any error in the browser."""
     port = int(reader.environment["UVICORN_PORT"])
-    wait_until("the web server listens", lambda: is_listening(port), within_s=WAIT_S)
+    until(lambda: is_listening(port), "the web server listens", within_s=WAIT_S)
     problems = []
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=chromium, args=["--no-sandbox"])
@@ -162,7 +162,7 @@ def crash_caller_and_wait_for_recovery(reader, failpoint):
 
     reader.start(CONCORD_RUN)
 
-    wait_until("recovery", lambda: not any(map(prepared_in, DATABASES)), within_s=WAIT_S)
+    until(lambda: not any(map(prepared_in, DATABASES)), "recovery", within_s=WAIT_S)
     assert stock_and_money() in {(stock, money), (stock - 1, money - 1)}
     return stock_and_money() != (stock, money)
 
@@ -175,7 +175,7 @@ def test_tutorial_reaches_a_live_dashboard_and_then_workers(reader, chromium):
 
     settings, restart, *order = blocks_of(6)
     reader.follow(settings, restart)
-    wait_until("ready", lambda: reader.terminals().count("ready for tasks") == 3, within_s=WAIT_S)
+    until(lambda: reader.terminals().count("ready for tasks") == 3, "ready", within_s=WAIT_S)
     reader.follow(*order)
 
     assert "Traceback" not in reader.terminals()

@@ -21,7 +21,7 @@ from tests.released import COMMIT
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.consensus.fixtures import DURABLE
 from tests.support.scratch_databases import scratch_database
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -113,7 +113,7 @@ class Version:
 
     def report(self, phase):
         path = self.project / f"{phase}.json"
-        wait_until(phase, lambda: path.exists() or self.process.poll() is not None, within_s=600)
+        until(lambda: path.exists() or self.process.poll() is not None, phase, within_s=600)
         assert path.exists(), self.log.read_text()
         return json.loads(path.read_text())
 

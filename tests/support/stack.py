@@ -1,9 +1,7 @@
 """Runs Concord's own processes (workers, sweeper, observer) under the test servers' supervisor."""
 
 import sys
-import threading
-import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
@@ -25,19 +23,6 @@ COMMANDS: dict[str, tuple[str, ...]] = {
     "sweep": ("manage.py", "concord", "sweep"),
     "observe": ("manage.py", "concord", "observe"),
 }
-
-
-def wait_until(
-    what: str, holds: Callable[[], bool], *, within_s: float = 30, pause_s: float = 0.05
-) -> float:
-    """Wait until `holds()` is true and return the seconds it took. On a timeout, fail with
-    `what`.
-    """
-    started, pause = time.monotonic(), threading.Event()
-    while not holds():
-        assert time.monotonic() - started < within_s, f"{what}: not within {within_s:g} s"
-        pause.wait(pause_s)
-    return time.monotonic() - started
 
 
 @contextmanager

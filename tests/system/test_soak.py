@@ -3,7 +3,6 @@
 import os
 import subprocess
 import sys
-import threading
 import time
 from itertools import chain, cycle
 
@@ -16,8 +15,9 @@ from coordination.observing.records import Verdict, Violation
 from examples.bank.totals import settled_total
 from tests.support.dashboard.users import ROOT, Web, viewer
 from tests.support.dashboard.workers import forget_workers
-from tests.support.stack import COMMANDS, Stack, wait_until
+from tests.support.stack import COMMANDS, Stack
 from tests.support.system import faults, live_objects, usage
+from tests.support.waiting import pass_time, until
 
 SECONDS = 60 * float(os.environ.get("SYSTEM_SOAK_MINUTES", "30"))
 SAMPLE_EVERY_S, SAMPLES_PER_FAULT = 10, 4
@@ -108,7 +108,7 @@ def sample_between_faults(servers, stack, web, objects_folder):
     planned = chain(FIRST_FAULTS, cycle(REPEATED_FAULTS))
     while time.monotonic() < end:
         for _ in range(SAMPLES_PER_FAULT):
-            threading.Event().wait(SAMPLE_EVERY_S)
+            pass_time(SAMPLE_EVERY_S)
             vacuum()
             pids = {name: stack.pid(name) for name in LONG_LIVED} | {"web": web.process.pid}
             samples.append(usage.sample(pids, objects_folder))
@@ -141,10 +141,10 @@ def test_the_system_stays_correct_and_bounded_under_load_and_faults(
         print(f"\nMiB, or thousands of objects, in each third\n{usage.describe(samples)}")
         print(list(Verdict.objects.values_list("name", "state", "checked", "reason")))
     grants = readings.checked_grants()
-    wait_until("the load continues", lambda: readings.checked_grants() > grants, within_s=60)
+    until(lambda: readings.checked_grants() > grants, "the load continues")
     stack.halt(*LOADS)
     total = settled_total(wait=120)
-    wait_until("every verdict holds", lambda: holding_verdicts() >= VERDICTS, within_s=180)
+    until(lambda: holding_verdicts() >= VERDICTS, "every verdict holds", within_s=180)
     command = [sys.executable, "manage.py", "concord", "verify"]
     verify = subprocess.run(
         command, cwd=ROOT, env=stack.environment, capture_output=True, text=True, check=False

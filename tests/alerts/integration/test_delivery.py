@@ -19,7 +19,7 @@ from coordination.alerts.delivery import send_pending, send_test, send_until
 from coordination.alerts.tables import AlertDelivery
 from coordination.health.records import Incident
 from tests.support.alerts.receivers import SmtpHandler, WebhookHandler, receiving
-from tests.support.runtime.steps import wait_until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -96,7 +96,7 @@ def senders(count):
             stop.set()
     for each in running:
         each.result()
-    wait_until(lambda: not sender_threads())
+    until(lambda: not sender_threads())
 
 
 def sender_threads():
@@ -104,7 +104,7 @@ def sender_threads():
 
 
 def wait_for_sent(count):
-    wait_until(lambda: AlertDelivery.objects.filter(state="sent").count() == count)
+    until(lambda: AlertDelivery.objects.filter(state="sent").count() == count)
 
 
 def test_opening_and_closing_are_sent_on_both_channels(hook, smtp, configure):
@@ -241,7 +241,7 @@ def test_hanging_webhook_does_not_delay_email(hook, smtp):
     hook.responding.clear()
     incident("first")
     with senders(1):
-        wait_until(lambda: hook.received)
+        until(lambda: hook.received)
         incident("second")
         wait_for_sent(2)
         assert len(smtp.received) == 2
@@ -256,14 +256,14 @@ def test_stopping_does_not_wait_for_a_hanging_mail_server(smtp):
     with ThreadPoolExecutor(1) as pool:
         running = pool.submit(send_until, stop)
         try:
-            wait_until(lambda: smtp.received)
+            until(lambda: smtp.received)
             stop.set()
             running.result(timeout=30)
             assert sender_threads()
         finally:
             stop.set()
             smtp.responding.set()
-            wait_until(lambda: not sender_threads())
+            until(lambda: not sender_threads())
 
 
 def test_unresponsive_webhook_fails_at_the_deadline(hook, configure):

@@ -18,7 +18,7 @@ from coordination.connections.redis.single_server_client import RedisServer
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
 from tests.support.caches.backends import Make
 from tests.support.connections.own_redis import OwnRedis, own_redis
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 __all__ = ["own_redis"]
 
@@ -205,7 +205,7 @@ def test_cleared_values_are_hidden_even_if_they_cannot_be_deleted(
         client.execute_command("ACL", "SETUSER", "default", "-scan")
     with suppress(OutcomeUnknown):  # key owners may still have values in memory
         cache.clear()
-    wait_until("it is gone", lambda: cache.get("key") is None)
+    until(lambda: cache.get("key") is None, "it is gone")
 
 
 def test_values_are_removed_while_the_server_is_out_of_memory(
@@ -229,7 +229,7 @@ def test_out_of_memory_server_allows_updates_in_place_but_no_new_values(
     cache = make(at=own_redis.url)
     cache.set("key", 1)
     if isinstance(cache, WriteMigrateCache):
-        wait_until("it owns the key", lambda: cache.touch("key") and cache.owner("key"))
+        until(lambda: cache.touch("key") and cache.owner("key"), "it owns the key")
     with own_redis.client() as client:
         client.config_set("maxmemory", 1)
     with pytest.raises(StoreUnavailable, match="OOM"):

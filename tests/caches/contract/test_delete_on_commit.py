@@ -20,8 +20,8 @@ from coordination.caches.stores.tables import CacheRemoval
 from coordination.exceptions import InvalidArgument
 from tests.support.caches.backends import Make, entry
 from tests.support.connections.own_redis import OwnRedis, own_redis
-from tests.support.stack import wait_until
 from tests.support.transactions.crashes.outages import die_at
+from tests.support.waiting import until
 
 __all__ = ["die_at", "own_redis"]
 
@@ -171,11 +171,11 @@ def test_process_killed_after_its_commit_leaves_no_old_value(
 
     die_at("cache.commit.after", change)
     assert load() == "new"
-    wait_until("it is heard of", lambda: project.get("name") is None)
+    until(lambda: project.get("name") is None, "it is heard of")
     assert project.get_or_set("name", load) == "new"
 
     assert CacheRemoval.objects.count() == 1
-    wait_until("it is carried out", lambda: pending_deletions.sweep_database("default") == 1)
+    until(lambda: pending_deletions.sweep_database("default") == 1, "it is carried out")
     assert CacheRemoval.objects.count() == 0
     assert project.get_or_set("name", load) == "new"
     assert project.get("name") == "new", "it is kept again"
@@ -222,7 +222,7 @@ def test_commit_succeeds_when_the_cache_is_unreachable(
     own_redis.thaw()
 
     # Redis may have applied the deletion when it resumed, but that is not guaranteed.
-    wait_until("it is carried out", lambda: pending_deletions.sweep_database("default") == 1)
+    until(lambda: pending_deletions.sweep_database("default") == 1, "it is carried out")
     assert cache.get_or_set("name", load) == "new"
 
 
@@ -278,4 +278,4 @@ def test_key_blocked_by_a_dead_transaction_can_be_cached_after_a_timeout(
     def is_stored() -> bool:
         return project.get_or_set("name", load) == project.get("name")
 
-    wait_until("it is kept again", is_stored)
+    until(is_stored, "it is kept again")

@@ -12,7 +12,7 @@ from coordination.security import redis_scan
 from coordination.security.encryption import key_id_of
 from tests.support.caches.backends import ON_BOTH_SERVERS, Make, entry, is_copied
 from tests.support.caches.encryption_keys import MARKER, UseKeys, scan_all, use_keys
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 __all__ = ["use_keys"]
 
@@ -64,11 +64,11 @@ def test_notification_updates_a_local_copy(make: Make, use_keys: UseKeys, backen
     reads = {"READS": "snapshot"} if backend == "WriteMigrateCache" else {}
     writer, reader = make(options={"NOTIFY": "update"}), make(options=reads)
     writer.set("k", "old")
-    wait_until("a local copy", lambda: is_copied(reader, "k"))
+    until(lambda: is_copied(reader, "k"), "a local copy")
     writer.set("k", "new")
-    wait_until(
-        "the updated copy",
+    until(
         lambda: getattr(reader.tiers.near.copies.get(reader.name_of("k")), "value", 0) == "new",
+        "the updated copy",
     )
 
 

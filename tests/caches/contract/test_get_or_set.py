@@ -16,7 +16,7 @@ from coordination.caches.backends.coherent import CoherentCache
 from coordination.exceptions import InvalidArgument
 from tests.support.caches.backends import Make, is_copied
 from tests.support.runtime.forked_child import fork, succeeded
-from tests.support.stack import wait_until
+from tests.support.waiting import apass_time, pass_time, until
 
 PROCESSES, CALLERS = 4, 250
 SOON = 0.05
@@ -28,7 +28,7 @@ def slow(calls: Path, value: object = "new") -> Callable[[], object]:
     def compute() -> object:
         with calls.open("a") as lines:
             lines.write(f"{os.getpid()}\n")
-        threading.Event().wait(0.3)
+        pass_time(0.3)
         return value
 
     return compute
@@ -36,7 +36,7 @@ def slow(calls: Path, value: object = "new") -> Callable[[], object]:
 
 def expire(cache: CoherentCache) -> None:
     cache.set("key", "old", SOON)
-    wait_until("it ends", lambda: not cache.has_key("key"))
+    until(lambda: not cache.has_key("key"), "it ends")
 
 
 def test_a_thousand_callers_in_four_processes_compute_once(make: Make, tmp_path: Path) -> None:
@@ -45,7 +45,7 @@ def test_a_thousand_callers_in_four_processes_compute_once(make: Make, tmp_path:
 
     async def call_all() -> list[object]:
         cache = make(options={"DEADLINE": 30})
-        await asyncio.sleep(max(0, start - time.monotonic()))
+        await apass_time(max(0, start - time.monotonic()))
 
         async def compute() -> object:
             return await asyncio.to_thread(slow(calls))
@@ -107,7 +107,7 @@ def test_error_reaches_waiters_and_the_next_call_retries(
         first = threads.submit(cache.get_or_set, "key", fail)
         assert computing.wait(30)
         second = threads.submit(cache.get_or_set, "key", lambda: "other")
-        wait_until("he waits", second.running)
+        until(second.running, "he waits")
         go.set()
         with pytest.raises(LookupError, match="no such row"):
             first.result()
@@ -134,7 +134,7 @@ def test_result_is_not_stored_after_a_concurrent_change(make: Make, change: str)
 
     assert cache.get_or_set("key", compute) == "old"
     assert other.get("key") == ("newer" if change == "set" else None)
-    wait_until("it is heard of", lambda: cache.get("key") == other.get("key"))
+    until(lambda: cache.get("key") == other.get("key"), "it is heard of")
     assert cache.get_or_set("key", lambda: "newer") == "newer"
 
 
@@ -152,7 +152,7 @@ def test_expired_value_is_served_during_recomputation(make: Make) -> None:
     cache.set("key", "older")
     # The first notification of a shard looks as if earlier ones were missed, which drops the
     # shard's local copies. It must arrive before the copy that the test needs is made.
-    wait_until("the first write is notified", lambda: is_copied(cache, "key"))
+    until(lambda: is_copied(cache, "key"), "the first write is notified")
     expire(cache)
     computing, go = threading.Event(), threading.Event()
 
@@ -176,14 +176,14 @@ def test_value_is_recomputed_before_it_expires(cache: CoherentCache) -> None:
 
     def compute() -> int:
         stood.append(cache.has_key("key"))
-        threading.Event().wait(0.1)
+        pass_time(0.1)
         return len(stood)
 
     def read() -> bool:
         cache.get_or_set("key", compute, 0.5)
         return True in stood
 
-    wait_until("somebody is early", read, pause_s=0.001)
+    until(read, "somebody is early")
 
 
 def test_failed_early_recomputation_returns_the_cached_value(cache: CoherentCache) -> None:
@@ -193,14 +193,14 @@ def test_failed_early_recomputation_returns_the_cached_value(cache: CoherentCach
         if cache.has_key("key"):
             failed.append(True)
             raise LookupError("no such row")
-        threading.Event().wait(0.1)
+        pass_time(0.1)
         return "value"
 
     def read() -> bool:
         assert cache.get_or_set("key", compute, 0.5) == "value"
         return bool(failed)
 
-    wait_until("somebody is early", read, pause_s=0.001)
+    until(read, "somebody is early")
 
 
 async def test_concurrent_async_callers_compute_once(cache: CoherentCache) -> None:
@@ -208,7 +208,7 @@ async def test_concurrent_async_callers_compute_once(cache: CoherentCache) -> No
 
     async def compute() -> str:
         calls.append(1)
-        await asyncio.sleep(0.1)
+        await apass_time(0.1)
         return "value"
 
     found = await asyncio.gather(*(cache.aget_or_set("key", compute) for _ in range(100)))

@@ -15,7 +15,7 @@ from coordination.caches.observe.audited_caches import audited_caches
 from coordination.exceptions import InvalidArgument
 from coordination.runtime import clock
 from tests.support.caches.backends import entry, is_copied, location
-from tests.support.locks.store_requests import until
+from tests.support.waiting import until
 
 tenant = ContextVar("tenant", default="public")
 request = threading.local()

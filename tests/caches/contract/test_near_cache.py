@@ -9,7 +9,7 @@ from coordination.caches.client.notification_listener import POLL_S
 from coordination.caches.core.types import NEVER
 from tests.support.caches.backends import ON_BOTH_SERVERS, Make, is_copied
 from tests.support.connections.own_redis import tls_url
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 __all__ = ["tls_url"]
 
@@ -40,14 +40,12 @@ def test_no_copies_are_kept_with_l1_disabled(make: Make) -> None:
 def test_probe_that_was_not_sent_is_not_awaited(make: Make) -> None:
     cache = make(options={"MAX_STALENESS": 30})
     cache.set("key", 1)
-    wait_until("there is a copy", lambda: is_copied(cache, "key"))
+    until(lambda: is_copied(cache, "key"), "there is a copy")
     cache.tiers.values.store.close()
     listener = cache.tiers.listener
     listener.request_probe()
     # After a longer wait, the listener would reconnect and drop the copies.
-    wait_until(
-        "nothing is awaited", lambda: not listener.is_probe_overdue(0), within_s=0.9 * POLL_S
-    )
+    until(lambda: not listener.is_probe_overdue(0), "nothing is awaited", within_s=0.9 * POLL_S)
 
 
 def test_probes_keep_working_over_tls(make: Make, tls_url: str) -> None:
@@ -63,7 +61,7 @@ def test_probes_keep_working_over_tls(make: Make, tls_url: str) -> None:
             vouched.append(fresh_at)
         return len(vouched) == 4
 
-    wait_until("Redis has answered several times", is_vouched_for, pause_s=0.005)
+    until(is_vouched_for, "Redis has answered several times")
 
 
 def test_new_process_prunes_reports_of_dead_processes(make: Make) -> None:
@@ -75,7 +73,7 @@ def test_new_process_prunes_reports_of_dead_processes(make: Make) -> None:
         cache.get("key")
         return store.call("HEXISTS", reports, "dead") == 0
 
-    wait_until("it is forgotten", is_forgotten)
+    until(is_forgotten, "it is forgotten")
 
 
 def test_reads_work_when_the_listener_thread_cannot_start(make: Make) -> None:

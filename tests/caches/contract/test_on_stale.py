@@ -9,7 +9,7 @@ from coordination.caches.core.types import NEVER
 from coordination.exceptions import StoreUnavailable
 from tests.support.caches.backends import Make, is_copied
 from tests.support.connections.own_redis import OwnRedis, own_redis
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 __all__ = ["own_redis"]
 
@@ -17,7 +17,7 @@ __all__ = ["own_redis"]
 def copied(cache: CoherentCache) -> None:
     """Write a value and wait for a fresh local copy of it."""
     cache.set("key", 1)
-    wait_until("there is a copy", lambda: is_copied(cache, "key"))
+    until(lambda: is_copied(cache, "key"), "there is a copy")
 
 
 @pytest.mark.parametrize("end", ["freeze", "kill"])
@@ -32,7 +32,7 @@ def test_serve_returns_the_stale_copy_while_redis_is_down(
         assert cache.get("key") == 1
         return cache.tiers.near.fresh_at == NEVER
 
-    wait_until("the connection is given up", is_noticed)
+    until(is_noticed, "the connection is given up")
     assert cache.get("key") == 1
     with pytest.raises(StoreUnavailable):
         cache.get("another")
@@ -45,7 +45,7 @@ def test_raise_fails_fast_during_an_outage_but_not_after_idling(
     for _ in range(2):
         copied(cache)
         quiet_at = time.monotonic()
-        wait_until("copies are old", lambda since=quiet_at: time.monotonic() - since > 0.3)
+        until(lambda since=quiet_at: time.monotonic() - since > 0.3, "copies are old")
         assert cache.get("key") == 1
 
     own_redis.freeze()
@@ -56,7 +56,7 @@ def test_raise_fails_fast_during_an_outage_but_not_after_idling(
         except StoreUnavailable as error:
             return "ON_STALE" in str(error)
 
-    wait_until("it fails without a call", fails_at_once)
+    until(fails_at_once, "it fails without a call")
     own_redis.thaw()
 
     def is_read() -> bool:
@@ -65,7 +65,7 @@ def test_raise_fails_fast_during_an_outage_but_not_after_idling(
         except StoreUnavailable:
             return False
 
-    wait_until("it is read again", is_read)
+    until(is_read, "it is read again")
 
 
 def test_outage_is_detected_when_readers_find_no_idle_connection(
@@ -76,11 +76,11 @@ def test_outage_is_detected_when_readers_find_no_idle_connection(
     copied(cache)
     listener = cache.tiers.listener
     monkeypatch.setattr(type(cache.tiers.values), "send_probe_nowait", lambda *_: False)
-    wait_until("every probe is answered", lambda: not listener.is_probe_overdue(0))
+    until(lambda: not listener.is_probe_overdue(0), "every probe is answered")
     own_redis.freeze()
 
     def is_detected() -> bool:
         assert cache.get("key") == 1
         return cache.tiers.near.fresh_at == NEVER
 
-    wait_until("the outage is detected", is_detected, within_s=10)
+    until(is_detected, "the outage is detected", within_s=10)

@@ -17,7 +17,7 @@ from coordination.caches.backends.coherent import CoherentCache
 from coordination.caches.middleware import COOKIE
 from tests.support.caches.backends import ON_BOTH_SERVERS, entry
 from tests.support.runtime.forked_child import fork, succeeded
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 ANSWER_S = 60
 
@@ -88,7 +88,7 @@ def serve_without_notifications(requests: Connection) -> bool:
     while (request := requests.recv()) is not None:
         answered = send_request(*request)
         if "handle_message" not in vars(tiers.listener):
-            wait_until("there is a copy", lambda: cache.get("key") and tiers.local_copy(name))
+            until(lambda: cache.get("key") and tiers.local_copy(name), "there is a copy")
             tiers.listener.handle_message = lambda message: None  # type: ignore[method-assign]
         requests.send(answered)
     return True

@@ -1,14 +1,14 @@
 """With `reading("session")`, no process returns an older state than the session has seen."""
 
 from tests.support.caches.backends import Make
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 
 def test_session_never_reads_a_value_that_it_saw_deleted(make: Make) -> None:
     here, elsewhere = make(), make(options={"MAX_STALENESS": 60})
     here.set("key", 1)
     name = elsewhere.name_of("key")
-    wait_until("there is a copy", lambda: elsewhere.get("key") and elsewhere.tiers.local_copy(name))
+    until(lambda: elsewhere.get("key") and elsewhere.tiers.local_copy(name), "there is a copy")
     elsewhere.tiers.listener.handle_message = lambda message: None  # type: ignore[method-assign]
     here.delete("key")
     assert elsewhere.get("key") == 1, "it is not deaf, and shows nothing"

@@ -5,7 +5,7 @@ import pytest
 from coordination.caches.backends.coherent import CoherentCache
 from coordination.exceptions import InvalidArgument
 from tests.support.caches.backends import ON_BOTH_SERVERS, Make
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 SOON = 0.05
 LATER = 60
@@ -19,7 +19,7 @@ def test_value_expires_after_its_timeout(make: Make) -> None:
     cache.add("added", 1, SOON)
     cache.set_many({"many": 1}, SOON)
     for one in (cache, elsewhere):
-        wait_until("they end", lambda one=one: not one.get_many(["set", "added", "many"]))
+        until(lambda one=one: not one.get_many(["set", "added", "many"]), "they end")
     assert cache.add("added", "again") is True
     assert cache.has_key("set") is False
 
@@ -74,7 +74,7 @@ def test_touch_updates_the_expiry_of_other_processes_copies(make: Make) -> None:
     here, elsewhere = make(), make(options={"L1": False})
     here.set("key", 1)
     elsewhere.touch("key", SOON)
-    wait_until("it ends", lambda: not here.has_key("key"))
+    until(lambda: not here.has_key("key"), "it ends")
 
 
 def test_incr_keeps_the_expiry(cache: CoherentCache) -> None:

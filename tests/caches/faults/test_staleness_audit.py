@@ -3,7 +3,6 @@
 import os
 import random
 import signal
-import threading
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -11,6 +10,7 @@ from pathlib import Path
 from coordination.exceptions import CoordinationError
 from tests.support.caches.cache_agents import SharedCacheSettings, start
 from tests.support.connections.own_redis import OwnRedis, own_redis  # noqa: F401
+from tests.support.waiting import pass_time
 
 KEYS = [f"key-{number}" for number in range(10)]
 
@@ -22,8 +22,8 @@ def audited_work(place: SharedCacheSettings, *, seconds: float) -> Callable[[], 
 
     def work() -> dict[str, object]:
         cache, rng = place.open(), random.Random(os.getpid())
-        until = time.monotonic() + seconds
-        while time.monotonic() < until:
+        ends_at = time.monotonic() + seconds
+        while time.monotonic() < ends_at:
             try:
                 for key in KEYS:
                     cache.get(key)
@@ -45,9 +45,9 @@ def test_lost_messages_freezes_and_restarts_cause_no_false_violation(
 ) -> None:
     place = SharedCacheSettings(own_redis.url, "judged", message_loss=0.02)
     agents = [start(tmp_path, n, audited_work(place, seconds=4.0)) for n in range(3)]
-    threading.Event().wait(1.0)
+    pass_time(1.0)
     os.kill(agents[0].pid, signal.SIGSTOP)
-    threading.Event().wait(0.7)
+    pass_time(0.7)
     os.kill(agents[0].pid, signal.SIGCONT)
     own_redis.kill()
     own_redis.start()

@@ -3,7 +3,6 @@
 import os
 import random
 import signal
-import threading
 import uuid
 from collections import defaultdict
 from collections.abc import Iterator
@@ -22,7 +21,7 @@ from tests.support.caches.cache_agents import (
     write_work,
 )
 from tests.support.connections.own_redis import OwnRedis, own_redis  # noqa: F401
-from tests.support.stack import wait_until
+from tests.support.waiting import pass_time, until
 
 KEYS = [f"key-{number}" for number in range(20)]
 PROCESSES = 4
@@ -64,7 +63,7 @@ def test_value_overwritten_in_flight_is_not_cached(
     cache: WriteNotifyCache, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tiers, values, chance = cache.tiers, cache.tiers.values, random.Random(7)
-    wait_until("copies are kept", lambda: cache.get("nothing") or tiers.near.fresh_at > 0)
+    until(lambda: cache.get("nothing") or tiers.near.fresh_at > 0, "copies are kept")
     read, written = values.read, {}
 
     def read_then_overwrite(keys: Any, **given: Any) -> Any:
@@ -72,7 +71,7 @@ def test_value_overwritten_in_flight_is_not_cached(
         version = values.write(keys[0], b"2", ttl_ms=60_000, send_value=chance.random() < 0.5)
         assert version is not None
         written[keys[0]] = version.number
-        threading.Event().wait(chance.random() * 0.0005)
+        pass_time(chance.random() * 0.0005)
         return found
 
     monkeypatch.setattr(values, "read", read_then_overwrite)
@@ -85,7 +84,7 @@ def test_value_overwritten_in_flight_is_not_cached(
         numbers = tiers.near.numbers
         return all(numbers[shard_of(name)] >= number for name, number in written.items())
 
-    wait_until("all was heard of", is_notified)
+    until(is_notified, "all was heard of")
     assert len(written) == FILLS
     assert [name for name, copy in tiers.near.copies.items() if copy.value != 2] == []
 
@@ -100,9 +99,9 @@ def test_no_read_exceeds_its_reported_bound(own_redis: OwnRedis, tmp_path: Path)
         start(tmp_path, 11, read_work(shared, KEYS, seconds=seconds)),
         start(tmp_path, 12, read_work(shared, KEYS, seconds=seconds, busy=True)),
     ]
-    threading.Event().wait(1.0)
+    pass_time(1.0)
     os.kill(readers[0].pid, signal.SIGSTOP)
-    threading.Event().wait(0.7)
+    pass_time(0.7)
     os.kill(readers[0].pid, signal.SIGCONT)
     own_redis.kill()
     own_redis.start()

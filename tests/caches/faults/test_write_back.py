@@ -24,11 +24,10 @@ from tests.support.caches.write_back_agents import (
     write_work,
 )
 from tests.support.connections.own_redis import OwnRedis
-from tests.support.locks.store_requests import pass_time
 from tests.support.shop.fixtures import Open, installed, location, open_cache, row, shop
 from tests.support.shop.models import Product
-from tests.support.stack import wait_until
 from tests.support.transactions.crashes.outages import coordinator_closed, die_at
+from tests.support.waiting import pass_time, until
 
 __all__ = ["die_at", "installed", "location", "open_cache", "shop"]
 
@@ -97,8 +96,8 @@ def test_no_acknowledged_write_is_lost_when_processes_are_killed(
     cache, rng, log = open_cache(), random.Random(), tmp_path / "told"
     flushers = [start(flush_work(cache)) for _ in range(2)]
     writer, first = start(write_work(cache, log, first=0)), 0
-    until, outages = time.monotonic() + SECONDS, 0
-    while time.monotonic() < until:
+    ends_at, outages = time.monotonic() + SECONDS, 0
+    while time.monotonic() < ends_at:
         pass_time(rng.uniform(0.1, 0.3))
         victim = rng.randrange(4)
         if victim < 2:
@@ -167,7 +166,7 @@ def test_flusher_frozen_past_its_lease_writes_nothing(
         cache.flush()
 
     agent = start(stopped)
-    wait_until("it stops", lambda: agent.is_stopped)
+    until(lambda: agent.is_stopped, "it stops")
     cache.set("product:1", row(stock=2))
     assert cache.flush(wait=30)
     cache.set("product:1", row(stock=3))
@@ -187,7 +186,7 @@ def test_fsync_writes_survive_a_redis_crash(
     cache, log = WriteBackCache(redis.url, {"OPTIONS": options}), tmp_path / "told"
     try:
         writer = start(write_work(cache, log, first=0))
-        wait_until("much is written", lambda: len(acknowledged(log)) == KEYS)
+        until(lambda: len(acknowledged(log)) == KEYS, "much is written")
         redis.kill()
         writer.end()
         redis.start()

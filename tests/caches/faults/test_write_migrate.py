@@ -2,7 +2,6 @@
 
 import os
 import signal
-import threading
 import time
 import uuid
 from pathlib import Path
@@ -21,7 +20,7 @@ from tests.support.caches.owner_agents import (
     start,
 )
 from tests.support.linearizability.checker import Linearizable, check
-from tests.support.stack import wait_until
+from tests.support.waiting import pass_time, until
 
 
 @pytest.fixture
@@ -41,7 +40,7 @@ def test_killed_owner_loses_nothing_and_is_replaced(
             record(number)
 
     owner = start(tmp_path / "owner", work)
-    wait_until("it writes", lambda: len(owner.records()) > 100)
+    until(lambda: len(owner.records()) > 100, "it writes")
     os.kill(owner.pid, signal.SIGKILL)
     assert owner.wait() == -signal.SIGKILL
 
@@ -58,11 +57,11 @@ def test_owner_can_die_while_releasing_a_key(cache: MigratingCacheSettings, tmp_
         owner = cache.open()
         owner.set("key", [1])
         record(owner.owner("key") == owner.node)
-        threading.Event().wait(60)
+        pass_time(60)
 
     arm_signal(tmp_path / "owner", "cache.owner.recalled", signal.SIGKILL)
     owner = start(tmp_path / "owner", work)
-    wait_until("it owns the key", lambda: owner.records() == [[True]])
+    until(lambda: owner.records() == [[True]], "it owns the key")
     successor = cache.open()
 
     assert successor.migrate("key", successor.node) is True
@@ -89,7 +88,7 @@ def test_resumed_owner_cannot_write_with_its_old_epoch(
         record(owner.tiers.ownership.tracked_keys.get(name) is line)
 
     owner = start(tmp_path / "owner", work)
-    wait_until("it is frozen", owner.is_stopped)
+    until(owner.is_stopped, "it is frozen")
     successor = cache.open()
     successor.set("key", "second")
     assert successor.owner("key") == successor.node
@@ -115,7 +114,7 @@ def test_resumed_owner_does_not_read_its_old_copy(
             record(owner.get("key"))
 
     owner = start(tmp_path / "owner", work)
-    wait_until("it is frozen", owner.is_stopped)
+    until(owner.is_stopped, "it is frozen")
     successor = cache.open()
     successor.set("key", "second")
 
@@ -142,13 +141,13 @@ def test_node_drained_while_frozen_owns_nothing_when_resumed(
         os.kill(os.getpid(), signal.SIGSTOP)
         went_on_at = time.monotonic()
         owner.set("key", "second")
-        wait_until("it hears", lambda: owner.get("key") and owner.tiers.near.fresh_at > went_on_at)
-        wait_until("it knows", lambda: owner.tiers.ownership.is_drained)
+        until(lambda: owner.get("key") and owner.tiers.near.fresh_at > went_on_at, "it hears")
+        until(lambda: owner.tiers.ownership.is_drained, "it knows")
         owner.set("key", "third")
         record(owner.owner("key"), owner.node in owner.nodes())
 
     frozen = start(tmp_path / "owner", work)
-    wait_until("it is frozen", lambda: frozen.is_stopped() and bool(frozen.records()))
+    until(lambda: frozen.is_stopped() and bool(frozen.records()), "it is frozen")
     other = cache.open()
     other.drain(frozen.records()[0][0])
     assert other.nodes() == [other.node]
@@ -167,11 +166,11 @@ def test_drain_completes_if_the_node_is_killed(
     def work(record: CallLog) -> None:
         owner = cache.open()
         record(owner.node)
-        threading.Event().wait(60)
+        pass_time(60)
 
     arm_signal(tmp_path / "owner", "cache.owner.drained", signal.SIGKILL)
     owner = start(tmp_path / "owner", work)
-    wait_until("it is a node", lambda: bool(owner.records()))
+    until(lambda: bool(owner.records()), "it is a node")
     other = cache.open()
 
     other.drain(owner.records()[0][0])
@@ -186,13 +185,13 @@ def test_reads_and_writes_are_linearizable(cache: MigratingCacheSettings, tmp_pa
     keys = [f"key-{number}" for number in range(6)]
     work = contention_work(cache, keys, seconds=4)
     agents = [start(tmp_path / f"agent-{number}", work) for number in range(4)]
-    wait_until("all take part", lambda: all(len(agent.records()) > 50 for agent in agents))
+    until(lambda: all(len(agent.records()) > 50 for agent in agents), "all take part")
 
     os.kill(agents[0].pid, signal.SIGSTOP)
     other = cache.open()
     (drained,) = [node for node in other.nodes() if f":{agents[2].pid}:" in node]
     other.drain(drained)
-    threading.Event().wait(1)
+    pass_time(1)
     assert drained not in other.nodes()
     other.tiers.close()
     agents[0].resume()

@@ -26,7 +26,7 @@ from tests.support.caches.audit import (
     reported_total,
     write_without_notification,
 )
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 rates = support_audit.rates
 
@@ -64,9 +64,9 @@ def test_concurrent_auditors_count_each_read_once(rates: CoherentCache) -> None:
         first.step()
     first = make_auditor()
     first.step()
-    wait_until(
-        "all is told",
+    until(
         lambda: not rates.get("x") and audit().checked == reported_total(rates, "hits"),
+        "all is told",
     )
 
 
@@ -95,7 +95,7 @@ def test_read_past_its_bound_violates_the_verdict_with_evidence(
         rates.get("eur")
         return audit().state == "VIOLATED"
 
-    wait_until("the verdict is red", is_red)
+    until(is_red, "the verdict is red")
     violation = Violation.objects.get()
     assert sentence in violation.sentence
     assert violation.gid == "rates"

@@ -15,8 +15,8 @@ from coordination.caches.client import pending_deletions
 from coordination.caches.stores.tables import CacheRemoval
 from coordination.exceptions import TransactionAborted
 from coordination.transactions.participants.context import Context
-from tests.support.stack import wait_until
 from tests.support.transactions import ledger
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"])
 
@@ -54,7 +54,7 @@ def test_value_is_deleted_when_the_branch_commits() -> None:
         return not CacheRemoval.objects.using("bank_a").exists()
 
     assert CacheRemoval.objects.using("bank_a").count() == 1
-    wait_until("it is carried out", swept)
+    until(swept, "it is carried out")
     assert cache.get("cents") is None
 
 

@@ -18,7 +18,7 @@ from tests.support.connections.own_redis import OwnRedis, own_redis
 from tests.support.management.concord_command import ROOT
 from tests.support.shop.fixtures import installed, location, row, shop
 from tests.support.shop.models import Product
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 __all__ = ["installed", "location", "own_redis", "shop"]
 
@@ -67,7 +67,7 @@ def test_flushes_until_stopped_and_then_drains_the_journal(
     )
     try:
         cache.set("product:1", row())
-        wait_until("it is in the database", Product.objects.exists)
+        until(Product.objects.exists, "it is in the database")
         process.send_signal(signal.SIGSTOP)
         cache.set_many({f"product:{number}": row() for number in range(100)})
         process.send_signal(signal.SIGTERM)

@@ -13,7 +13,7 @@ from coordination.caches.stores.redis.store import SHARDS
 from tests.support.shop.fixtures import Open, installed, location, open_cache, row, shop
 from tests.support.shop.models import Maker, Product
 from tests.support.shop.sources import Sink
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 __all__ = ["installed", "location", "open_cache", "shop"]
 
@@ -124,7 +124,7 @@ def test_flusher_with_an_expired_lease_is_fenced(
     assert former.step() == 1
     monkeypatch.setattr(cache_flusher, "LEASE_MS", 60_000)
     cache.set("product:1", row(stock=2))
-    wait_until("the lease has passed", lambda: next_one.step() == 1)
+    until(lambda: next_one.step() == 1, "the lease has passed")
     cache.set("product:1", row(stock=3))
 
     assert former.step() == 0

@@ -9,7 +9,7 @@ from coordination.exceptions import InvalidArgument, InvalidName
 from tests.support.caches import cache_nodes
 from tests.support.caches.cache_nodes import Node, newest
 from tests.support.runtime.forked_child import fork, succeeded
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 location, node = cache_nodes.location, cache_nodes.node
 
@@ -33,7 +33,7 @@ def test_drained_node_owns_no_keys_and_keeps_working(node: Node, by_another: boo
     assert first.owner("key-0") is None
     second.set("key-0", "second")
     assert newest(first, "key-0") == "second"
-    wait_until("its copies are kept right", lambda: first.get("key-0") == "second")
+    until(lambda: first.get("key-0") == "second", "its copies are kept right")
     with pytest.raises(InvalidArgument, match=second.node):
         second.migrate("key-0", first.node)
 
@@ -61,10 +61,10 @@ def test_writes_during_a_drain_are_applied_once(node: Node) -> None:
     threads = [threading.Thread(target=add, args=(each,)) for each in (first, second, first)]
     for thread in threads:
         thread.start()
-    wait_until("all add", lambda: len(added) > 50)
+    until(lambda: len(added) > 50, "all add")
     second.drain(first.node)
     far = len(added)
-    wait_until("all go on", lambda: len(added) > far + 50)
+    until(lambda: len(added) > far + 50, "all go on")
     is_over.set()
     for thread in threads:
         thread.join()
@@ -89,7 +89,7 @@ def test_a_child_of_a_drained_process_can_own_keys(node: Node) -> None:
 
     def child() -> bool:
         parent.set("key", 1)
-        wait_until("it is a node", lambda: parent.tiers.ownership.until > 0)
+        until(lambda: parent.tiers.ownership.until > 0, "it is a node")
         parent.set("key", 2)
         return parent.owner("key") == parent.node
 

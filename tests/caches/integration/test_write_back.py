@@ -21,8 +21,8 @@ from tests.support.connections.own_redis import OwnRedis, own_redis
 from tests.support.shop.fixtures import Open, installed, location, open_cache, row, shop
 from tests.support.shop.models import Offer, Product
 from tests.support.shop.sources import Offers
-from tests.support.stack import wait_until
 from tests.support.transactions.branch_modes import LITE, sqlite
+from tests.support.waiting import until
 
 __all__ = ["installed", "location", "open_cache", "own_redis", "shop"]
 
@@ -90,8 +90,8 @@ def test_row_changed_by_another_writer_is_not_overwritten(open_cache: Open) -> N
         "offer:2": "ConflictError",
     }
     # This process learns of the eviction by a notification, like any other.
-    wait_until("a row is read anew", lambda: cache.get("offer:1")["price"] == 50)
-    wait_until("a row is missed", lambda: cache.get("offer:2") is None)
+    until(lambda: cache.get("offer:1")["price"] == 50, "a row is read anew")
+    until(lambda: cache.get("offer:2") is None, "a row is missed")
     with pytest.raises(InvalidArgument, match=r"version of .offer:1. is .5."):
         cache.set("offer:1", {"price": 5, "version": "5"})
     cache.set("offer:1", {"price": 5})  # a value without a version overwrites
@@ -144,7 +144,7 @@ def test_rows_in_sqlite_are_written_and_compared_too(
         cache.set("offer:1", read)
         assert cache.flush()
         assert offers.get().price == 50
-        wait_until("the row is read anew", lambda: cache.get("offer:1")["price"] == 50)
+        until(lambda: cache.get("offer:1")["price"] == 50, "the row is read anew")
         cache.tiers.close()
 
 
@@ -382,7 +382,7 @@ def test_write_that_no_replica_confirms_raises_outcome_unknown(tmp_path: Path) -
     cache = WriteBackCache(primary.url, {"OPTIONS": options})
     try:
         with primary.client() as client:
-            wait_until("it has a replica", lambda: client.wait(1, 100) == 1)
+            until(lambda: client.wait(1, 100) == 1, "it has a replica")
         cache.set("key", 1)
         replica.freeze()
         with pytest.raises(OutcomeUnknown, match="replica"):

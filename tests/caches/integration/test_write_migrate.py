@@ -15,7 +15,7 @@ from tests.support.caches import cache_nodes
 from tests.support.caches.cache_nodes import Node, name_of, newest
 from tests.support.connections.own_redis import OwnRedis, own_redis  # noqa: F401
 from tests.support.runtime.forked_child import fork, succeeded
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 location, node = cache_nodes.location, cache_nodes.node
 
@@ -77,7 +77,7 @@ def test_an_owner_reads_from_memory_alone(node: Node, own_redis: OwnRedis) -> No
     cache = node(location=own_redis.url, READS="forward")
     cache.set("key", 0)
     near, shard = cache.tiers.near, shard_of(name_of(cache, "key"))
-    wait_until("it has heard of the first change", lambda: near.numbers[shard] > 0)
+    until(lambda: near.numbers[shard] > 0, "it has heard of the first change")
     cache.set("key", [1, 2])
     assert newest(cache, "key") == [1, 2]
 
@@ -134,8 +134,8 @@ def test_a_key_migrates_with_its_value(node: Node) -> None:
     assert first.migrate("key", second.node) is True
 
     name = name_of(second, "key")
-    wait_until(
-        "its value is in the memory of the other", lambda: second.tiers.local_copy(name) is not None
+    until(
+        lambda: second.tiers.local_copy(name) is not None, "its value is in the memory of the other"
     )
     assert first.owner("key") == second.node
     assert newest(second, "key") == [1]
@@ -165,7 +165,7 @@ def test_non_owners_read_by_snapshot_forward_or_steal(node: Node) -> None:
         owner.set("key", number)
         assert forward.get("key") == number
     assert snapshot.owner("key") == owner.node
-    wait_until("copies have heard of it", lambda: snapshot.get("key") == 19)
+    until(lambda: snapshot.get("key") == 19, "copies have heard of it")
     assert snapshot.owner("key") == owner.node
     assert steal.get("key") == 19
     assert snapshot.owner("key") == steal.node
@@ -187,7 +187,7 @@ def test_contended_key_stays_unowned_for_a_cooldown(node: Node) -> None:
         nodes[0].set("key", 100)
         return nodes[0].owner("key") == nodes[0].node
 
-    wait_until("one of them has it to itself again", is_owned)
+    until(is_owned, "one of them has it to itself again")
 
 
 def test_writer_does_not_wait_for_a_closed_node(node: Node) -> None:
@@ -260,18 +260,18 @@ def test_home_policy_follows_the_hash_ring(node: Node) -> None:
     def all_agree() -> bool:
         return all(set(homes(each).values()) == {one.node for one in nodes} for each in nodes)
 
-    wait_until("all know of each other", all_agree)
+    until(all_agree, "all know of each other")
     home = homes(nodes[0])
     for key in names:
         nodes[0].set(key, 1)
     assert {key: nodes[1].owner(key) for key in names} == home
 
     more = node(OWNER="home")
-    wait_until("the ring is another", lambda: more.node in homes(nodes[0]).values())
+    until(lambda: more.node in homes(nodes[0]).values(), "the ring is another")
     assert {key: nodes[1].owner(key) for key in names} == home
 
     more.drain()
-    wait_until("it is no home any more", lambda: more.node not in homes(nodes[0]).values())
+    until(lambda: more.node not in homes(nodes[0]).values(), "it is no home any more")
 
 
 def test_next_reader_policy(node: Node) -> None:

@@ -11,7 +11,7 @@ import pytest
 
 from config.servers.ports import free_port
 from tests.support.make_up import ROOT, Up, arguments_of, up
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 __all__ = ["up"]
 
@@ -37,7 +37,7 @@ def test_up_announces_itself_when_ready_and_killing_make_leaves_no_process(up: U
     assert "login demo, password seen-by-the-test" in said
     status, body = up.get("/readyz")
     assert (status, json.loads(body)) == (200, {"ready": True, "problems": {}})
-    wait_until("every part runs", lambda: up.arguments() >= PARTS, within_s=90)
+    until(lambda: up.arguments() >= PARTS, "every part runs", within_s=90)
     family = up.family()
     up.make.send_signal(signal.SIGKILL)
     assert_gone(family)
@@ -45,7 +45,7 @@ def test_up_announces_itself_when_ready_and_killing_make_leaves_no_process(up: U
 
 @pytest.mark.timeout(240)
 def test_a_part_that_dies_is_started_again_and_ctrl_c_leaves_no_process(up: Up) -> None:
-    wait_until("the sweeper runs", lambda: "sweep" in up.arguments(), within_s=90)
+    until(lambda: "sweep" in up.arguments(), "the sweeper runs", within_s=90)
     next(process for process in up.family() if "sweep" in arguments_of(process)).kill()
     for line in up.make.stdout:
         if "sweep was killed by signal 9; restarting it" in line:

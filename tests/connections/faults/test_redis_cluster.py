@@ -15,7 +15,7 @@ from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.locks.stores.redis import store as locks
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.connections.redis_cluster import RedisCluster
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 DEADLINE_S = 1.0
 
@@ -92,7 +92,7 @@ def test_replica_takes_over_locks_and_counters(
     victim.kill()
 
     assert elsewhere.add() == 1, "this counter is on another server"
-    wait_until("the replica serves", lambda: succeeds(stock.add))
+    until(lambda: succeeds(stock.add), "the replica serves")
     assert stock.get() == before + 1
     assert lock(there.name).acquire(wait=0) is None
     grant.release()
@@ -121,7 +121,7 @@ def test_frozen_server_does_not_block_the_others(
     assert time.monotonic() - began < 2 * DEADLINE_S
     assert [isinstance(reply, OutcomeUnknown) for reply in replies] == there
     assert {reply for reply, hung in zip(replies, there, strict=True) if not hung} == {2}
-    wait_until("the replica serves", lambda: succeeds(stock.get))
+    until(lambda: succeeds(stock.get), "the replica serves")
     assert stock.add() == before + 1
 
 

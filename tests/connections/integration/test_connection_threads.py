@@ -13,7 +13,7 @@ from tests.support.databases import ALIASES
 from tests.support.django_tasks.task_queues import name
 from tests.support.queues.stores import rabbitmq_queues
 from tests.support.runtime.injected_errors import fail_once
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 __all__ = ["fail_once", "name", "rabbitmq_queues"]
 
@@ -38,7 +38,7 @@ def test_rabbitmq_still_publishes(fail_once, rabbitmq_queues, name):
 
     assert fail_once(RabbitMQStore, "_poll").wait(30)
     source.publish(2)
-    wait_until("both messages are ready", lambda: source.stats().ready == 2)
+    until(lambda: source.stats().ready == 2, "both messages are ready")
 
 
 def test_batch_is_still_watched(fail_once, monkeypatch):

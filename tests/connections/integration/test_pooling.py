@@ -16,9 +16,9 @@ from coordination.versions.client.attempt import Attempt
 from dashboard.database import query_timeout
 from tests.support.connections.pgbouncer import pool
 from tests.support.databases import ALIASES
-from tests.support.locks.store_requests import until
 from tests.support.transactions import ledger
 from tests.support.transactions.ledger import execute
+from tests.support.waiting import until
 
 __all__ = ["pool"]
 

@@ -35,9 +35,9 @@ from coordination.transactions.stores.tables import Branch
 from tests.support.connections.losing_proxy import LosingProxy
 from tests.support.connections.postgresql_pair import Pair, pair
 from tests.support.databases import ALIASES
-from tests.support.stack import wait_until
 from tests.support.threads import disconnected
 from tests.support.transactions import broker, ledger
+from tests.support.waiting import until
 from tests.support.workers.beats import beating
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
@@ -140,9 +140,9 @@ def test_doctor_reports_an_asynchronous_standby(both: Pair) -> None:
     with alias(both, both.primary.port):
         assert not lags()
         both.primary.set("synchronous_standby_names", "")
-        wait_until("the setting is read", lags)
+        until(lags, "the setting is read")
         both.primary.set("synchronous_standby_names", "*")
-        wait_until("the setting is read", lambda: not lags())
+        until(lambda: not lags(), "the setting is read")
 
 
 def test_close_old_connections_closes_a_standby_connection(
@@ -258,9 +258,9 @@ def test_resent_prepare_does_not_vote_before_the_standby_has_the_branch(
         with ThreadPoolExecutor(2) as workers:
             try:
                 workers.submit(prepare)
-                wait_until("PREPARE waits for the standby", lambda: waiting() == 1)
+                until(lambda: waiting() == 1, "PREPARE waits for the standby")
                 resent = workers.submit(prepare)
-                wait_until("the resent request ran", lambda: resent.done() or waiting() > 1)
+                until(lambda: resent.done() or waiting() > 1, "the resent request ran")
                 vote_without_standby = branch.get().vote
             finally:
                 both.standby.start()
@@ -307,7 +307,7 @@ def test_beat_scheduler_reconnects_from_a_standby(both: Pair, settings: Settings
     with LosingProxy(both.standby.port) as proxy, alias(both, proxy.port):
         connections.settings[OURS]["CONN_MAX_AGE"] = None
         scheduler = SharedDatabaseScheduler(beating(every_s=3600))
-        wait_until("it has the task", lambda: bool(PeriodicTask.objects.count()))
+        until(lambda: bool(PeriodicTask.objects.count()), "it has the task")
         scheduler.tick()
         assert broker.messages("test.beats") == []
         proxy.lead_to(both.primary.port)

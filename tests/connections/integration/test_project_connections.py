@@ -26,8 +26,8 @@ from coordination.observing.operations import acknowledge
 from coordination.queues.outbox import relay
 from tests.support.connections.pgbouncer import pool
 from tests.support.databases import ALIASES
-from tests.support.locks.store_requests import until
 from tests.support.transactions.ledger import execute
+from tests.support.waiting import until
 
 __all__ = ["pool"]
 

@@ -23,8 +23,9 @@ from coordination.queues.observe.records import QueueRecord
 from coordination.queues.observe.sampler import QueueSampler
 from tests.support.connections.rabbitmq_node import Node
 from tests.support.databases import ALIASES
-from tests.support.queues.consumption import one, until
+from tests.support.queues.consumption import one
 from tests.support.queues.rabbitmq_store import configured, node
+from tests.support.waiting import until
 
 __all__ = ["configured", "node"]
 

@@ -30,7 +30,7 @@ from coordination.queues.stores.redis.keys import keys_of, shard_of
 from coordination.queues.stores.redis.store import RedisQueues
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.connections.redis_cluster import RedisCluster
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 KEYS = [f"key-{number}" for number in range(30)]
 
@@ -153,16 +153,18 @@ def test_removed_server_is_ignored_and_disconnected(
 ) -> None:
     removed = OwnRedis(tmp_path, "--cluster-enabled", "yes", "--cluster-port", str(free_port()))
     try:
-        until = time.monotonic() + 10
+        ends_at = time.monotonic() + 10
         cluster = ClusterRouter(
-            RedisServer("redis", RedisPool(redis_cluster.url, connect_ms=1_000)), until
+            RedisServer("redis", RedisPool(redis_cluster.url, connect_ms=1_000)), ends_at
         )
 
-        cluster.refresh(until, preferred=cluster._server_at(NodeAddress("127.0.0.1", removed.port)))
+        cluster.refresh(
+            ends_at, preferred=cluster._server_at(NodeAddress("127.0.0.1", removed.port))
+        )
 
-        assert cluster.exchange([("SET", key, 1) for key in KEYS], until) == [b"OK"] * len(KEYS)
+        assert cluster.exchange([("SET", key, 1) for key in KEYS], ends_at) == [b"OK"] * len(KEYS)
         with removed.client() as client:
-            wait_until("we have left it", lambda: len(client.client_list()) == 1, within_s=5)
+            until(lambda: len(client.client_list()) == 1, "we have left it", within_s=5)
     finally:
         removed.kill()
 

@@ -8,13 +8,13 @@ from pytest_django import Settings
 from coordination import counter, lock
 from coordination.connections.redis.aio import AsyncRedisConnection
 from coordination.connections.redis.store import RedisStore
-from coordination.exceptions import StoreUnavailable
+from coordination.exceptions import CoordinationError, StoreUnavailable
 from tests.support.connections.own_redis import OwnRedis, own_redis
 from tests.support.connections.redis_sentinel import (
     location,
     replica,
-    wait_through_failover,
 )
+from tests.support.waiting import until
 
 __all__ = ["location", "own_redis", "replica"]
 
@@ -43,7 +43,7 @@ def test_counters_and_locks_continue_on_the_promoted_replica(
     with lock("l") as before, own_redis.client() as client:
         assert client.wait(1, 10_000) == 1
     own_redis.kill()
-    wait_through_failover(lambda: counter("n").add() > 1)
+    until(lambda: counter("n").add() > 1, retry_on=CoordinationError)
     with lock("l") as after:
         assert after.token > before.token
     with replica.client() as client:

@@ -14,7 +14,8 @@ from coordination.locks.stores.backends import lock_store
 from coordination.locks.stores.redis.store import RedisLocks
 from tests.support.connections.own_redis import OwnRedis, own_redis
 from tests.support.locks.redis_locks import own
-from tests.support.locks.store_requests import held, until
+from tests.support.locks.store_requests import held
+from tests.support.waiting import until
 
 __all__ = ["own", "own_redis"]
 

@@ -1,7 +1,6 @@
 """Concord uses the session timeout that the server granted, not the requested one."""
 
 import contextlib
-import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -13,7 +12,7 @@ from coordination.exceptions import CoordinationError
 from coordination.membership.stores.backends import member_store
 from tests.support.connections.own_zookeeper import OwnZooKeeper
 from tests.support.locks.zookeeper_store import frozen, root, use
-from tests.support.stack import wait_until
+from tests.support.waiting import pass_time, until
 
 __all__ = ["root", "use"]
 
@@ -47,7 +46,7 @@ def test_holder_learns_of_a_silent_server_before_the_granted_session_ends(server
         started = time.monotonic()
         while grant.lost is None and time.monotonic() - started < GRANTED_S:
             threads.submit(read)
-            threading.Event().wait(0.25)
+            pass_time(0.25)
         assert grant.lost is not None
 
 
@@ -60,9 +59,9 @@ def test_member_lease_and_doctor_use_the_latest_granted_session_timeout(server):
     server.kill()
     server._peers = ("maxSessionTimeout=5000",)
     server.start()
-    wait_until(
-        "the client has reconnected",
+    until(
         lambda: zookeeper_rabbitmq.probe("zookeeper", "zookeeper").answered,
+        "the client has reconnected",
     )
 
     assert members.lease_ms == registry.zookeeper_store("zookeeper").session_ms == 5_000

@@ -40,7 +40,7 @@ from coordination.consensus.stores.backends import acceptor_of
 from coordination.consensus.stores.protocol import Acceptor
 from coordination.exceptions import NotSupportedByStore, StoreUnavailable
 from tests.support.consensus.fixtures import RedisQuorumServers
-from tests.support.locks.store_requests import until
+from tests.support.waiting import until
 
 MS = 5_000
 ME = "a" * 16
@@ -229,7 +229,7 @@ def test_abandoned_request_takes_effect_and_does_not_affect_later_replies(
         seen = acceptor.request(STAMP, looks, deadline_ms=MS)
         return seen == [ReadReply(AcceptedValue(first, "yes"))] * len(registers)
 
-    until(all_seen, within_s=20)
+    until(all_seen)
 
 
 def send_without_waiting(
@@ -340,7 +340,7 @@ def following(servers_of_quorum: RedisQuorumServers) -> Iterator[Callable[[], No
     def follow() -> None:
         with two.client() as replica, one.client() as master:
             replica.replicaof("127.0.0.1", one.port)
-            until(lambda: bool(master.execute_command("ROLE")[2]), within_s=30)
+            until(lambda: bool(master.execute_command("ROLE")[2]))
 
     yield follow
     with two.client() as replica:

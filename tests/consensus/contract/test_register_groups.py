@@ -24,7 +24,7 @@ from coordination.consensus.core.types import Register
 from coordination.consensus.stores.redis.acceptor import REGISTERS_PREFIX
 from coordination.exceptions import InvalidArgument, InvalidName
 from tests.support.consensus.fixtures import RedisQuorumServers
-from tests.support.locks.store_requests import until
+from tests.support.waiting import until
 
 PERIOD = 7
 WRITERS, ROUNDS = 6, 15
@@ -145,7 +145,7 @@ def test_fast_path_batch_takes_one_request_to_each_acceptor(
     for server in servers_of_quorum.servers.values():
         with server.client() as client:
             # The slowest acceptor is not waited for, so let the first write reach it too.
-            until(lambda: client.hlen(f"{REGISTERS_PREFIX}{group.period}") == 3, within_s=20)
+            until(lambda: client.hlen(f"{REGISTERS_PREFIX}{group.period}") == 3)
     before = scripts_run(servers_of_quorum)
 
     group.write_many(dict.fromkeys(new_keys(3), "prepared"))
@@ -154,7 +154,7 @@ def test_fast_path_batch_takes_one_request_to_each_acceptor(
     def scripts_since() -> set[int]:
         return {count - before[alias] for alias, count in scripts_run(servers_of_quorum).items()}
 
-    until(lambda: min(scripts_since()) >= 2, within_s=20)
+    until(lambda: min(scripts_since()) >= 2)
     assert scripts_since() == {2}
 
 

@@ -6,8 +6,8 @@ import pytest
 
 from coordination import counter
 from coordination.exceptions import InvalidArgument
-from tests.support.locks.store_requests import pass_time
 from tests.support.threads import at_once
+from tests.support.waiting import pass_time
 
 
 def test_concurrent_hits_do_not_exceed_the_limit(name: str) -> None:
@@ -39,8 +39,8 @@ def test_sliding_limit_holds_in_every_interval(name: str) -> None:
     per, most = 0.3, 5
     limit = counter.rate_limit(name, limit=most, per=per, sliding=True)
     passed: list[tuple[float, float]] = []
-    until = time.monotonic() + 1.2
-    while time.monotonic() < until:
+    ends_at = time.monotonic() + 1.2
+    while time.monotonic() < ends_at:
         began = time.monotonic()
         if limit.hit():
             passed.append((began, time.monotonic()))

@@ -26,7 +26,7 @@ from tests.support.linearizability.checker import Linearizable, check
 from tests.support.linearizability.counter_model import CounterModel
 from tests.support.locks import lock_agents
 from tests.support.locks.lock_agents import Agent, AgentLog
-from tests.support.locks.store_requests import pass_time
+from tests.support.waiting import pass_time
 
 __all__ = [
     "_django_db_helper",
@@ -73,9 +73,9 @@ def start(tmp_path: Path) -> Iterator[Callable[[Callable[[AgentLog], None]], Age
 def disturbed(begin: Callable[[float], Agent]) -> list[Agent]:
     """Run worker processes to completion, pausing some and killing and replacing others."""
     chance = random.Random(secrets.randbits(32))
-    until = time.monotonic() + SECONDS
+    ends_at = time.monotonic() + SECONDS
     agents = [begin(SECONDS) for _ in range(AGENTS)]
-    while (left := until - time.monotonic()) > 0:
+    while (left := ends_at - time.monotonic()) > 0:
         pass_time(chance.uniform(0.1, 0.4))
         agent = chance.choice(agents)
         if chance.random() < 0.6:

@@ -15,7 +15,7 @@ from coordination.counters.observe.records import CounterRecord
 from coordination.observing.records import Verdict, Violation
 from tests.support.connections.own_redis import OwnRedis, own_redis
 from tests.support.counters.counter_observing import covered, own
-from tests.support.locks.store_requests import until
+from tests.support.waiting import until
 
 __all__ = ["own", "own_redis"]
 
@@ -60,16 +60,13 @@ def test_killed_observer_neither_loses_nor_duplicates_changes(
                 hot.add(1)
             cold.add(1)
             # Kill it at an arbitrary point of its work.
-            until(lambda seen=before: known("hot") > seen, within_s=60)
+            until(lambda seen=before: known("hot") > seen)
         hot.add_many([1] * 50)
         assert known("cold") <= turn
 
     with observer(environment):
-        until(lambda: known("hot") == ROUNDS * (CHANGES + 50), within_s=60)
-        until(
-            lambda: Verdict.objects.filter(name="counter_history", state="HOLDS").exists(),
-            within_s=60,
-        )
+        until(lambda: known("hot") == ROUNDS * (CHANGES + 50))
+        until(lambda: Verdict.objects.filter(name="counter_history", state="HOLDS").exists())
     assert covered("hot") == list(range(1, ROUNDS * (CHANGES + 50) + 1))
     assert CounterRecord.objects.get(name="cold").value == ROUNDS
     assert not Violation.objects.exists()
@@ -81,12 +78,9 @@ def test_observer_process_detects_an_external_write(
     environment = process_environment | {"REDIS_URL": own.url.removesuffix("/1") + "/0"}
     counter("a").add(3)
     with observer(environment):
-        until(lambda: Verdict.objects.filter(state="HOLDS", checked=1).exists(), within_s=60)
+        until(lambda: Verdict.objects.filter(state="HOLDS", checked=1).exists())
         (key,) = own.client().keys("*:value:a")
         own.client().set(key, "9 1")
-        until(lambda: Violation.objects.filter(gid="redis a").exists(), within_s=60)
-        until(
-            lambda: CounterRecord.objects.filter(name="a").exclude(disputed="").exists(),
-            within_s=60,
-        )
+        until(lambda: Violation.objects.filter(gid="redis a").exists())
+        until(lambda: CounterRecord.objects.filter(name="a").exclude(disputed="").exists())
     assert Violation.objects.get().sentence.startswith("the stored value is 9")

@@ -14,8 +14,8 @@ from coordination.observing.polling_loop import drain
 from coordination.observing.work_share import WorkShare
 from tests.support.connections.own_redis import own_redis
 from tests.support.counters.counter_observing import an_importer, events, own
-from tests.support.locks.store_requests import until
 from tests.support.observing.observer_steps import committer_of
+from tests.support.waiting import until
 
 __all__ = ["own", "own_redis"]
 

@@ -28,9 +28,9 @@ from tests.support.connections.postgresql_proxy import PostgresProxy, proxied
 from tests.support.counters.counter_operations import VERBS
 from tests.support.counters.counter_stores import _django_db_helper
 from tests.support.locks.postgresql_locks import frozen
-from tests.support.locks.store_requests import until
 from tests.support.threads import at_once, disconnected
 from tests.support.transactions.ledger import execute
+from tests.support.waiting import until
 
 __all__ = ["_django_db_helper"]
 
@@ -196,8 +196,8 @@ def test_a_server_killed_in_mid_load_counts_each_op_id_once(servers: Servers) ->
         killed = servers.pid("postgresql")
         psutil.Process(killed).kill()
         # The server's backends may still respond for a moment.
-        until(lambda: servers.pids().get("postgresql") not in (None, killed), within_s=30)
-        until(lambda: _answers(c.get), within_s=30)
+        until(lambda: servers.pids().get("postgresql") not in (None, killed))
+        until(lambda: _answers(c.get))
         over.set()
         for each in loads:
             each.result(20)

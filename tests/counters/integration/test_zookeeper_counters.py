@@ -13,9 +13,9 @@ from coordination.counters.stores.zookeeper import store
 from coordination.exceptions import BoundExceeded, OutcomeUnknown, StoreUnavailable
 from tests.support.connections.own_zookeeper import LosingProxy, OwnZooKeeper, own_zookeeper
 from tests.support.counters.counter_operations import VERBS
-from tests.support.locks.store_requests import until
 from tests.support.locks.zookeeper_store import root
 from tests.support.threads import at_once
+from tests.support.waiting import until
 
 __all__ = ["own_zookeeper", "root"]
 
@@ -111,7 +111,7 @@ def test_values_and_results_survive_a_restart(own_zookeeper: OwnZooKeeper) -> No
         c.add(-9, op_id="nine")
     own_zookeeper.kill()
     own_zookeeper.start()
-    until(lambda: _answers(c.get), within_s=20)
+    until(lambda: _answers(c.get))
 
     assert c.add(5, op_id="five") == 5
     with pytest.raises(BoundExceeded):
@@ -124,7 +124,7 @@ def test_a_frozen_server_is_an_error_within_the_deadline(
 ) -> None:
     use(f"{own_zookeeper.hosts}{root}")
     c = counter("a")
-    until(lambda: _answers(lambda: c.add(1)), within_s=20)
+    until(lambda: _answers(lambda: c.add(1)))
     own_zookeeper.freeze()
     try:
         for call in (

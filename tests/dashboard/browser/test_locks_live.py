@@ -24,6 +24,7 @@ from tests.support.dashboard.locks import (
     save,
 )
 from tests.support.dashboard.users import Web
+from tests.support.waiting import until
 
 pytestmark = MARKS
 
@@ -113,10 +114,8 @@ def test_five_thousand_locks_change_and_the_page_stays_quick(web: Web, open_tab:
         page.evaluate(WATCH_FRAMES)
         with much_going_on(teller) as done:
             for turn in range(5):
-                before, since = done[0], time.monotonic()
-                while done[0] < before + 1_000:
-                    page.wait_for_timeout(50)
-                    assert time.monotonic() - since < 30, "the changes themselves are stuck"
+                goal = done[0] + 1_000
+                until(lambda goal=goal: done[0] >= goal, "a thousand more changes")
                 page.evaluate(WATCH_FOR, f"owner-{turn}")
                 watched = again(
                     watched, holders=[held(f"owner-{turn}", 8 + turn)], owner=f"owner-{turn}"

@@ -16,8 +16,8 @@ from coordination.workers.types import LastHeartbeat, ProcessKind
 from tests.support.databases import ALIASES
 from tests.support.django_tasks import task_bodies
 from tests.support.examples.bank_worker import running
-from tests.support.queues.consumption import until
 from tests.support.queues.handlers import LOG, told
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

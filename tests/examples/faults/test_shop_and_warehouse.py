@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.connections.own_redis import own_redis
 from tests.support.examples.projects import ROOT, ExampleProject, kill_tree, new_database_url
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 __all__ = ["own_redis"]
 
@@ -65,10 +65,6 @@ def finished(site):
     return query(site.stock, "SELECT count(ended_at) FROM concord_transaction")[0][0]
 
 
-def eventually(what, condition):
-    wait_until(what, condition, within_s=120, pause_s=0.2)
-
-
 @contextmanager
 def writes_blocked(url, table):
     """Block writes to a table. Those that wait at the end are never executed."""
@@ -79,7 +75,11 @@ def writes_blocked(url, table):
 
 
 def wait_for_blocked_write(url, table):
-    eventually("a worker is writing", lambda: query(url, f"SELECT pid {WAITING.format(table)}"))
+    until(
+        lambda: query(url, f"SELECT pid {WAITING.format(table)}"),
+        "a worker is writing",
+        within_s=120,
+    )
 
 
 def prepare_worker(supervisor):
@@ -115,7 +115,7 @@ def test_orders_stay_consistent_when_a_worker_is_killed_on_each_side(site):
         supervisor = stack.enter_context(site.warehouse.running("manage.py", "concord", "run"))
         shop_worker = stack.enter_context(site.shop.running(*SHOP_WORKER))
         place(site, "ada 2 tea", "bob 1 teapot", "ada 4 teapot")
-        eventually("the callbacks arrive", lambda: not states(site)["pending"])
+        until(lambda: not states(site)["pending"], "the callbacks arrive", within_s=120)
         outcomes = query(site.orders, "SELECT state, reason FROM orders_order")
         assert {(state, reason.rpartition(": ")[2]) for state, reason in outcomes} == {
             ("confirmed", ""),
@@ -135,10 +135,10 @@ def test_orders_stay_consistent_when_a_worker_is_killed_on_each_side(site):
             wait_for_blocked_write(site.orders, "orders_order")
             kill_tree(shop_worker.pid)
         stack.enter_context(site.shop.running(*SHOP_WORKER))
-        eventually("the interrupted transactions finish", lambda: finished(site) == 6)
+        until(lambda: finished(site) == 6, "the interrupted transactions finish", within_s=120)
         place(site, *ORDERS * 3)
 
-        eventually("all transactions finish", lambda: finished(site) == 15)
+        until(lambda: finished(site) == 15, "all transactions finish", within_s=120)
         assert states(site)["pending"] > 0
         report = site.shop.manage("sync").splitlines()
 

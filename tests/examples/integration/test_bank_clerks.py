@@ -8,7 +8,7 @@ from coordination.locks.stores.backends import lock_store
 from examples.bank.demo.clerks import Clerks
 from examples.bank.demo.counters import MAX_CUSTOMERS
 from tests.support.connections.own_redis import OwnRedis, own, own_redis
-from tests.support.locks.store_requests import until
+from tests.support.waiting import until
 
 __all__ = ["own", "own_redis"]
 
@@ -24,7 +24,7 @@ def test_clerks_take_locks_of_every_kind_and_leave_none_behind(own: OwnRedis) ->
     clerks = Clerks(6)
     clerks.start()
     every = {ResourceKind.LOCK, ResourceKind.SEMAPHORE, ResourceKind.ELECTION, "counter"}
-    until(lambda: kinds(own) == every, within_s=30)
+    until(lambda: kinds(own) == every)
     clerks.stop(within_s=10)
 
     assert own.client().keys("*:held:*") == []
@@ -35,9 +35,9 @@ def test_clerks_take_locks_of_every_kind_and_leave_none_behind(own: OwnRedis) ->
 def test_clerks_outlive_an_outage_of_their_store(own: OwnRedis) -> None:
     clerks = Clerks(2)
     clerks.start()
-    until(lambda: bool(kinds(own)), within_s=30)
+    until(lambda: bool(kinds(own)))
     own.kill()
     own.start()
 
-    until(lambda: bool(kinds(own)), within_s=30)
+    until(lambda: bool(kinds(own)))
     clerks.stop(within_s=10)

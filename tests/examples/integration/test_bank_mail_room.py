@@ -6,8 +6,8 @@ from coordination import queue
 from examples.bank.demo import mail_room
 from examples.bank.demo.mail_room import MailRoom, statements
 from tests.support.connections.own_redis import OwnRedis, own, own_redis
-from tests.support.locks.store_requests import until
 from tests.support.queues.consumption import balanced
+from tests.support.waiting import until
 
 __all__ = ["own", "own_redis"]
 
@@ -24,7 +24,7 @@ def test_statements_are_acked_or_dead_lettered(
     monkeypatch.setattr(mail_room, "FAILS_ALWAYS", 0.3)
     room = MailRoom(40)
     room.start()
-    until(lambda: acked() > 20 and statements().stats().dead > 0, within_s=40)
+    until(lambda: acked() > 20 and statements().stats().dead > 0)
     room.stop(within_s=15)
     assert statements().stats().in_flight == 0
     balanced(statements())
@@ -35,10 +35,10 @@ def test_statements_are_acked_or_dead_lettered(
 def test_the_post_room_outlives_an_outage_of_its_store(own: OwnRedis) -> None:
     room = MailRoom(20)
     room.start()
-    until(lambda: acked() > 3, within_s=30)
+    until(lambda: acked() > 3)
     own.kill()
     own.start()
-    until(lambda: acked() > 3, within_s=40)
+    until(lambda: acked() > 3)
     room.stop(within_s=15)
     assert statements().stats().in_flight == 0
 

@@ -12,8 +12,9 @@ from coordination.exceptions import InvalidArgument, LockLost, StaleToken
 from coordination.locks.client.grant import Grant
 from coordination.models import UNFENCED
 from tests.support.guarded.models import Account, Savings
-from tests.support.locks.store_requests import held, pass_time, until
+from tests.support.locks.store_requests import held
 from tests.support.threads import disconnected
+from tests.support.waiting import pass_time, until
 
 BLOCKED = "SELECT count(*) FROM pg_locks WHERE NOT granted"
 

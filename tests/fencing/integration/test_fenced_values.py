@@ -26,8 +26,9 @@ from coordination.fencing.stores.redis.store import RedisFencedValueStore, _shar
 from coordination.models import UNFENCED
 from tests.support.connections.own_redis import CuttingProxy, OwnRedis, own_redis
 from tests.support.guarded.installing import _django_db_helper
-from tests.support.locks.store_requests import held, pass_time
+from tests.support.locks.store_requests import held
 from tests.support.runtime.forked_child import fork, succeeded
+from tests.support.waiting import pass_time
 
 __all__ = ["_django_db_helper", "own_redis"]
 

@@ -30,7 +30,7 @@ from tests.support.dashboard.workers import tell
 from tests.support.databases import WITH_LEDGERS
 from tests.support.health import all_processes_running, observer_reported
 from tests.support.observing.observing import move
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 __all__ = ["own_redis"]
 pytestmark = WITH_LEDGERS
@@ -214,7 +214,7 @@ def test_a_frozen_store_is_reported_until_it_responds(settings, own_redis):
     own_redis.thaw()
 
     assert (problem.key, problem.status) == ((Cause.STORE_UNREACHABLE, "other"), HealthStatus.DOWN)
-    wait_until("ok again", lambda: read_health().status is HealthStatus.OK)
+    until(lambda: read_health().status is HealthStatus.OK, "ok again")
 
 
 @pytest.mark.parametrize(
@@ -362,7 +362,7 @@ def break_disk(server):
     with server.client() as client:
         client.config_set("save", "3600 1")
         client.bgsave()
-        wait_until("a failed save", lambda: client.info()["rdb_last_bgsave_status"] == "err")
+        until(lambda: client.info()["rdb_last_bgsave_status"] == "err", "a failed save")
 
 
 @pytest.mark.parametrize("mailbox", ["redis", "other"])

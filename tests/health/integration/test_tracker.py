@@ -18,7 +18,8 @@ from tests.support.dashboard import queues
 from tests.support.dashboard.workers import forget_workers, known, tell
 from tests.support.databases import ALIASES
 from tests.support.health import all_processes_running, observer_reported
-from tests.support.stack import Stack, wait_until
+from tests.support.stack import Stack
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
@@ -151,7 +152,7 @@ def test_the_sweeper_records_incidents_without_an_observer(servers, process_envi
     stack = Stack(servers, process_environment)
     stack.start("sweep")
     try:
-        wait_until("an incident", lambda: "verdict_violated" in open_causes(), within_s=90)
+        until(lambda: "verdict_violated" in open_causes(), "an incident", within_s=90)
     finally:
         stack.stop()
         forget_workers()

@@ -5,9 +5,7 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
-from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -20,12 +18,12 @@ from coordination.transactions.execution import action_runner
 from tests.support.databases import ALIASES
 from tests.support.http.example_service import called, expire, state, sweep
 from tests.support.transactions import ledger
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 ROOT = Path(__file__).resolve().parents[3]
 KEYS = {"2026": "s" * 32}
-START_S = 30
 
 
 class Project:
@@ -48,12 +46,8 @@ class Project:
             self.process = subprocess.Popen(
                 command, cwd=ROOT, env=self._environment, stdout=log, stderr=log
             )
-        until = time.monotonic() + START_S
-        while not self._listens():
-            assert time.monotonic() < until, self._log.read_text()
-            with suppress(subprocess.TimeoutExpired):
-                self.process.wait(timeout=0.05)
-                raise AssertionError(self._log.read_text())
+        until(lambda: self._listens() or self.process.poll() is not None)
+        assert self.process.poll() is None, self._log.read_text()
 
     def _listens(self) -> bool:
         try:

@@ -10,8 +10,8 @@ import pytest
 from coordination import barrier, lock, locked, multilock, semaphore
 from coordination.exceptions import InvalidArgument
 from coordination.locks import tasks
-from tests.support.locks.store_requests import until
 from tests.support.unusual_arguments import unusual_names
+from tests.support.waiting import until
 
 
 def test_unusual_names_are_separate_locks(using):

@@ -8,7 +8,8 @@ import pytest
 from coordination import lock
 from coordination.exceptions import InvalidArgument, LockLost, LockTimeout, NotOwner
 from coordination.locks.api import Lock
-from tests.support.locks.store_requests import held, until
+from tests.support.locks.store_requests import held
+from tests.support.waiting import until
 
 
 async def test_tasks_acquire_one_at_a_time(made: Callable[..., Lock]) -> None:

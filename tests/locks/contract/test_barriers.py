@@ -11,7 +11,8 @@ from coordination.exceptions import InvalidArgument, LockTimeout
 from coordination.locks.barriers import Barrier
 from coordination.locks.core.types import Blocked, LockMode, LockRequest, Resource, ResourceKind
 from coordination.locks.stores.protocol import LockStore
-from tests.support.locks.store_requests import expect_granted, make_request, pass_time, until
+from tests.support.locks.store_requests import expect_granted, make_request
+from tests.support.waiting import pass_time, until
 
 
 @pytest.fixture

@@ -10,7 +10,7 @@ from coordination import election, lock
 from coordination.exceptions import InvalidArgument
 from coordination.locks.client.grant import Grant
 from coordination.locks.elections import Election
-from tests.support.locks.store_requests import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -21,8 +21,8 @@ from tests.support.locks.store_requests import (
     held,
     lock_info,
     make_request,
-    until,
 )
+from tests.support.waiting import until
 
 CROWD = 60
 """More than the connections of a PostgreSQL store, and than the threads for async calls."""

@@ -9,7 +9,8 @@ from coordination import lock
 from coordination.exceptions import LockLost, NotOwner
 from coordination.locks.api import Lock
 from coordination.locks.stores.protocol import LockStore
-from tests.support.locks.store_requests import held, pass_time, until
+from tests.support.locks.store_requests import held
+from tests.support.waiting import pass_time, until
 
 
 def test_former_holder_cannot_release_the_new_lease(made: Callable[..., Lock]) -> None:
@@ -72,7 +73,7 @@ def test_holder_notices_a_force_release(made: Callable[..., Lock], name: str, us
     one = made(ttl=0.6)
     with pytest.raises(LockLost), one as grant:
         lock.force_release(name, reason="stuck", actor="operator", using=using)
-        assert until(lambda: grant.lost is not None) < 0.6
+        until(lambda: grant.lost is not None, within_s=0.6)
         with pytest.raises(LockLost, match="no longer has"):
             grant.ensure_held()
 

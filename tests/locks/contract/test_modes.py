@@ -16,12 +16,8 @@ from coordination.locks.core.types import (
     ResourceKind,
 )
 from coordination.locks.stores.protocol import LockStore
-from tests.support.locks.store_requests import (
-    WAITER_TTL_MS,
-    expect_granted,
-    make_request,
-    pass_time,
-)
+from tests.support.locks.store_requests import WAITER_TTL_MS, expect_granted, make_request
+from tests.support.waiting import pass_time
 
 
 def permit(name: str, limit: int, *, ttl_ms: int = 5_000) -> LockRequest:

@@ -10,7 +10,7 @@ from coordination import lock, multilock
 from coordination.exceptions import InvalidArgument, LockLost, LockTimeout
 from coordination.locks.api import Lock
 from coordination.locks.multilocks import MultiGrant, MultiLock
-from tests.support.locks.store_requests import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -8,7 +8,8 @@ import pytest
 from coordination import lock, semaphore
 from coordination.exceptions import InvalidArgument, NotOwner
 from coordination.locks.semaphores import Semaphore
-from tests.support.locks.store_requests import held, until
+from tests.support.locks.store_requests import held
+from tests.support.waiting import until
 
 
 @pytest.fixture

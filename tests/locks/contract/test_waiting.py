@@ -17,9 +17,8 @@ from tests.support.locks.store_requests import (
     held,
     lock_info,
     make_request,
-    pass_time,
-    until,
 )
+from tests.support.waiting import pass_time, until
 
 
 @pytest.fixture(params=[*STORES, "redis_cluster"])

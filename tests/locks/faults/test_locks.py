@@ -21,8 +21,7 @@ from tests.support.locks.lock_stores import (
     sqlite_locks,
     zookeeper_locks,
 )
-from tests.support.locks.store_requests import pass_time
-from tests.support.stack import wait_until
+from tests.support.waiting import pass_time, until
 
 __all__ = ["postgresql_locks", "redis_locks", "sqlite_locks", "zookeeper_locks"]
 
@@ -71,7 +70,7 @@ def start(tmp_path: Path) -> Iterator[Callable[[Callable[[AgentLog], None]], Age
 
 def granted(agent: Agent, *, within_s: float = 30) -> RecordedCall:
     """Wait for the agent's first grant and return it."""
-    wait_until("it has the lock", lambda: bool(agent.calls()), within_s=within_s, pause_s=0.01)
+    until(lambda: bool(agent.calls()), "it has the lock", within_s=within_s)
     return agent.calls()[0]
 
 
@@ -99,7 +98,7 @@ def test_holder_paused_past_its_lease_is_fenced_and_notices_the_loss(
     assert newer.token > former.token
 
     present.send(signal.SIGUSR1)
-    wait_until("it has written", lambda: lines(present, "write") == ["ok"])
+    until(lambda: lines(present, "write") == ["ok"], "it has written")
     stopped.send(signal.SIGCONT)
     stopped.send(signal.SIGUSR1)
     stopped.wait()
@@ -116,7 +115,7 @@ def test_a_holder_that_was_killed_is_replaced_when_its_lease_ends(
     holder = start(lock_agents.hold(using, name, ttl=TTL_S))
     granted(holder)
     waiter = start(lock_agents.hold(using, name, ttl=TTL_S))
-    wait_until("it waits", lambda: len(lock(name, using=using).info().waiters) == 1)
+    until(lambda: len(lock(name, using=using).info().waiters) == 1, "it waits")
     holder.kill()
     died = time.monotonic()
 
@@ -132,10 +131,7 @@ def test_killed_waiter_does_not_block_the_queue(
     waiters = []
     for count in (1, 2):
         waiters.append(start(lock_agents.hold(using, name, ttl=TTL_S)))
-        wait_until(
-            "it waits",
-            lambda count=count: len(lock(name, using=using).info().waiters) == count,
-        )
+        until(lambda count=count: len(lock(name, using=using).info().waiters) == count, "it waits")
     waiters[0].kill()
     holder.send(signal.SIGUSR1)
     holder.wait()
@@ -149,14 +145,14 @@ def test_history_with_paused_and_killed_processes_is_linearizable(
     using: str, name: str, resource: FencedRow, start: Callable[[Callable[[AgentLog], None]], Agent]
 ) -> None:
     chance = random.Random(secrets.randbits(32))
-    until = time.monotonic() + 10
+    ends_at = time.monotonic() + 10
 
     def contender() -> Agent:
-        left = max(0.5, until - time.monotonic())
+        left = max(0.5, ends_at - time.monotonic())
         return start(lock_agents.contend(using, name, ttl=1.0, seconds=left))
 
     agents = [contender() for _ in range(4)]
-    while time.monotonic() < until:
+    while time.monotonic() < ends_at:
         pass_time(chance.uniform(0.3, 1.2))
         agent = chance.choice(agents)
         if chance.random() < 0.4:

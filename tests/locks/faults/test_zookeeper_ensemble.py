@@ -19,7 +19,7 @@ from coordination.exceptions import (
 from coordination.locks.client.grant import Grant
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
 from tests.support.connections.own_zookeeper import OwnZooKeeper
-from tests.support.locks.store_requests import held, lock_info, pass_time, until
+from tests.support.locks.store_requests import held, lock_info
 from tests.support.locks.zookeeper_ensemble import (
     Ensemble,
     _servers,
@@ -37,6 +37,7 @@ from tests.support.locks.zookeeper_store import (
     threads,
     use,
 )
+from tests.support.waiting import pass_time, until
 
 __all__ = ["_servers", "ensemble", "root", "threads", "use"]
 
@@ -63,7 +64,7 @@ def retry_until_reachable(call: Callable[[], object]) -> object:
             return False
         return True
 
-    until(answered, within_s=ELECTION_S)
+    until(answered)
     return answers[0]
 
 
@@ -87,7 +88,7 @@ def test_killing_the_leader_loses_the_lock_and_serves_the_waiter(
     served = waiting(store, threads)
     ensemble.leader.kill()
 
-    until(lambda: grant.lost is not None, within_s=ELECTION_S)
+    until(lambda: grant.lost is not None)
     with pytest.raises(LockLost):
         grant.ensure_held()
     release_with_retries(grant)
@@ -110,7 +111,7 @@ def release_with_retries(grant: Grant) -> None:
             return False
         return True
 
-    until(given, within_s=ELECTION_S)
+    until(given)
 
 
 def test_a_holder_that_dies_with_the_leader_is_replaced(
@@ -143,7 +144,7 @@ def test_tokens_rise_over_an_election_even_if_they_are_ahead_of_the_clock(
             return False
         return True
 
-    until(granted, within_s=ELECTION_S)
+    until(granted)
     assert begun[0].token > before.token
     assert begun[0].token == retry_until_reachable(lambda: lock_info(store, "a").token)
     assert begun[0].token < before.token + 10**6
@@ -253,7 +254,7 @@ def test_without_a_majority_calls_meet_their_deadline_and_grant_nothing(
 def wait_for_cleanup(servers: list[OwnZooKeeper], root: str) -> None:
     """Wait until the nodes that the failed calls left in ZooKeeper are deleted."""
     for name in ("tried", "asked"):
-        until(lambda name=name: claims(servers[0], root, name) == [], within_s=ELECTION_S)
+        until(lambda name=name: claims(servers[0], root, name) == [])
 
 
 def test_client_keeps_its_session_and_queue_position_after_failover(

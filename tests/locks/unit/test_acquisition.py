@@ -1,7 +1,6 @@
 """How acquiring a lock behaves when the store fails."""
 
 import asyncio
-import threading
 from collections.abc import Callable
 from contextlib import nullcontext
 from typing import Any
@@ -23,6 +22,7 @@ from coordination.locks.core.types import (
 )
 from coordination.runtime.retry import retry_if_unknown
 from coordination.runtime.wakeup import Wakeup
+from tests.support.waiting import pass_time
 
 REQUEST = LockRequest(
     resource=Resource(ResourceKind.LOCK, "a"),
@@ -73,7 +73,7 @@ def test_retry_gets_only_the_remaining_deadline() -> None:
 
     def slow(deadline_ms: int) -> None:
         given.append(deadline_ms)
-        threading.Event().wait(0.05)
+        pass_time(0.05)
         raise OutcomeUnknown("no answer")
 
     with pytest.raises(OutcomeUnknown):

@@ -7,7 +7,7 @@ import pytest
 from coordination.exceptions import ConflictError, InvalidArgument, NoMembers
 from coordination.membership.api import Membership
 from coordination.membership.ring import Ring
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 Make = Callable[[], Membership]
 
@@ -22,7 +22,7 @@ def test_joins_and_leaves_are_visible_to_all(made: Make) -> None:
     assert one.still_member()
     assert other.ring().members == {"a": 1, "b": 3}
     for each in (one, onlooker):
-        wait_until("it sees both", lambda each=each: each.ring().members == {"a": 1, "b": 3})
+        until(lambda each=each: each.ring().members == {"a": 1, "b": 3}, "it sees both")
     assert onlooker.members()["b"].data == {"address": "10.0.0.7:80"}
     assert one.ring() == other.ring() == onlooker.ring()
 
@@ -30,7 +30,7 @@ def test_joins_and_leaves_are_visible_to_all(made: Make) -> None:
 
     assert not other.still_member()
     assert other.ring().members == {"a": 1}
-    wait_until("it sees one", lambda: onlooker.ring().members == {"a": 1})
+    until(lambda: onlooker.ring().members == {"a": 1}, "it sees one")
 
 
 def test_epoch_increases_exactly_when_the_members_change(made: Make) -> None:
@@ -62,9 +62,9 @@ def test_watcher_gets_the_current_ring_and_each_later_one(made: Make) -> None:
 
     onlooker.watch(fail)
     onlooker.watch(told.append)
-    wait_until("it is told the present one", lambda: len(told) == 1)
+    until(lambda: len(told) == 1, "it is told the present one")
     one.join("a")
-    wait_until("it is told the next one", lambda: len(told) == 2)
+    until(lambda: len(told) == 2, "it is told the next one")
 
     assert [dict(ring.members) for ring in told] == [{}, {"a": 1}]
 

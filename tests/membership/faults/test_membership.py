@@ -22,7 +22,7 @@ from coordination.membership.stores.redis.store import RedisMemberStore
 from tests.support.connections.own_redis import OwnRedis, own_redis
 from tests.support.connections.own_zookeeper import OwnZooKeeper, own_zookeeper
 from tests.support.runtime.forked_child import fork, succeeded
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 __all__ = ["own_redis", "own_zookeeper"]
 
@@ -111,11 +111,11 @@ def test_killed_member_expires_and_live_members_stay(
     steady.join("steady")
     process = begin("killed")
     onlooker.watch(rings.append)
-    wait_until("both are seen", lambda: set(onlooker.ring().members) == {"killed", "steady"})
+    until(lambda: set(onlooker.ring().members) == {"killed", "steady"}, "both are seen")
 
     process.send(signal.SIGKILL)
 
-    wait_until("it is gone", lambda: set(onlooker.ring().members) == {"steady"})
+    until(lambda: set(onlooker.ring().members) == {"steady"}, "it is gone")
     assert onlooker.ring().owner("order:42") == "steady"
     # Both joined at about the same time, so this one's lease must have been renewed.
     assert all("steady" in ring.members for ring in rings)
@@ -128,7 +128,7 @@ def test_frozen_process_knows_it_is_out_and_rejoins(
 ) -> None:
     process = begin("one")
     process.send(signal.SIGSTOP)
-    wait_until("it is gone", lambda: not onlooker.ring().members)
+    until(lambda: not onlooker.ring().members, "it is gone")
     successor = Membership("caches")
     successor.join("one")
 
@@ -138,7 +138,7 @@ def test_frozen_process_knows_it_is_out_and_rejoins(
     assert successor.still_member()
 
     successor.leave()
-    wait_until("it takes part again", process.still_member)
+    until(process.still_member, "it takes part again")
 
 
 def test_member_that_cannot_reach_the_store_knows_it_is_out(
@@ -146,16 +146,16 @@ def test_member_that_cannot_reach_the_store_knows_it_is_out(
 ) -> None:
     member = Membership("caches")
     member.join("one")
-    wait_until("it is seen", lambda: "one" in onlooker.ring().members)
+    until(lambda: "one" in onlooker.ring().members, "it is seen")
 
     server.freeze()
     try:
-        wait_until("it trusts its lease no more", lambda: not member.still_member())
+        until(lambda: not member.still_member(), "it trusts its lease no more")
         assert member.ring().owner("order:42") == "one"  # the last known ring
     finally:
         server.thaw()
 
-    wait_until("it takes part again", member.still_member)
+    until(member.still_member, "it takes part again")
     member.leave()
 
 
@@ -175,7 +175,7 @@ def test_frozen_store_does_not_affect_memberships_in_another(
 
     own_redis.freeze()
     ends_at = time.monotonic() + 2 * LEASE_S
-    wait_until("it is out", lambda: not sound.still_member() or time.monotonic() > ends_at)
+    until(lambda: not sound.still_member() or time.monotonic() > ends_at, "it is out")
     assert sound.still_member()
     own_redis.thaw()
     sound.leave()
@@ -191,13 +191,13 @@ def test_lost_zookeeper_connection_ends_membership_at_once(
 
     own_zookeeper.kill()
     try:
-        wait_until("it hears of it", lambda: not member.still_member(), pause_s=0.01)
+        until(lambda: not member.still_member(), "it hears of it")
         by_the_clock = member._lease[1]
         assert time.monotonic() < by_the_clock
     finally:
         own_zookeeper.start()
 
-    wait_until("it takes part again", member.still_member)
+    until(member.still_member, "it takes part again")
     member.leave()
     registry.zookeeper_store("own").close()
 
@@ -207,7 +207,7 @@ def test_leave_during_an_outage_is_retried(
 ) -> None:
     member = Membership("caches")
     member.join("one")
-    wait_until("it is seen", lambda: "one" in onlooker.ring().members)
+    until(lambda: "one" in onlooker.ring().members, "it is seen")
 
     server.freeze()
     try:
@@ -218,7 +218,7 @@ def test_leave_during_an_outage_is_retried(
 
     assert not member.still_member()
     # The lease alone would not remove it: in ZooKeeper, the process's session is still alive.
-    wait_until("it is gone", lambda: not onlooker.ring().members)
+    until(lambda: not onlooker.ring().members, "it is gone")
 
 
 def test_dead_member_expires_after_the_clock_is_set_back(
@@ -232,7 +232,7 @@ def test_dead_member_expires_after_the_clock_is_set_back(
     onlooker = Membership("caches")
     assert set(onlooker.ring().members) == {"dead"}
 
-    wait_until("it is gone", lambda: not onlooker.ring().members)
+    until(lambda: not onlooker.ring().members, "it is gone")
 
     assert onlooker.ring().epoch == in_a_day_us + 1
 
@@ -313,7 +313,7 @@ def test_child_forked_without_hooks_is_not_a_member(
 
     parent.watch(park)
     try:
-        wait_until("the heartbeat thread is parked", lambda: bool(vars(resume)["_cond"]._waiters))
+        until(lambda: bool(vars(resume)["_cond"]._waiters), "the heartbeat thread is parked")
         child = fork_without_hooks(lambda: take_part_in_a_child(parent))
     finally:
         resume.set()

@@ -27,6 +27,7 @@ from tests.support.observing.observer_steps import committer_of, observe_once
 from tests.support.observing.observing import a_feed, an_observer, move, seqs
 from tests.support.transactions import ledger
 from tests.support.transactions.crashes.outages import DieAt, die_at
+from tests.support.waiting import until
 
 __all__ = ["die_at"]
 
@@ -245,15 +246,8 @@ def test_records_update_during_a_redis_outage_and_the_feed_is_repaired(
 
 def await_record(gid: str) -> str:
     """Wait until the record shows its transaction as completed, and return its state."""
-    found: dict[str, Any] | None = None
     ended = TransactionRecord.objects.filter(gid=gid, ended_at__isnull=False)
-    pause = threading.Event()
-    for _ in range(1000):
-        found = ended.values("state").first()
-        if found is not None:
-            return str(found["state"])
-        pause.wait(0.01)
-    raise AssertionError(f"{gid} was not recorded within 10 s")
+    return until(ended.first, f"{gid} is recorded").state
 
 
 def test_the_loop_survives_the_loss_of_its_database_connection() -> None:

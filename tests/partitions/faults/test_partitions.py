@@ -12,7 +12,7 @@ import pytest
 from tests.support.partitions import postgresql, rabbitmq, zookeeper
 from tests.support.partitions.deployment import WITHIN_S, running_deployment, running_load
 from tests.support.partitions.history import CLIENTS, QUEUE, Kind, now
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.soak, pytest.mark.timeout(900)]
 
@@ -36,7 +36,7 @@ def wait_for_entry(load, what, kind, matches, *, since):
     def found():
         return any(map(matches, load.history.read(kind, since=since)))
 
-    wait_until(what, found, within_s=WITHIN_S, pause_s=0.25)
+    until(found, what, within_s=WITHIN_S)
 
 
 def test_isolated_zookeeper_leader(deployment, load):
@@ -83,7 +83,7 @@ def assert_commits_block(deployment, load, *, for_s):
     def is_late(entry):
         return entry.ended > since + for_s
 
-    wait_until("a commit waits for the standby", deployment.postgresql.has_blocked_commits)
+    until(deployment.postgresql.has_blocked_commits, "a commit waits for the standby")
     wait_for_entry(load, "a transfer times out", Kind.UNANSWERED, is_late, since=0)
     assert load.history.read(Kind.WRITTEN, since=since) == []
     assert load.history.read(Kind.COMMITTED, since=since) == []

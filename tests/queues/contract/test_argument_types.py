@@ -10,8 +10,9 @@ from coordination import Message, queue
 from coordination.queues import tasks
 from coordination.queues.core.types import Capability
 from tests.support.databases import ALIASES
-from tests.support.queues.consumption import one, until
+from tests.support.queues.consumption import one
 from tests.support.unusual_arguments import LOOKALIKES, TYPED, unusual_names
+from tests.support.waiting import until
 
 
 def test_unusual_names_are_separate_queues(using):

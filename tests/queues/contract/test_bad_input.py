@@ -11,7 +11,8 @@ from coordination import Message, queue
 from coordination.exceptions import InvalidArgument, InvalidName, NotSupportedByStore
 from coordination.queues.api import Queue
 from coordination.queues.core.types import Capability
-from tests.support.queues.consumption import one, until
+from tests.support.queues.consumption import one
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize(

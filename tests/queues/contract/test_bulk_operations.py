@@ -10,8 +10,8 @@ from coordination.exceptions import InvalidArgument, InvalidName, QueueFull
 from coordination.queues.api import Queue
 from coordination.queues.core.types import Capability
 from coordination.queues.stores import declaration_cache
-from tests.support.locks.store_requests import pass_time
 from tests.support.queues.consumption import DEADLINE_S, balanced, drained, one
+from tests.support.waiting import pass_time
 
 
 def killed(q: Queue, number: int) -> None:

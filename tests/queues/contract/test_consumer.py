@@ -14,7 +14,8 @@ from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavai
 from coordination.queues.api import Delivery, Queue
 from coordination.queues.core.types import Capability, ReserveResult
 from tests.support.queues.consumer_thread import running
-from tests.support.queues.consumption import DEADLINE_S, balanced, one, until
+from tests.support.queues.consumption import DEADLINE_S, balanced, one
+from tests.support.waiting import pass_time, until
 
 
 def test_message_is_acked_if_handler_returns_and_retried_if_it_raises(q: Queue) -> None:
@@ -121,7 +122,7 @@ def test_message_whose_lease_expired_runs_alone(made: Callable[..., Queue]) -> N
     def handler(message: Delivery) -> None:
         with mutex:
             active.add(message.body)
-        threading.Event().wait(0.05)
+        pass_time(0.05)
         with mutex:
             if message.suspect or "suspect" in active:
                 at_once.append(len(active))
@@ -239,7 +240,7 @@ def test_message_processed_during_outage_is_acked_afterwards(
     monkeypatch.setattr(q.store, "settle", away)
     with running(q, lambda _message: begun.set(), concurrency=1):
         assert begun.wait(DEADLINE_S)
-        threading.Event().wait(1)  # far longer than the lease
+        pass_time(1)  # far longer than the lease
         monkeypatch.setattr(q.store, "settle", settle)
         until(lambda: q.stats().held == 0)
     assert q.stats().dead == 0
@@ -265,7 +266,7 @@ def test_message_waiting_to_run_alone_is_not_started_after_stop(made: Callable[.
     q = made(visibility=0.3)
     q.publish("suspect")
     one(q)  # never settled
-    threading.Event().wait(0.4)
+    pass_time(0.4)
     begun, stop = list[object](), threading.Event()
     q.publish("first", **({"priority": 9} if Capability.PRIORITY in q.store.capabilities else {}))
 
@@ -274,7 +275,7 @@ def test_message_waiting_to_run_alone_is_not_started_after_stop(made: Callable[.
         stop.set()
         # Give the consumer time to reserve the message whose lease expired. That message must run
         # alone, so it waits for this handler.
-        threading.Event().wait(0.2)
+        pass_time(0.2)
 
     q.run(handler, concurrency=4, stop=stop)
     assert len(begun) == 1

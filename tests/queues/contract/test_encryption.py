@@ -12,8 +12,9 @@ from coordination import DecryptionFailed, InvalidArgument, queue
 from coordination.queues.core.types import Capability
 from coordination.security import encryption
 from tests.support.queues.consumer_thread import running
-from tests.support.queues.consumption import DEADLINE_S, balanced, one, until
+from tests.support.queues.consumption import DEADLINE_S, balanced, one
 from tests.support.queues.encryption import MARKER, insert_by_hand, stored_message, use_keys
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -7,8 +7,8 @@ import pytest
 from coordination import Message
 from coordination.queues.api import Queue
 from coordination.queues.core.types import BATCH_MAX, Capability, ReserveResult
-from tests.support.locks.store_requests import pass_time
-from tests.support.queues.consumption import balanced, one, until
+from tests.support.queues.consumption import balanced, one
+from tests.support.waiting import pass_time, until
 
 pytestmark = pytest.mark.needs(Capability.EXPIRY, Capability.GROUPS, Capability.PRIORITY)
 

@@ -9,7 +9,8 @@ from coordination.exceptions import InvalidArgument
 from coordination.queues import tasks
 from coordination.queues.api import Queue
 from coordination.queues.core.types import Capability
-from tests.support.queues.consumption import balanced, drained, one, until
+from tests.support.queues.consumption import balanced, drained, one
+from tests.support.waiting import until
 
 
 def test_same_op_id_on_two_queues_keeps_both_dead_letters(name: str, using: str) -> None:

@@ -11,8 +11,8 @@ from coordination import Message
 from coordination.exceptions import QueueFull, QueuePaused
 from coordination.queues.api import Queue
 from coordination.queues.core.types import Capability, MessageState
-from tests.support.locks.store_requests import pass_time
-from tests.support.queues.consumption import DEADLINE_S, balanced, drained, one, until
+from tests.support.queues.consumption import DEADLINE_S, balanced, drained, one
+from tests.support.waiting import pass_time, until
 
 
 @pytest.mark.needs(Capability.DELAY)

@@ -17,8 +17,9 @@ from coordination.queues.core import prefetch_rules
 from coordination.queues.core.types import Capability, SettleAction, Settlement
 from tests.support.queues import agents
 from tests.support.queues.consumer_thread import running
-from tests.support.queues.consumption import DEADLINE_S, balanced, drained, one, until
+from tests.support.queues.consumption import DEADLINE_S, balanced, drained, one
 from tests.support.queues.store_calls import QueueCallLog
+from tests.support.waiting import pass_time, until
 
 HOLD_S = consumer.HOLD_S
 
@@ -68,7 +69,7 @@ def test_slow_handler_gets_one_message_at_a_time(
 ) -> None:
     monkeypatch.setattr(prefetch_rules, "PREFETCH_WORK_S", 0.005)
     q.publish_many(range(5))
-    run_until(q, lambda _: threading.Event().wait(0.01), calls=5)
+    run_until(q, lambda _: pass_time(0.01), calls=5)
     assert [len(each) for each in calls.reserved] == [1] * 5
 
 

@@ -1,7 +1,6 @@
 """A receipt identifies one attempt, and a stale receipt cannot affect the message."""
 
 import dataclasses
-import threading
 import time
 from collections.abc import Callable
 
@@ -14,6 +13,7 @@ from coordination.queues.client import op_ids
 from coordination.queues.core.types import Capability, SettleAction, Settlement
 from coordination.queues.stores.protocol import QueueStore
 from tests.support.queues.consumption import balanced, one
+from tests.support.waiting import pass_time
 
 ALSO_ON_CLUSTER = True
 
@@ -86,11 +86,11 @@ def test_repeated_reserve_renews_its_leases(made: Callable[..., Queue]) -> None:
     q = made(visibility=1.5)
     q.publish_many(["kept", "lost"])
     q.reserve(2, op_id="task-1")
-    threading.Event().wait(1)
+    pass_time(1)
     kept, lost = again = q.reserve(2, op_id="task-1")
     assert [each.body for each in again] == ["kept", "lost"]
     q.nack(lost.receipt, delay=0)
-    threading.Event().wait(0.7)
+    pass_time(0.7)
     # The first lease would have ended by now.
     assert time.monotonic() < kept.trusted_until
     assert [each.body for each in q.reserve(2)] == ["lost"]

@@ -14,8 +14,9 @@ from coordination.queues.outbox.tables import OutboxMessage
 from coordination.queues.stores.message_reencryption import MessageRewrite
 from tests.support.databases import ALIASES
 from tests.support.queues.consumer_thread import running
-from tests.support.queues.consumption import DEADLINE_S, balanced, drained, one, until
+from tests.support.queues.consumption import DEADLINE_S, balanced, drained, one
 from tests.support.queues.encryption import MARKER, scan_all, use_keys
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from coordination.queues.core.types import Capability
 from coordination.queues.operations import QueueRef
 from coordination.queues.selection import PickOutcome, Selection
 from tests.support.databases import ALIASES
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 readable = pytest.mark.needs(Capability.PEEK)
@@ -148,9 +148,9 @@ def test_a_message_that_commits_after_the_preview_is_not_purged(postgresql_queue
 
 
 def wait_for_lengths(q, **expected):
-    wait_until(
-        "the queue has its length",
+    until(
         lambda: {name: getattr(q.stats(), name) for name in expected} == expected,
+        "the queue has its length",
     )
 
 

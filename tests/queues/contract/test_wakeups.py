@@ -1,7 +1,6 @@
 """A waiting consumer is notified of new messages instead of polling for them."""
 
 import asyncio
-import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
@@ -12,7 +11,8 @@ import pytest
 from coordination.exceptions import InvalidArgument
 from coordination.queues.api import Queue
 from coordination.queues.core.types import Capability
-from tests.support.queues.consumption import balanced, one, until
+from tests.support.queues.consumption import balanced, one
+from tests.support.waiting import apass_time, pass_time, until
 
 ALSO_ON_CLUSTER = True
 
@@ -82,7 +82,7 @@ def test_consume_counts_no_attempt_for_expired_prefetched_messages(
     for message in q.consume(batch=3, wait=0):
         done.append(message.body)
         message.ack()
-        threading.Event().wait(0.4)
+        pass_time(0.4)
     assert sorted(done, key=str) == [0, 1, 2]
     assert q.stats().dead == 0
     balanced(q)
@@ -112,7 +112,7 @@ async def test_cancelled_waiters_do_not_swallow_notifications(
     await q.apublish("warm")
     await q.aack(await q.areserve(wait=10))
     given_up = [asyncio.create_task(q.areserve(wait=60)) for _ in range(4)]
-    await asyncio.sleep(0.3)
+    await apass_time(0.3)
     for each in given_up:
         each.cancel()
     await asyncio.gather(*given_up, return_exceptions=True)
@@ -125,7 +125,7 @@ async def test_cancelled_waiters_do_not_swallow_notifications(
 
     for n in range(3):
         waiting = threads.submit(waits)
-        await asyncio.sleep(0.3)  # let it start waiting
+        await apass_time(0.3)  # let it start waiting
         published_at = time.monotonic()
         await q.apublish(n)
         assert await asyncio.wrap_future(waiting) - published_at < SOON_S
@@ -136,9 +136,9 @@ async def test_cancelled_waiter_passes_its_notification_on(q: Queue) -> None:
     await q.apublish("warm")
     await q.aack(await q.areserve(wait=10))
     first = asyncio.create_task(q.areserve(wait=60))
-    await asyncio.sleep(0.3)
+    await apass_time(0.3)
     second = asyncio.create_task(q.areserve(wait=60))
-    await asyncio.sleep(0.2)
+    await apass_time(0.2)
     publishing = asyncio.create_task(q.apublish("x"))
     published_at = time.monotonic()
     # Cancel at once: the first waiter may already have been notified.
@@ -155,7 +155,7 @@ async def test_cancelled_reserve_releases_its_messages(q: Queue) -> None:
     acked = set[int]()
     for n in range(20):
         task = asyncio.create_task(q.areserve())
-        await asyncio.sleep(0.0004 * n)
+        await apass_time(0.0004 * n)
         task.cancel()
         with suppress(asyncio.CancelledError):
             taken = await task

@@ -18,7 +18,6 @@ from coordination.observing.records import Violation
 from coordination.queues.observe.records import MessageRecord
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.databases import ALIASES
-from tests.support.locks.store_requests import pass_time
 from tests.support.queues.agents import Agent, AgentLog, consume, drain, produce, start
 from tests.support.queues.consumption import one
 from tests.support.queues.observation import (
@@ -34,6 +33,7 @@ from tests.support.queues.observation import (
     sqlite_only,
 )
 from tests.support.queues.stores import sqlite_queues
+from tests.support.waiting import pass_time
 
 __all__ = ["_django_db_helper", "database_only", "sqlite_only", "sqlite_queues"]
 
@@ -129,8 +129,8 @@ def test_balance_holds_under_client_and_server_faults(
 def _watch(seconds: float) -> None:
     """Import, observe, sample and audit for a while, asserting that there is no violation."""
     steps = [part.step for part in (an_importer(), an_observer(), a_sampler(), an_auditor())]
-    until = time.monotonic() + seconds
-    while time.monotonic() < until:
+    ends_at = time.monotonic() + seconds
+    while time.monotonic() < ends_at:
         for step in steps:
             try:
                 step()

@@ -15,7 +15,6 @@ from coordination import queue
 from coordination.queues.api import Queue
 from tests.support.databases import ALIASES
 from tests.support.locks.postgresql_locks import frozen
-from tests.support.locks.store_requests import pass_time
 from tests.support.queues.agents import (
     Agent,
     AgentLog,
@@ -27,6 +26,7 @@ from tests.support.queues.agents import (
 )
 from tests.support.queues.consumption import balanced, one
 from tests.support.queues.stores import SQLITE, postgresql_queues, sqlite_queues
+from tests.support.waiting import pass_time
 
 __all__ = ["postgresql_queues", "sqlite_queues"]
 

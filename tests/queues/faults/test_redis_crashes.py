@@ -16,7 +16,6 @@ from coordination import queue
 from coordination.exceptions import CoordinationError
 from coordination.queues.api import Queue
 from tests.support.connections.own_redis import OwnRedis, own_redis
-from tests.support.locks.store_requests import pass_time
 from tests.support.queues.agents import (
     Agent,
     AgentLog,
@@ -27,7 +26,8 @@ from tests.support.queues.agents import (
     run,
     start,
 )
-from tests.support.queues.consumption import balanced, one, until
+from tests.support.queues.consumption import balanced, one
+from tests.support.waiting import pass_time, until
 
 __all__ = ["own_redis"]
 

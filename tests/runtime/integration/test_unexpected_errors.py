@@ -15,7 +15,7 @@ from tests.support.databases import ALIASES
 from tests.support.django_tasks.task_queues import name
 from tests.support.queues.stores import redis_queues
 from tests.support.runtime.injected_errors import fail_once
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 from tests.support.workers.beats import beating
 
 __all__ = ["fail_once", "name", "redis_queues"]
@@ -48,7 +48,7 @@ def test_consumer_handles_the_next_message(fail_once, monkeypatch, redis_queues,
     )
     consumer.start()
     try:
-        wait_until("both messages are handled", lambda: handled == [1, 2])
+        until(lambda: handled == [1, 2], "both messages are handled")
     finally:
         stop.set()
         consumer.join(30)
@@ -84,8 +84,8 @@ def test_ring_callback_that_exits_does_not_stop_the_heartbeats(name):
 
     ring.join("first")
     ring.watch(callback)
-    wait_until("the callback is called", lambda: sizes)
+    until(lambda: sizes, "the callback is called")
     other.join("second")
-    wait_until("the callback sees the second member", lambda: 2 in sizes)
+    until(lambda: 2 in sizes, "the callback sees the second member")
     other.leave()
     ring.leave()

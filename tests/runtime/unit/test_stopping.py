@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.waiting import until
+
 ROOT = Path(__file__).resolve().parents[3]
 
 WAITING = """
@@ -60,8 +62,7 @@ def test_signal_sent_while_suspended_is_handled() -> None:
             assert process.stdout.readline() == "waits\n"
             process.send_signal(signal.SIGSTOP)
             stat = Path(f"/proc/{process.pid}/stat")
-            while stat.read_text().rpartition(")")[2].split()[0] != "T":
-                pass
+            until(lambda stat=stat: stat.read_text().rpartition(")")[2].split()[0] == "T")
             process.send_signal(signal.SIGTERM)
             process.send_signal(signal.SIGCONT)
             assert process.wait(10) == 0

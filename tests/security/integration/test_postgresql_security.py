@@ -15,7 +15,7 @@ from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.exceptions import StoreUnavailable
 from tests.support.connections.certificates import MISTAKES, certificates
 from tests.support.connections.postgresql_pair import pair
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 __all__ = ["certificates"]
 
@@ -93,7 +93,7 @@ def test_listener_receives_notifications(secure):
 
     listener.start()
     try:
-        wait_until("a notification arrives", arrives)
+        until(arrives, "a notification arrives")
     finally:
         listener.stop()
 

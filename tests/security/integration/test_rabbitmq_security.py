@@ -14,7 +14,7 @@ from config.servers.run_folder import RunFolder
 from coordination import queue, registry
 from coordination.exceptions import StoreUnavailable
 from tests.support.connections.certificates import MISTAKES, certificates
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 __all__ = ["certificates"]
 
@@ -68,9 +68,9 @@ def broker(rabbitmq_installed, certificates):
         (node.folder / "enabled_plugins").write_text("[rabbitmq_auth_mechanism_ssl].\n")
         start(epmd, stack)
         # Otherwise the node would start a port mapper of its own, which would outlive the test.
-        wait_until("epmd listens", lambda: listens(int(epmd.environment["ERL_EPMD_PORT"])))
+        until(lambda: listens(int(epmd.environment["ERL_EPMD_PORT"])), "epmd listens")
         start(node, stack)
-        wait_until("RabbitMQ serves", lambda: server.ready() and listens(port), within_s=200)
+        until(lambda: server.ready() and listens(port), "RabbitMQ serves", within_s=200)
         yield urlsplit(server.environment()["RABBITMQ_URL"]).password, port
 
 

@@ -21,7 +21,7 @@ from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.membership import Membership
 from tests.support.connections.certificates import KEY_PASSWORD, MISTAKES, certificates
 from tests.support.connections.own_redis import OwnRedis
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 __all__ = ["certificates"]
 
@@ -77,7 +77,7 @@ def sentinel_port(server, certificates, port):
 
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
         try:
-            wait_until("Sentinel listens", listens)
+            until(listens, "Sentinel listens")
             yield own_port
         finally:
             process.kill()
@@ -177,7 +177,7 @@ def test_rule_allows_every_cache(use, denied, backend, options):
     with closing(one.tiers), closing(two.tiers):
         for value in (1, 2):
             one.set("key", value)
-            wait_until("the other cache sees it", lambda value=value: two.get("key") == value)
+            until(lambda value=value: two.get("key") == value, "the other cache sees it")
 
     # A cache tries these once: the key that django-redis would use, and the server's settings.
     assert denied() <= {f"{backend.__name__}:1:key", "config|get", "config"}

@@ -25,9 +25,9 @@ from tests.support.queues.consumption import drained
 from tests.support.security import dumps
 from tests.support.security.key_rotation import empty_stores, reencrypt, use_keys
 from tests.support.security.secret_participants import callback, received
-from tests.support.stack import wait_until
 from tests.support.transactions import ledger
 from tests.support.transactions.recovery import begun, sweep, work_off
+from tests.support.waiting import until
 
 __all__ = ["empty_stores", "use_keys"]
 
@@ -197,12 +197,12 @@ def test_keys_rotate_under_load_and_nothing_is_lost(use_keys):
     def deploy(*keys):
         use_keys(*keys)
         before = [len(orders) for orders in done]
-        wait_until(
-            "every thread uses the new settings",
+        until(
             lambda: (
                 any(thread.done() for thread in threads)
                 or all(len(orders) > count + 2 for orders, count in zip(done, before, strict=True))
             ),
+            "every thread uses the new settings",
             within_s=120,
         )
 

@@ -20,8 +20,9 @@ from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.connections.own_redis import own_redis
 from tests.support.databases import ALIASES
 from tests.support.security.signed_calls import ENCRYPTION, SIGNING, sign
-from tests.support.stack import WORKER, Stack, wait_until
+from tests.support.stack import WORKER, Stack
 from tests.support.transactions import broker
+from tests.support.waiting import until
 
 __all__ = ["own_redis"]
 
@@ -199,7 +200,7 @@ def test_imported_tasks_are_signed_and_encrypted(worker, app, monkeypatch):
     add = tasks.counter_add
 
     chain(add.si("n"), tasks.publish.si("q", "MARKER"), add.si("n", 10)).delay()
-    wait_until("the chain has run", lambda: counter("n").get() == 11, within_s=TIMEOUT_S)
+    until(lambda: counter("n").get() == 11, "the chain has run", within_s=TIMEOUT_S)
     result = tasks.reserve.delay("q")
 
     assert result.get(timeout=TIMEOUT_S)["messages"][0]["body"] == "MARKER"
@@ -231,6 +232,6 @@ def test_signed_calls_on_rabbitmq_with_rpc_replies(rabbitmq_url, stack, settings
         begin = {"name": "billing:pay", "branches": DEPOSITS, "deadline": 900}
         gid = call(app, sign("transaction.begin", begin, **reply))["gid"]
         status = partial(sign, "transaction.status", {"gid": gid}, **reply)
-        wait_until("it has finished", lambda: call(app, status())["applied"], within_s=TIMEOUT_S)
+        until(lambda: call(app, status())["applied"], "it has finished", within_s=TIMEOUT_S)
         # The participant's vote shows that the worker accepted its own internal message.
         assert "bank.a.deposit voted no" in call(app, status())["reason"]

@@ -30,7 +30,7 @@ from coordination.membership import Membership
 from tests.support.connections.certificates import MISTAKES, certificates
 from tests.support.connections.own_zookeeper import OwnZooKeeper
 from tests.support.locks.zookeeper_store import close_for_good
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 __all__ = ["certificates"]
 
@@ -55,7 +55,7 @@ def running(folder, *lines):
 
     server.launch()
     try:
-        wait_until("ZooKeeper serves", serves, within_s=90)
+        until(serves, "ZooKeeper serves", within_s=90)
         yield server
     finally:
         server.kill()
@@ -196,7 +196,7 @@ def test_silent_server_leads_to_a_new_connection_with_the_same_session_and_login
     store.listen(states.append)
 
     drop_connection(store)
-    wait_until("it has reconnected", lambda: "connected" in states)
+    until(lambda: "connected" in states, "it has reconnected")
 
     assert counter("stock").add() == 2
     assert store.session == session
@@ -221,7 +221,7 @@ def test_session_outlives_an_attempt_to_connect_to_a_stalled_server(
         store._client.client.randomize_hosts = False
         store._client.client.hosts.insert(0, stalled.getsockname())
         drop_connection(store)
-        wait_until("it has reconnected", lambda: "connected" in states, within_s=15)
+        until(lambda: "connected" in states, "it has reconnected", within_s=15)
 
     assert store.session == session
 
@@ -257,7 +257,7 @@ def test_tls_mistake_is_named(server, tls_port, certificates, use, host, mistake
             store.execute(Exists("/"))
         return re.search(message, str(caught.value))
 
-    wait_until(f"the error says {message!r}", is_named)
+    until(is_named, f"the error says {message!r}")
 
 
 def test_reply_that_tls_has_already_decrypted_counts_as_readable(certificates):

@@ -11,6 +11,7 @@ from tests.support.dashboard.workers import forget_workers, known
 from tests.support.databases import ALIASES
 from tests.support.supervisor.projects import ROOT, UserProject, in_background
 from tests.support.transactions import broker
+from tests.support.waiting import until
 
 GET = "coordination.counter.get"
 
@@ -141,7 +142,7 @@ def test_plain_celery_worker_serves_concords_tasks_and_reuses_connections_only_f
     with in_background(command, tmp_path, environment) as worker:
         for count, (name, fail) in enumerate(calls, start=1):
             current_app.send_task(name, (fail,), ignore_result=True)
-            worker.wait_until(name, lambda n=count: sessions.read_text().count("\n") == n)
+            until(lambda n=count: sessions.read_text().count("\n") == n, name)
         (heartbeat,) = known().read()
         worker.stop()
 

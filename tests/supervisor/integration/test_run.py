@@ -8,6 +8,7 @@ from django.conf import settings as django_settings
 from tests.support.databases import ALIASES
 from tests.support.supervisor.projects import UserProject, assert_all_exit
 from tests.support.transactions import broker, ledger
+from tests.support.waiting import until
 
 POSTGRESQL = """
 import environ
@@ -78,7 +79,7 @@ def test_without_a_broker_transactions_of_killed_callers_are_recovered(make_proj
     kill_caller(project, options='protocol="saga"', steps=steps)
 
     with project.run() as running:
-        running.wait_until("both are committed", lambda: outcomes() == ["committed"] * 2)
+        until(lambda: outcomes() == ["committed"] * 2, "both are committed")
         assert running.stop() == 0, running.output
 
     assert [ledger.amount(using) for using in ALIASES] == [101, 95, 104]
@@ -95,8 +96,8 @@ def test_with_only_a_broker_url_workers_recover_call_back_and_answer(make_projec
     kill_caller(project, options="then=done.s()")
 
     with project.run("--except", "observe", "--concurrency", "1") as running:
-        running.wait_until("the callback has run", (project.folder / "committed").exists)
-        running.wait_until("it is committed", lambda: outcomes() == ["committed"])
+        until((project.folder / "committed").exists, "the callback has run")
+        until(lambda: outcomes() == ["committed"], "it is committed")
         assert project.shell(BY_NAME).stdout == "True\n", running.output
         family = running.descendants()
         assert running.stop() == 0, running.output

@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from tests.support.supervisor.projects import ROOT, assert_all_exit, in_background
+from tests.support.waiting import until
 
 PROGRAM = """
 import sys
@@ -77,7 +78,7 @@ def test_second_signal_kills_without_waiting(supervise):
             running.process.terminate()
             return running.process.poll() is not None
 
-        running.wait_until("the supervisor exits", has_exited)
+        until(has_exited, "the supervisor exits")
 
     assert "killed first" in running.output
 
@@ -89,12 +90,12 @@ def test_kill_9_of_the_supervisor_leaves_no_descendant(supervise, kill_guard):
         if kill_guard:
             guard, child = sorted(running.children(), key=lambda each: each.name() == "sh")
             guard.kill()
-            running.wait_until(
-                "a new guard has joined the group",
+            until(
                 lambda: any(
                     os.getpgid(each.pid) == guard.pid
                     for each in set(running.children()) - {guard, child}
                 ),
+                "a new guard has joined the group",
             )
         family = running.descendants()
         running.process.kill()

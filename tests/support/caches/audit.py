@@ -19,7 +19,7 @@ from coordination.caches.observe.audited_caches import make_auditor
 from coordination.caches.stores.redis.staleness_reports import ReportStore
 from coordination.caches.stores.redis.store import shard_of
 from coordination.observing.records import Verdict
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 
 def entry(**params: Any) -> dict[str, Any]:
@@ -54,7 +54,7 @@ def sessions(settings: Settings) -> Iterator[WriteMigrateCache]:
     cache = caches["sessions"]
     assert isinstance(cache, WriteMigrateCache)
     cache.set("a", 1)
-    wait_until("it is a node", lambda: cache.get("a") == 1 and cache.nodes() == [cache.node])
+    until(lambda: cache.get("a") == 1 and cache.nodes() == [cache.node], "it is a node")
     yield cache
     cache.tiers.close()
 
@@ -76,7 +76,7 @@ def read_copies(cache: CoherentCache, key: str) -> None:
         cache.get(key)
         return reported_total(cache, "hits") > before
 
-    wait_until("a report", is_reported, pause_s=0.01)
+    until(is_reported, "a report")
 
 
 def head(cache: CoherentCache, number: int, *, ago_s: float) -> bytes:

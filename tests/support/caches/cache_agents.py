@@ -15,6 +15,7 @@ from coordination.caches.backends.coherent import CoherentCache
 from coordination.caches.backends.write_notify import WriteNotifyCache
 from coordination.exceptions import CoordinationError
 from tests.support.runtime.forked_child import fork
+from tests.support.waiting import pass_time
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +94,7 @@ def read_write_work(
                 cache.get(key)
         writes_done.wait(60)
         # Let the staleness bound pass.
-        threading.Event().wait(1.0)
+        pass_time(1.0)
         found = [[key, cache.get(key)] for key in keys]
         with cache.reading("linearizable"):
             return [[key, here, cache.get(key)] for key, here in found]
@@ -120,7 +121,7 @@ def write_work(
                 continue
             assert version is not None
             records.append([key, version.number, time.monotonic()])
-            threading.Event().wait(0.0005)
+            pass_time(0.0005)
         return records
 
     return work

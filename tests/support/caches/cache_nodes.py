@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from coordination.caches.backends.write_migrate import WriteMigrateCache
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 Node = Callable[..., WriteMigrateCache]
 
@@ -29,7 +29,7 @@ def node(location: str) -> Iterator[Node]:
         made.append(cache)
         cache.get("nothing")
         cache.set("something", 1)
-        wait_until("it can own keys", lambda: cache.tiers.ownership.until > 0)
+        until(lambda: cache.tiers.ownership.until > 0, "it can own keys")
         return cache
 
     yield new

@@ -20,7 +20,7 @@ from coordination.caches.stores.redis.write_migrate import store
 from coordination.exceptions import CoordinationError
 from tests.support.linearizability.checker import RecordedCall
 from tests.support.runtime.forked_child import fork
-from tests.support.stack import wait_until
+from tests.support.waiting import pass_time, until
 
 
 class ValueModel:
@@ -53,7 +53,7 @@ class MigratingCacheSettings:
         cache = WriteMigrateCache(self.location, {"KEY_PREFIX": self.prefix, "OPTIONS": options})
         cache.get("nothing")
         cache.set("something", 1)
-        wait_until("it can own keys", lambda: cache.tiers.ownership.until > 0)
+        until(lambda: cache.tiers.ownership.until > 0, "it can own keys")
         return cache
 
 
@@ -136,7 +136,7 @@ def _contend(
     process = f"{os.getpid()}.{thread}"
     rng, number = random.Random(process), 0
     while time.monotonic() < until:
-        threading.Event().wait(0.002)
+        pass_time(0.002)
         number += 1
         key, chosen = rng.choice(keys), rng.random()
         if chosen < 0.05:

@@ -15,6 +15,7 @@ from coordination.exceptions import CoordinationError
 from coordination.observing.polling_loop import PollIntervals, run_loop
 from tests.support.runtime.forked_child import fork
 from tests.support.shop.fixtures import row
+from tests.support.waiting import pass_time
 
 KEYS = 12
 
@@ -57,7 +58,7 @@ def write_work(cache: WriteBackCache, log: Path, *, first: int) -> Callable[[], 
                 except CoordinationError:
                     continue
                 file.write(f"{key} {number}\n")
-                threading.Event().wait(0.0005)
+                pass_time(0.0005)
 
     return work
 

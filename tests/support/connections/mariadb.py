@@ -6,7 +6,6 @@ import shutil
 import subprocess
 import sys
 import tempfile
-import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -17,6 +16,7 @@ import pytest
 
 from config.servers.ports import free_port
 from tests.support.environment import missing
+from tests.support.waiting import until
 
 UNPACKED = f"{sys.prefix}/mariadb/usr/sbin"
 """Where `.ci/mariadb` puts the server."""
@@ -73,9 +73,8 @@ def running_mariadb() -> Iterator[MariaDB]:
         with log.open("wb") as output:
             process = subprocess.Popen(command, stdout=output, stderr=output)
         try:
-            while not _accepts_connections(server):
-                assert process.poll() is None, log.read_text()
-                threading.Event().wait(0.05)
+            until(lambda: _accepts_connections(server) or process.poll() is not None)
+            assert process.poll() is None, log.read_text()
             yield server
         finally:
             process.kill()

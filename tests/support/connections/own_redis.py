@@ -14,6 +14,7 @@ import redis
 from pytest_django import Settings
 
 from config.servers.ports import free_port
+from tests.support.waiting import until
 
 
 class OwnRedis:
@@ -46,10 +47,8 @@ class OwnRedis:
         """Suspend the server. Its sockets stay open."""
         os.kill(self.process.pid, signal.SIGSTOP)
         # The server keeps running until one of its threads has handled the signal.
-        while (
-            Path(f"/proc/{self.process.pid}/stat").read_text().rpartition(")")[2].split()[0] != "T"
-        ):
-            threading.Event().wait(0.001)
+        stat = Path(f"/proc/{self.process.pid}/stat")
+        until(lambda: stat.read_text().rpartition(")")[2].split()[0] == "T")
 
     def thaw(self) -> None:
         """Resume the server."""

@@ -18,7 +18,7 @@ from kazoo.protocol.serialization import CloseInstance, Connect
 
 from config.servers import binaries
 from config.servers.ports import free_port
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 _COMMIT = 14
 
@@ -44,7 +44,7 @@ class OwnZooKeeper:
     def start(self) -> None:
         """Start the server with its existing data, and wait until it serves requests."""
         self.launch()
-        wait_until("ZooKeeper serves", lambda: bool(self.mode()), pause_s=0.02)
+        until(lambda: bool(self.mode()), "ZooKeeper serves")
 
     def launch(self) -> None:
         """Start the server without waiting."""
@@ -95,7 +95,7 @@ class OwnZooKeeper:
         """Suspend the server. Its sockets stay open."""
         os.kill(self.process.pid, signal.SIGSTOP)
         # Its threads keep running until one of them has handled the signal.
-        wait_until("ZooKeeper is frozen", self._is_frozen, pause_s=0.001)
+        until(self._is_frozen, "ZooKeeper is frozen")
 
     def _is_frozen(self) -> bool:
         threads = Path(f"/proc/{self.process.pid}/task").glob("*/stat")

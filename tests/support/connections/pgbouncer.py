@@ -3,7 +3,6 @@
 import os
 import shutil
 import subprocess
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,6 +14,7 @@ from coordination.connections.postgresql import listener
 from coordination.connections.postgresql import pool as connection_pool
 from tests.support.databases import ALIASES
 from tests.support.environment import missing
+from tests.support.waiting import until
 
 CONFIGURATION = """
 [databases]
@@ -40,9 +40,8 @@ def pool(transactional_db: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     as_nobody = ("-u", "nobody") if os.geteuid() == 0 else ()
     with (tmp_path / "pgbouncer.log").open("wb") as log:
         process = subprocess.Popen([program, *as_nobody, configuration], stdout=log, stderr=log)
-    while not listens(port):
-        assert process.poll() is None, (tmp_path / "pgbouncer.log").read_text()
-        threading.Event().wait(0.01)
+    until(lambda: listens(port) or process.poll() is not None)
+    assert process.poll() is None, (tmp_path / "pgbouncer.log").read_text()
     for alias in ALIASES:
         connections[alias].close()
         monkeypatch.setitem(connections[alias].settings_dict, "PORT", port)

@@ -2,7 +2,6 @@
 
 import shutil
 import subprocess
-import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import replace
@@ -16,7 +15,7 @@ from config.servers.ports import free_port
 from config.servers.postgresql import PostgreSQL
 from config.servers.processes import Program
 from config.servers.run_folder import RunFolder
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 
 class Member:
@@ -44,14 +43,11 @@ class Member:
                 group=None if account is None else account.gid,
                 extra_groups=None if account is None else [],
             )
-        while True:
-            try:
-                self.ask("SELECT 1")
-            except psycopg.OperationalError:
-                assert self._process.poll() is None, program.log.read_text()
-                threading.Event().wait(0.02)
-            else:
-                return
+        until(
+            lambda: self._process.poll() is not None or self.ask("SELECT 1"),
+            retry_on=psycopg.OperationalError,
+        )
+        assert self._process.poll() is None, program.log.read_text()
 
     def stop(self) -> None:
         """Shut the server down cleanly."""
@@ -116,7 +112,7 @@ class Pair:
         self.standby.start()
         self.primary.set("synchronous_standby_names", "*")
         following = "SELECT 1 FROM pg_stat_replication WHERE sync_state = 'sync'"
-        wait_until("it follows", lambda: bool(self.primary.ask(following)), pause_s=0.01)
+        until(lambda: bool(self.primary.ask(following)), "it follows")
 
     def fail_over(self) -> None:
         """Kill the primary and promote the standby."""

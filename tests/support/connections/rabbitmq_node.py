@@ -3,7 +3,6 @@
 import os
 import signal
 import subprocess
-import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -12,6 +11,7 @@ from urllib.parse import urlsplit
 import amqp
 
 from config.servers import Servers, binaries
+from tests.support.waiting import until
 
 
 class Node:
@@ -64,8 +64,9 @@ class Node:
         os.kill(pid, signal.SIGSTOP)
         # Each thread keeps running, and can still reply, until it has handled the signal.
         threads = list(Path(f"/proc/{pid}/task").glob("*/stat"))
-        while any(each.read_text().rpartition(")")[2].split()[0] != "T" for each in threads):
-            threading.Event().wait(0.001)
+        until(
+            lambda: all(each.read_text().rpartition(")")[2].split()[0] == "T" for each in threads)
+        )
         try:
             yield
         finally:

@@ -15,7 +15,7 @@ from redis.crc import key_slot
 
 from config.servers.ports import free_port
 from tests.support.connections.own_redis import OwnRedis
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 SLOTS = 16_384
 
@@ -82,7 +82,7 @@ class RedisCluster:
         else:
             server.start()
         with server.client() as client:
-            wait_until("it follows", lambda: _follows(client))
+            until(lambda: _follows(client), "it follows")
 
     def start_migration(self, key: str, to: OwnRedis) -> None:
         """Start migrating a key's slot. Requests for missing keys are redirected to `to`."""
@@ -143,12 +143,12 @@ class RedisCluster:
             client.execute_command("CLUSTER SET-CONFIG-EPOCH", epoch)
         for server, bus in zip(self.servers[1:], buses[1:], strict=True):
             clients[0].execute_command("CLUSTER MEET", "127.0.0.1", server.port, bus)
-        wait_until("all know each other", lambda: all(map(self._is_whole, clients)))
+        until(lambda: all(map(self._is_whole, clients)), "all know each other")
         for number, replica in enumerate(clients[self._number :]):
             primary = clients[number].execute_command("CLUSTER MYID")
             replica.execute_command("CLUSTER REPLICATE", primary)
         for replica in clients[self._number :]:
-            wait_until("it follows", lambda replica=replica: _follows(replica))
+            until(lambda replica=replica: _follows(replica), "it follows")
 
     def _is_whole(self, client: redis.Redis) -> bool:
         info = client.execute_command("CLUSTER INFO")

@@ -1,17 +1,15 @@
 """Fixtures for a Redis primary with a replica, monitored by Sentinel."""
 
 import subprocess
-import threading
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 import redis
 
 from config.servers.ports import free_port
-from coordination.exceptions import CoordinationError
 from tests.support.connections.own_redis import OwnRedis
+from tests.support.waiting import until
 
 SENTINEL_CONFIG = """
 port {port}
@@ -20,7 +18,6 @@ sentinel monitor orders 127.0.0.1 {primary} 1
 sentinel down-after-milliseconds orders 300
 sentinel failover-timeout orders 2000
 """
-FAILOVER_S = 20
 
 
 @pytest.fixture
@@ -47,17 +44,9 @@ def location(own_redis: OwnRedis, replica: OwnRedis, tmp_path: Path) -> Iterator
     command = ["redis-server", str(settings), "--sentinel"]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
         with redis.Redis(port=port, decode_responses=True) as client:
-            wait_through_failover(lambda: client.sentinel_master("orders")["num-slaves"] == 1)
+            until(
+                lambda: client.sentinel_master("orders")["num-slaves"] == 1,
+                retry_on=redis.RedisError,
+            )
         yield f"redis+sentinel://127.0.0.1:{dead},127.0.0.1:{port}/orders/0"
         process.kill()
-
-
-def wait_through_failover(met: Callable[[], bool]) -> None:
-    end = time.monotonic() + FAILOVER_S
-    while True:
-        try:
-            if met():
-                return
-        except (redis.RedisError, CoordinationError):
-            assert time.monotonic() < end
-        threading.Event().wait(0.05)

@@ -13,7 +13,7 @@ from coordination.exceptions import CoordinationError
 from tests.support.linearizability.checker import RecordedCall
 from tests.support.linearizability.counter_model import UNSEEN
 from tests.support.locks.lock_agents import Agent, AgentLog
-from tests.support.locks.store_requests import pass_time
+from tests.support.waiting import pass_time
 
 
 def counting(alias: str, name: str, *, seconds: float) -> Callable[[AgentLog], None]:

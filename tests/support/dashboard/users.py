@@ -4,10 +4,8 @@ import os
 import signal
 import subprocess
 import sys
-import time
 import urllib.request
 from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -23,10 +21,10 @@ from coordination.connections.postgresql import listener, pool
 from coordination.health.queries import MARKER
 from tests.support.dashboard.workers import forget_workers
 from tests.support.environment import database_urls
+from tests.support.waiting import until
 
 ROOT = Path(__file__).resolve().parents[3]
 PASSWORD = "tell-no-one-7"
-START_S = 30
 # The health probe and the audit log keep their connections for a while, between statements.
 OTHERS = f"""
 SELECT array_agg(query) FROM pg_stat_activity WHERE datname = current_database()
@@ -66,12 +64,8 @@ class Web:
                 stdout=log,
                 stderr=log,
             )
-        until = time.monotonic() + START_S
-        while not self._answers():
-            assert time.monotonic() < until, "the web process did not start"
-            with suppress(subprocess.TimeoutExpired):
-                self.process.wait(timeout=0.05)
-                raise AssertionError(self.log.read_text())
+        until(lambda: self._answers() or self.process.poll() is not None)
+        assert self.process.poll() is None, self.log.read_text()
 
     def _answers(self) -> bool:
         try:
@@ -128,15 +122,8 @@ def settled(transactional_db: None) -> Iterator[None]:
     # Close this process's own connections, which the lock tests leave open.
     listener.stop_all()
     pool.drop_all()
-    until = time.monotonic() + START_S
     with connection.cursor() as cursor:
-        while True:
-            cursor.execute(OTHERS)
-            (others,) = cursor.fetchone()
-            if not others:
-                return
-            assert time.monotonic() < until, f"connections of others stay open: {others}"
-            cursor.execute("SELECT pg_sleep(0.02)")
+        until(lambda: not cursor.execute(OTHERS).fetchone()[0], "other connections are closed")
 
 
 def make_user(name: str, *permissions: str, **fields: Any) -> User:

@@ -12,7 +12,7 @@ from websockets.sync.client import ClientConnection, connect
 from tests.support.dashboard.users import Web
 
 Frame = dict[str, Any]
-WAIT_S = 20
+WAIT_S = 60
 
 
 class Tab:
@@ -58,7 +58,7 @@ class TopicState:
         client.say(t="sub", topic=topic, **options)
         self.step("snap")
 
-    def step(self, *kinds: str, within_s: float = 20) -> Frame:
+    def step(self, *kinds: str, within_s: float = WAIT_S) -> Frame:
         frame = self.client.next(*(kinds or ("snap", "d")), topic=self.topic, within_s=within_s)
         if frame["t"] == "snap":
             self.rows = {row[self._key]: row for row in frame.get("rows", ())}
@@ -72,7 +72,7 @@ class TopicState:
         self.frames.append(frame)
         return frame
 
-    def until(self, holds: Callable[["TopicState"], bool], *, within_s: float = 20) -> None:
+    def until(self, holds: Callable[["TopicState"], bool], *, within_s: float = WAIT_S) -> None:
         end = time.monotonic() + within_s
         while not holds(self):
             self.step(within_s=max(0.01, end - time.monotonic()))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from typing import Any
 
 from asgiref.sync import sync_to_async
@@ -11,6 +10,7 @@ from django.contrib.auth.models import Group
 from coordination.django_tasks.framework import TaskContext, task
 from coordination.testing.child_processes import die
 from tests.support.queues.handlers import write
+from tests.support.waiting import pass_time
 
 
 @task
@@ -44,7 +44,7 @@ def unspeakable() -> object:
 @task
 def slow(name: str) -> str:
     write(f"begun {name}")
-    threading.Event().wait(1)
+    pass_time(1)
     write(f"done {name}")
     return name
 

@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 from django.core.management import call_command
 
-from tests.support.stack import wait_until
 from tests.support.threads import disconnected
+from tests.support.waiting import until
 
 
 def run_until(condition, command):
@@ -15,7 +15,7 @@ def run_until(condition, command):
 
     def stop_when_done():
         try:
-            wait_until(f"the effect of `concord {command}`", condition)
+            until(condition, f"the effect of `concord {command}`")
         finally:
             os.kill(os.getpid(), signal.SIGTERM)
 

@@ -10,7 +10,7 @@ from django.http import HttpResponse
 from django.test import RequestFactory
 
 from coordination.caches import read_your_writes
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 # The guide requires this for write-back.
 redis.Redis.from_url(os.environ["REDIS_URL"]).config_set("appendonly", "yes")
@@ -71,4 +71,4 @@ def check_writer_becomes_owner(carts):
         carts.set("cart:7", ["tea"])
         return carts.owner("cart:7") == carts.node
 
-    wait_until("the writer owns the key", write_takes_the_key)
+    until(write_takes_the_key, "the writer owns the key")

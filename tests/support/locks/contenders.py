@@ -8,8 +8,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from coordination import lock
-from tests.support.locks.store_requests import held, pass_time
+from tests.support.locks.store_requests import held
 from tests.support.runtime.forked_child import fork, succeeded
+from tests.support.waiting import pass_time
 
 
 def all_served(alias: str, folder: Path, *, processes: int, rounds: int) -> list[str]:

@@ -1,8 +1,6 @@
 """Celery tasks for continuation tests. Each logs its progress to a Redis list."""
 
 import os
-import threading
-import time
 from typing import Any
 
 import psycopg
@@ -11,6 +9,7 @@ from django.db import connections
 from redis import Redis
 
 from coordination import locked
+from tests.support.waiting import pass_time
 
 TOLD = "test:told"
 GO = "test:go"
@@ -34,9 +33,9 @@ def log(*words: object) -> None:
 @shared_task(name="test.body", bind=True, ignore_result=True)
 def body(self: Any, who: str, seconds: float = 0) -> None:
     log("begin", who, self.request.headers["concord_token"])
-    until = time.monotonic() + seconds
-    while time.monotonic() < until:
-        threading.Event().wait(0.02)
+    # Short steps, between which an exception from another thread can interrupt the task.
+    for _ in range(round(seconds / 0.02)):
+        pass_time(0.02)
     log("end", who, self.request.headers["concord_token"])
 
 

@@ -18,8 +18,8 @@ from coordination import lock
 from coordination.exceptions import CoordinationError, LockLost, NotOwner
 from coordination.locks.client.grant import Grant
 from tests.support.linearizability.checker import RecordedCall
-from tests.support.locks.store_requests import pass_time
 from tests.support.runtime.forked_child import fork
+from tests.support.waiting import pass_time
 
 TABLES = """
 CREATE TABLE IF NOT EXISTS test_guarded (name text PRIMARY KEY, token bigint NOT NULL);

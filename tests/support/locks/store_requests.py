@@ -1,8 +1,6 @@
 """Helpers for sending requests directly to a lock store and waiting for the results."""
 
 import secrets
-import threading
-from collections.abc import Callable
 
 from coordination.locks.client.grant import Grant
 from coordination.locks.core.types import (
@@ -14,7 +12,6 @@ from coordination.locks.core.types import (
     ResourceKind,
 )
 from coordination.locks.stores.protocol import LockStore
-from tests.support.stack import wait_until
 
 WAITER_TTL_MS = 5_000
 
@@ -47,15 +44,3 @@ def expect_granted(answer: object) -> Granted:
 
 def lock_info(store: LockStore, name: str) -> LockInfo:
     return store.info(Resource(ResourceKind.LOCK, name))
-
-
-def until(what: Callable[[], bool], *, within_s: float = 20) -> float:
-    """Wait until the condition holds and return the seconds waited. Fails within a default
-    lease.
-    """
-    return wait_until("what a test waits for", what, within_s=within_s, pause_s=0.005)
-
-
-def pass_time(seconds: float) -> None:
-    """Sleep, for example until a lease expires. The store's clock cannot be mocked."""
-    threading.Event().wait(seconds)

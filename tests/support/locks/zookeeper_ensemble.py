@@ -11,8 +11,8 @@ from coordination import registry
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
 from tests.support.connections.own_zookeeper import OwnZooKeeper
-from tests.support.locks.store_requests import until
 from tests.support.locks.zookeeper_store import client_of, frozen
+from tests.support.waiting import until
 
 NUMBERS = (1, 2, 3)
 
@@ -38,7 +38,7 @@ class Ensemble:
         for each in self.servers:
             if each.process.poll() is not None:
                 each.launch()
-        until(lambda: all(each.mode() for each in self.servers), within_s=30)
+        until(lambda: all(each.mode() for each in self.servers))
 
     def _accepts_sessions(self) -> bool:
         with suppress(KazooTimeoutError), self.servers[0].client():
@@ -72,7 +72,7 @@ class Ensemble:
             registry.zookeeper_store("zookeeper").close()
             return False
 
-        until(found, within_s=30)
+        until(found)
         server = self.connected()
         assert server is not None
         return server
@@ -96,7 +96,7 @@ def highest_token_with_retries(store: ZooKeeperLocks) -> int:
             return False
         return True
 
-    until(responded, within_s=30)
+    until(responded)
     return tokens[0]
 
 

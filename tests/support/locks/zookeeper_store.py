@@ -20,7 +20,7 @@ from coordination.locks.core.types import ResourceKind
 from coordination.locks.stores.backends import lock_store
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
 from tests.support.connections.own_zookeeper import OwnZooKeeper
-from tests.support.locks.store_requests import until
+from tests.support.waiting import until
 
 DEADLINE_S = 0.5
 SESSION_S = 2.0

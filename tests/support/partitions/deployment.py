@@ -19,7 +19,8 @@ from tests.support.partitions.network import Network
 from tests.support.partitions.postgresql import LinkedPair, linked_pair
 from tests.support.partitions.rabbitmq import LinkedCluster, linked_cluster
 from tests.support.partitions.zookeeper import LinkedEnsemble, linked_ensemble
-from tests.support.stack import Stack, wait_until
+from tests.support.stack import Stack
+from tests.support.waiting import until
 
 ROOT = Path(__file__).resolve().parents[3]
 CLIENT = ("-m", "tests.support.partitions.client")
@@ -104,22 +105,21 @@ class Load:
         """Wait until each of the clients has completed a new call of each kind."""
         since = now()
         for kind in kinds:
-            wait_until(
-                f"{kind} in clients {sorted(clients)}",
+            until(
                 lambda kind=kind: (
                     {each.client for each in self.history.read(kind, since=since)} >= set(clients)
                 ),
+                f"{kind} in clients {sorted(clients)}",
                 within_s=WITHIN_S,
-                pause_s=0.25,
             )
 
     def stop_and_check(self) -> None:
         """Require progress, stop the load, let Concord finish its work, and check every rule."""
         self.wait_for(*WORK)
         (self.history.folder / STOP_FILE).touch()
-        wait_until("the clients stop", self._has_stopped, within_s=WITHIN_S, pause_s=0.25)
+        until(self._has_stopped, "the clients stop", within_s=WITHIN_S)
         with suppress(AssertionError):  # the invariants name what is missing
-            wait_until("the work is finished", self._is_finished, within_s=WITHIN_S, pause_s=0.5)
+            until(self._is_finished, "the work is finished", within_s=WITHIN_S)
         self._wait_for_verdicts()
         broken = violations(self.history.read(), self._deployment.final_state())
         reported = "SELECT sentence FROM concord_violation"
@@ -151,11 +151,10 @@ class Load:
         fresh = (
             f"SELECT name FROM concord_verdict WHERE checked_at > '{since}' AND state <> 'CHECKING'"
         )
-        wait_until(
-            "the observer updates its verdicts",
+        until(
             lambda: {("atomicity",), ("mutual_exclusion",)} <= set(query("concord", fresh)),
+            "the observer updates its verdicts",
             within_s=WITHIN_S,
-            pause_s=0.5,
         )
 
 

@@ -9,7 +9,7 @@ import psycopg
 
 from tests.support.connections.postgresql_pair import Member, Pair, pair
 from tests.support.partitions.network import Network
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 _WAITING = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
 _FOLLOWING = "SELECT 1 FROM pg_stat_replication WHERE sync_state = 'sync'"
@@ -39,7 +39,7 @@ class LinkedPair:
         ((direct,),) = standby.ask("SHOW primary_conninfo")
         standby.set("primary_conninfo", f"{direct} port={port} application_name=linked")
         linked = f"{_FOLLOWING} AND application_name = 'linked'"
-        wait_until("the standby follows", lambda: bool(primary.ask(linked)), within_s=60)
+        until(lambda: bool(primary.ask(linked)), "the standby follows")
 
     def promote(self) -> None:
         """Promote the standby. The former primary keeps running."""

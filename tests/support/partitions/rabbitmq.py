@@ -17,7 +17,7 @@ from config.servers.processes import Program
 from config.servers.rabbitmq import RabbitMQ
 from config.servers.run_folder import RunFolder
 from tests.support.partitions.network import LOOPBACK, Network
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 NUMBERS = (1, 2, 3)
 CONFIGURATION = """
@@ -59,7 +59,7 @@ class ClusterNode:
         self._cookie = self._program.folder / ".erlang.cookie"
         self._configure(CONFIGURATION)
         self._spawn(self._mapper)
-        wait_until("epmd listens", lambda: listens(self._mapper_port))
+        until(lambda: listens(self._mapper_port), "epmd listens")
 
     def join(self, first: "ClusterNode") -> None:
         """Make this node join the cluster of `first`, and adopt its user, when it starts."""
@@ -87,12 +87,12 @@ class ClusterNode:
 
     def wait_until_ready(self) -> None:
         """Wait until the node accepts clients."""
-        wait_until(f"{self.name} accepts clients", self.server.ready, within_s=120, pause_s=0.2)
+        until(self.server.ready, f"{self.name} accepts clients", within_s=120)
 
     def wait_until_paused(self) -> None:
         """Wait until the node has noticed that it is in the minority, and refuses clients."""
         port = urlsplit(self.url).port
-        wait_until(f"{self.name} pauses", lambda: not listens(port), within_s=90, pause_s=0.2)
+        until(lambda: not listens(port), f"{self.name} pauses", within_s=90)
 
     def nodes_in(self, call: str) -> list[int]:
         """Call an Erlang function on this node, and return the numbers of the nodes in its result.
@@ -148,7 +148,7 @@ class LinkedCluster:
             views[:] = [self.nodes[number].nodes_in(call) for number in numbers]
             return any(all(view == [number] for view in views) for number in numbers)
 
-        wait_until(f"the queue {queue} has a leader", is_settled, within_s=90, pause_s=0.5)
+        until(is_settled, f"the queue {queue} has a leader", within_s=90)
         return views[0][0]
 
 

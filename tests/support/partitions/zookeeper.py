@@ -11,7 +11,7 @@ import psutil
 from config.servers.ports import free_port
 from tests.support.connections.own_zookeeper import OwnZooKeeper
 from tests.support.partitions.network import LOOPBACK, Network
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 NUMBERS = (1, 2, 3)
 
@@ -72,7 +72,7 @@ class LinkedEnsemble:
             serving = {number for number, mode in modes.items() if mode}
             return serving == set(NUMBERS) - {without} and "leader" in modes.values()
 
-        wait_until("ZooKeeper elects a leader", is_settled, within_s=90, pause_s=0.2)
+        until(is_settled, "ZooKeeper elects a leader", within_s=90)
         return next(number for number, mode in modes.items() if mode == "leader")
 
 

@@ -13,8 +13,8 @@ from typing import Any
 from coordination import queue
 from coordination.exceptions import CoordinationError, StaleReceipt
 from coordination.queues.api import Delivery, Queue
-from tests.support.locks.store_requests import pass_time
 from tests.support.runtime.forked_child import fork
+from tests.support.waiting import pass_time
 
 
 class AgentLog:

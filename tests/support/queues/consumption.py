@@ -1,9 +1,5 @@
 """Functions that reserve, drain and check queues in tests."""
 
-import threading
-import time
-from collections.abc import Callable
-
 from coordination.queues.api import Delivery, Queue
 
 DEADLINE_S = 20.0
@@ -23,14 +19,6 @@ def drained(q: Queue, *, at_least: int = 0) -> list[Delivery]:
         q.ack(taken)
         found += taken
     return found
-
-
-def until(true: Callable[[], bool]) -> None:
-    """Poll until the condition is true."""
-    ends = time.monotonic() + DEADLINE_S
-    while not true():
-        assert time.monotonic() < ends, "the condition did not become true in time"
-        threading.Event().wait(0.01)
 
 
 def balanced(q: Queue) -> None:

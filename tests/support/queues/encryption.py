@@ -15,7 +15,7 @@ from coordination.queues.core.types import (
     Settlement,
 )
 from coordination.security.reencryption import ScannedBatch, ValueLocation
-from tests.support.queues.consumption import until
+from tests.support.waiting import until
 
 MARKER = "marker-4111"
 

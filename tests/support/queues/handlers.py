@@ -1,10 +1,10 @@
 """Handlers for a consumer in a separate process. They log what they do to a file."""
 
 import os
-import threading
 from pathlib import Path
 
 from coordination.queues.api import Delivery
+from tests.support.waiting import pass_time
 
 LOG = "TEST_QUEUE_LOG"
 
@@ -25,5 +25,5 @@ def record(message: Delivery) -> None:
 
 def slow(message: Delivery) -> None:
     write(f"begun {message.body}")
-    threading.Event().wait(1)
+    pass_time(1)
     write(f"done {message.body}")

@@ -25,6 +25,7 @@ from coordination.transactions.messaging import backpressure  # noqa: E402
 from coordination.transactions.participants import breakers  # noqa: E402
 from tests.support.runtime.steps import WAIT_S, failures_of, lock_stores, queue_stores  # noqa: E402
 from tests.support.setups.project import workout  # noqa: E402
+from tests.support.waiting import pass_time  # noqa: E402
 
 NAME = uuid4().hex
 STEPS = [
@@ -48,7 +49,7 @@ def fork_while_a_thread_holds(mutexes):
     # Without hooks, the child hangs if another thread is waiting for the GIL at the fork.
     interval = sys.getswitchinterval()
     sys.setswitchinterval(10_000)
-    threading.Event().wait(0.05)
+    pass_time(0.05)
     pid = os.fork() if sys.argv[1] == "hooks" else ctypes.PyDLL(None).fork()
     if pid:
         sys.setswitchinterval(interval)

@@ -27,9 +27,10 @@ from coordination import runtime  # noqa: E402
 from coordination.exceptions import Deadlock  # noqa: E402
 from coordination.locks.client.lease_renewal import lease_renewer  # noqa: E402
 from coordination.membership.api import Membership  # noqa: E402
-from tests.support.runtime.steps import WAIT_S, failures_of, lock_stores, wait_until  # noqa: E402
+from tests.support.runtime.steps import WAIT_S, failures_of, lock_stores  # noqa: E402
 from tests.support.setups.project import workout  # noqa: E402
 from tests.support.setups.project.shop.models import Entry  # noqa: E402
+from tests.support.waiting import until  # noqa: E402
 
 TTL_S = 4
 
@@ -116,7 +117,7 @@ def the_parents_greenlets_end_in_a_child(store):
         if (pid := os.fork()) == 0:
             try:
                 assert concord.lock(name, using=store).acquire(wait=0.2) is None
-                wait_until(lambda: all(each.dead for each in concord_greenlets))
+                until(lambda: all(each.dead for each in concord_greenlets))
                 os._exit(0)
             finally:
                 os._exit(1)
@@ -135,7 +136,7 @@ def main():
     first_expiry = early_grant.expires_at
 
     def leases_from_before_the_patch_are_renewed(store):
-        wait_until(lambda: early_grant.expires_at > first_expiry)
+        until(lambda: early_grant.expires_at > first_expiry)
         assert members.still_member()
         early_grant.release()
 

@@ -13,8 +13,8 @@ django.setup()
 
 import coordination as concord  # noqa: E402
 from coordination.membership.api import Membership  # noqa: E402
-from tests.support.runtime.steps import wait_until  # noqa: E402
 from tests.support.setups.project import workout  # noqa: E402
+from tests.support.waiting import until  # noqa: E402
 
 NAME = uuid4().hex
 STEPS = [workout.locks, workout.counters, workout.queues, workout.transactions]
@@ -37,7 +37,7 @@ def used():
 def holding():
     assert "forked" in GRANT.lost
     first_expiry = GRANT.expires_at
-    wait_until(lambda: concord.lock(NAME).info().holders[0].until > first_expiry)
+    until(lambda: concord.lock(NAME).info().holders[0].until > first_expiry)
     return {}
 
 

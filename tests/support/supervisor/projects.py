@@ -9,7 +9,7 @@ from pathlib import Path
 
 import psutil
 
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 ROOT = Path(__file__).resolve().parents[3]
 MANAGE = """
@@ -77,13 +77,7 @@ class BackgroundSupervisor:
         return self._log.read_text()
 
     def wait_for(self, text, count=1):
-        self.wait_until(repr(text), lambda: self.output.count(text) >= count)
-
-    def wait_until(self, what, holds):
-        try:
-            wait_until(what, holds, within_s=90)
-        except AssertionError as error:
-            raise AssertionError(f"{error}\n{self.output}") from None
+        until(lambda: self.output.count(text) >= count, repr(text), within_s=90)
 
     def children(self):
         return psutil.Process(self.process.pid).children()
@@ -107,6 +101,9 @@ def in_background(command, folder, environment=None) -> Iterator[BackgroundSuper
         )  # fmt: skip
     try:
         yield BackgroundSupervisor(process, log)
+    except AssertionError as error:
+        error.add_note(log.read_text())
+        raise
     finally:
         process.kill()
         process.wait()
@@ -120,4 +117,4 @@ def assert_all_exit(processes):
             return True
 
     assert processes
-    wait_until("every descendant exits", lambda: all(map(is_gone, processes)))
+    until(lambda: all(map(is_gone, processes)), "every descendant exits")

@@ -2,9 +2,9 @@
 
 import os
 import signal
-import threading
 
 from tests.support.stack import frozen_process
+from tests.support.waiting import pass_time
 
 
 def kill(servers, name):
@@ -22,4 +22,4 @@ def restart_server(servers, name):
 
 def freeze(servers, name, seconds=8):
     with frozen_process(servers.pid(name)):
-        threading.Event().wait(seconds)
+        pass_time(seconds)

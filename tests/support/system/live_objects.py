@@ -9,6 +9,8 @@ import sys
 import threading
 from pathlib import Path
 
+from tests.support.waiting import pass_time
+
 FOLDER_VARIABLE = "SOAK_LIVE_OBJECTS_FOLDER"
 REPORT_EVERY_S = 30
 
@@ -23,7 +25,7 @@ def start_reporting():
             gc.collect()  # The observer rarely collects, so garbage would look like a leak.
             draft.write_text(str(sys.getallocatedblocks()))
             draft.replace(path)
-            threading.Event().wait(REPORT_EVERY_S)
+            pass_time(REPORT_EVERY_S)
 
     threading.Thread(target=report, name="live-objects", daemon=True).start()
 

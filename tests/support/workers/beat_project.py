@@ -14,6 +14,8 @@ from pathlib import Path
 import django
 from django.conf import settings
 
+from tests.support.waiting import pass_time
+
 FOLDER, SECONDS = Path(sys.argv[1]), float(sys.argv[2])
 BEATS, QUEUE = 4, "test.beats"
 
@@ -59,7 +61,7 @@ if __name__ == "__main__":
         scheduler = SharedDatabaseScheduler(app)
         end = time.monotonic() + SECONDS
         while (left := end - time.monotonic()) > 0:
-            threading.Event().wait(min(left, max(0.0, scheduler.tick())))
+            pass_time(min(left, max(0.0, scheduler.tick())))
 
     threads = [threading.Thread(target=beat) for _ in range(BEATS)]
     for each in threads:

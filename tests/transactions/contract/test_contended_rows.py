@@ -16,9 +16,9 @@ from coordination.transactions.core.types import ROW_REGISTER, BranchBallot, For
 from coordination.transactions.stores.postgresql.store import BEGIN, DECIDE, VOTE
 from coordination.transactions.stores.tables import Transaction
 from tests.support.databases import ALIASES
-from tests.support.stack import wait_until
 from tests.support.threads import at_once, disconnected
 from tests.support.transactions import rows
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
@@ -159,10 +159,10 @@ def test_claim_and_vote_in_different_branch_order_do_not_deadlock() -> None:
             lock = "SELECT FROM concord_branch WHERE transaction_id = %s AND seq = 1 FOR UPDATE"
             cursor.execute(lock, [gid])
             claiming = threads.submit(disconnected, partial(store.claim, gid, [1, 2]))
-            wait_until("the claim to wait", lambda: waiting() == 1, pause_s=0.005)
+            until(lambda: waiting() == 1, "the claim to wait")
             vote = partial(store.vote, gid, ballots, by=rows.BY)
             voting = threads.submit(disconnected, vote)
-            wait_until("the vote to wait", lambda: waiting() == 2, pause_s=0.005)
+            until(lambda: waiting() == 2, "the vote to wait")
         assert len(claiming.result(30)) == 2
         told = voting.result(30)
     assert told is not None

@@ -1,6 +1,5 @@
 """The rules for the three steps of a TCC participant, on PostgreSQL and on SQLite."""
 
-import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -16,6 +15,7 @@ from tests.support.databases import ALIASES
 from tests.support.threads import disconnected
 from tests.support.transactions import branch_modes
 from tests.support.transactions.branch_modes import LITE, TCC, execute
+from tests.support.waiting import pass_time
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
@@ -97,7 +97,7 @@ def test_a_reserve_that_committed_by_itself_and_failed_is_cancelled(place: TCC) 
 
 
 def test_reserve_that_returns_after_the_deadline_votes_no(place: TCC) -> None:
-    place.meanwhile = lambda: assert_not(threading.Event().wait(0.06))
+    place.meanwhile = lambda: assert_not(pass_time(0.06))
     work = place.work(remaining_ms=50)
 
     ballot = place.prepare(work)

@@ -10,9 +10,9 @@ from django.db import connections
 from config.servers import Servers
 from coordination.observing.records import Verdict, Violation
 from coordination.transactions.stores.tables import Transaction
-from tests.support.stack import wait_until
 from tests.support.transactions import receipt_participants
 from tests.support.transactions.crashes.crash_run import EVERY_KILL, CrashRun, Kill, sample
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.alone,
@@ -50,7 +50,7 @@ def check(run: CrashRun, kills: tuple[Kill, ...]) -> None:
     print(f"{len(kills)} kills, {ended} transactions, all ended {took_s:.1f} s after the last")
     # Not a comparison with `ended`: a message that was still queued can begin another transaction.
     unaudited = Transaction.objects.filter(audited_at__isnull=True)
-    wait_until("every transaction audited", lambda: not unaudited.exists())
+    until(lambda: not unaudited.exists(), "every transaction audited")
 
     assert run.left_prepared() == []
     assert run.conserved()

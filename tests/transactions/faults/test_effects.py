@@ -16,7 +16,6 @@ from coordination.transactions.execution import worker
 from coordination.transactions.recovery import sweeper
 from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.databases import ALIASES
-from tests.support.locks.store_requests import until
 from tests.support.queues.stores import (
     postgresql_queues,
     rabbitmq_queues,
@@ -34,6 +33,7 @@ from tests.support.transactions.effects import (
     effect_of,
 )
 from tests.support.transactions.ledger import execute
+from tests.support.waiting import until
 
 __all__ = ["postgresql_queues", "rabbitmq_queues", "redis_queues", "sqlite_queues"]
 

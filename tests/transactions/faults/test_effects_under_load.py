@@ -28,6 +28,7 @@ from tests.support.queues.stores import (
 from tests.support.transactions import broker
 from tests.support.transactions.effects import Added, Effect, Published
 from tests.support.transactions.ledger import execute
+from tests.support.waiting import until
 
 __all__ = ["postgresql_queues", "rabbitmq_queues", "redis_queues", "sqlite_queues"]
 
@@ -121,8 +122,8 @@ def test_sums_and_messages_match_the_committed_transactions(
         agents.append(start(tmp_path / f"{number}", working(everywhere, number)))
     try:
         for number in range(KILLS):
-            until = time.monotonic() + chance.uniform(0.1, 0.5)
-            while time.monotonic() < until:
+            ends_at = time.monotonic() + chance.uniform(0.1, 0.5)
+            while time.monotonic() < ends_at:
                 sweep()
             victim = chance.choice([each for each in agents if not each.ended])
             victim.kill()
@@ -133,12 +134,11 @@ def test_sums_and_messages_match_the_committed_transactions(
         for agent in agents:
             agent.kill()
 
-    given_up = time.monotonic() + 60
-    while Transaction.objects.filter(ended_at__isnull=True).exists():
-        assert time.monotonic() < given_up, list(
-            Branch.objects.filter(actual__isnull=True).values("participant", "last_error")[:5]
-        )
+    def all_ended():
         sweep()
+        return not Transaction.objects.filter(ended_at__isnull=True).exists()
+
+    until(all_ended)
 
     begun = {line["what"] for agent in agents for line in agent.log_entries()}
     rows = Transaction.objects.filter(gid__in=begun)

@@ -13,9 +13,9 @@ from coordination.transactions.participants.context import Context
 from coordination.transactions.stores.tables import Transaction
 from tests.support.databases import WITH_LEDGERS
 from tests.support.runtime.forked_child import fork
-from tests.support.stack import wait_until
 from tests.support.transactions import ledger
 from tests.support.transactions.recovery import begun, row, sweep, work_off
+from tests.support.waiting import until
 
 pytestmark = WITH_LEDGERS
 
@@ -79,7 +79,7 @@ def test_a_worker_frozen_in_a_body_locks_rows_until_the_deadline_and_no_longer(n
     frozen = fork(lambda: bool(worker.prepare(gid, [1])))
     try:
         assert os.WIFSTOPPED(os.waitpid(frozen, os.WUNTRACED)[1])
-        wait_until("its end", ended, within_s=20)
+        until(ended, "its end")
         ledger.execute("bank_a", "UPDATE ledger SET amount = amount + 100")
     finally:
         os.kill(frozen, signal.SIGCONT)
@@ -113,7 +113,7 @@ def test_worker_frozen_after_the_decision_locks_rows_only_until_the_idle_timeout
     frozen = fork(submitted)
     try:
         assert os.WIFSTOPPED(os.waitpid(frozen, os.WUNTRACED)[1])
-        wait_until("its end", ended, within_s=20)
+        until(ended, "its end")
     finally:
         os.kill(frozen, signal.SIGCONT)
         os.waitpid(frozen, 0)

@@ -27,12 +27,12 @@ from coordination.transactions.api import DistributedTransaction
 from coordination.transactions.branches import self_deadlock, xa_attempt
 from coordination.transactions.participants.registry import lookup
 from tests.support.databases import ALIASES
-from tests.support.stack import wait_until
 from tests.support.threads import disconnected
 from tests.support.transactions import broker, ledger, saga_steps
 from tests.support.transactions.interrupted_callers import alone, beside, step
 from tests.support.transactions.saga_runs import sweep_until_it_ended
 from tests.support.transactions.saga_steps import hooks, journal
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
@@ -219,12 +219,12 @@ def test_background_loop_continues_after_its_database_froze(
     others, stop = sessions(), threading.Event()
     thread = threading.Thread(target=disconnected, args=(partial(duty, stop),))
     thread.start()
-    wait_until("it has connected", lambda: bool(sessions() - others))
+    until(lambda: bool(sessions() - others), "it has connected")
     frozen = sessions() - others
     for pid in frozen:
         os.kill(pid, signal.SIGSTOP)
     try:
-        wait_until("it has connected anew", lambda: bool(sessions() - others - frozen))
+        until(lambda: bool(sessions() - others - frozen), "it has connected anew")
     finally:
         for pid in frozen:
             os.kill(pid, signal.SIGCONT)

@@ -15,7 +15,6 @@ from coordination.transactions.api import DistributedTransaction
 from coordination.transactions.participants.context import Context
 from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.databases import ALIASES
-from tests.support.stack import wait_until
 from tests.support.threads import disconnected
 from tests.support.transactions import broker
 from tests.support.transactions.crashes.step_faults import Restart, behind_a_proxy, killed
@@ -29,6 +28,7 @@ from tests.support.transactions.saga_runs import (
     taken,
 )
 from tests.support.transactions.saga_steps import hooks
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
@@ -143,7 +143,7 @@ def test_body_that_enlists_different_work_on_an_inline_retry_votes_no(
                 more.enlist("test.b.add", cents=50)
 
     def cut_off() -> None:
-        wait_until("it is to be prepared", (tmp_path / "branch.prepare.before.fired").exists)
+        until((tmp_path / "branch.prepare.before.fired").exists, "it is to be prepared")
         execute("bank_b", "SELECT pg_terminate_backend(%s, 5000)", ran[0])
 
     (tmp_path / "branch.prepare.before.arm").write_text('{"action": "pause", "ms": 1500}')

@@ -32,6 +32,7 @@ from tests.support.transactions import ledger
 from tests.support.transactions.crashes.outages import coordinator_closed, die_at, prepared
 from tests.support.transactions.orphans import without_foreign_holds
 from tests.support.transactions.registers import EXPIRED, amounts, row, sweep_and_work
+from tests.support.waiting import until
 
 __all__ = [
     "_quorum_servers",
@@ -43,8 +44,6 @@ __all__ = [
 ]
 
 pytestmark = [*WITH_LEDGERS, pytest.mark.usefixtures("redis_quorum", "without_foreign_holds")]
-
-UNTIL_S = 20
 
 
 def move() -> str:
@@ -130,13 +129,11 @@ def test_running_sweeper_finishes_the_transaction(die_at: Callable[..., None]) -
     sweeping = threading.Thread(target=sweep)
     with coordinator_closed():
         sweeping.start()
-        due = time.monotonic() + UNTIL_S
-        while prepared() and time.monotonic() < due:
-            stop.wait(0.1)
-        left = prepared()
-        stop.set()
-        sweeping.join()
-    assert left == []
+        try:
+            until(lambda: not prepared())
+        finally:
+            stop.set()
+            sweeping.join()
     assert amounts() == (90, 110)
 
 

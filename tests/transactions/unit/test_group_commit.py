@@ -14,7 +14,7 @@ from coordination.transactions.core.batching import (
     VoteBatchSize,
     pack_messages,
 )
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 WAIT_S = 30
 
@@ -54,9 +54,7 @@ class Round:
         assert self.entered.wait(WAIT_S)
         for waiting, thread in enumerate(threads[1:], 1):
             thread.start()
-            wait_until(
-                "it waits", lambda waiting=waiting: self.gathered() == waiting, pause_s=0.001
-            )
+            until(lambda waiting=waiting: self.gathered() == waiting, "it waits")
 
         def release() -> list[bool]:
             self.gate.set()
@@ -122,7 +120,7 @@ def test_interrupted_leader_hands_over_to_the_next() -> None:
     release = stand.fill(0)
 
     def signal_us() -> None:
-        wait_until("we wait", lambda: stand.gathered() == 1, pause_s=0.001)
+        until(lambda: stand.gathered() == 1, "we wait")
         signal.pthread_kill(here, signal.SIGUSR1)
 
     former = signal.signal(signal.SIGUSR1, interrupt)

@@ -11,8 +11,8 @@ from django.db.models import F
 
 from coordination.exceptions import ConflictError, InvalidArgument
 from tests.support.guarded.models import Document, Letter, LooseDocument, Owner
-from tests.support.locks.store_requests import until
 from tests.support.threads import at_once, disconnected
+from tests.support.waiting import until
 
 BLOCKED = "SELECT count(*) FROM pg_locks WHERE NOT granted"
 

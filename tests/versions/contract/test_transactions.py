@@ -16,8 +16,8 @@ from coordination.versions.client.attempt import Attempt
 from coordination.versions.stores.database.store import DatabaseVersionStore
 from tests.support.guarded.models import Document
 from tests.support.guarded.optimistic_values import read, write, write_elsewhere
-from tests.support.locks.store_requests import until
 from tests.support.threads import at_once, disconnected
+from tests.support.waiting import until
 
 on_postgresql_alone = pytest.mark.parametrize("using", ["default"], indirect=True)
 

@@ -1,7 +1,6 @@
 """Several Celery beats that share one schedule."""
 
 import subprocess
-import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -15,8 +14,8 @@ from coordination.workers import beat
 from coordination.workers.beat import SharedScheduler
 from tests.support.connections.own_redis import OwnRedis, as_only_store, own_redis
 from tests.support.examples.bank_worker import running
-from tests.support.stack import wait_until
 from tests.support.transactions import broker
+from tests.support.waiting import pass_time, until
 from tests.support.workers.beats import NAME, QUEUE, beating
 
 __all__ = ["own_redis"]
@@ -54,7 +53,7 @@ def sent() -> int:
 def tick_for(scheduler: SharedScheduler, seconds: float) -> None:
     end = time.monotonic() + seconds
     while (left := end - time.monotonic()) > 0:
-        threading.Event().wait(min(left, max(0.0, scheduler.tick())))
+        pass_time(min(left, max(0.0, scheduler.tick())))
 
 
 def test_only_one_of_several_beats_sends_each_run(begin: Begin) -> None:
@@ -67,7 +66,7 @@ def test_only_one_of_several_beats_sends_each_run(begin: Begin) -> None:
 
 def test_a_run_that_came_due_while_no_beat_was_alive_is_sent_by_the_next(begin: Begin) -> None:
     begin(0.2).tick()  # it records the task and exits
-    threading.Event().wait(0.2)
+    pass_time(0.2)
     later = begin(0.2)
     assert sent() == 0
     later.tick()
@@ -79,7 +78,7 @@ def test_a_run_whose_sender_died_is_sent_by_another(begin: Begin) -> None:
     scheduler.tick()
     dead = lock(beat.shared_name(NAME), ttl=0.5, renew=False).acquire(wait=0)
     assert dead is not None
-    threading.Event().wait(0.1)
+    pass_time(0.1)
     scheduler.tick()
     assert sent() == 1
 
@@ -91,7 +90,7 @@ def test_nothing_is_sent_during_a_store_outage_and_then_once(begin: Begin, store
     tick_for(scheduler, 0.5)
     store.thaw()
     assert sent() == 0
-    wait_until("it is sent", lambda: scheduler.tick() is not None and sent() == 1)
+    until(lambda: scheduler.tick() is not None and sent() == 1, "it is sent")
 
 
 def test_another_beat_continues_when_one_is_killed(process_environment: dict[str, str]) -> None:
@@ -100,10 +99,10 @@ def test_another_beat_continues_when_one_is_killed(process_environment: dict[str
         running(process_environment, *BEAT, output=subprocess.DEVNULL) as one,
         running(process_environment, *BEAT, output=subprocess.DEVNULL) as other,
     ):
-        wait_until("they send", lambda: sent() > 0)
+        until(lambda: sent() > 0, "they send")
         one.kill()
         before = sent()
-        wait_until("the other sends", lambda: sent() >= before + 3)
+        until(lambda: sent() >= before + 3, "the other sends")
         other.terminate()
         assert other.wait(20) == 0
     broker.clear()

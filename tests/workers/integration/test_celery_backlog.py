@@ -9,7 +9,7 @@ from config.servers import Servers
 from coordination.celery_support import backlog
 from tests.support.connections.rabbitmq_node import Node
 from tests.support.deadlines import within
-from tests.support.queues.consumption import until
+from tests.support.waiting import until
 
 
 @pytest.fixture

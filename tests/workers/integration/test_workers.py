@@ -15,8 +15,9 @@ from tests.support.dashboard.users import signed_in, viewer
 from tests.support.dashboard.workers import forget_workers, known, tell
 from tests.support.databases import ALIASES
 from tests.support.locks import continuation_tasks
-from tests.support.stack import Stack, wait_until
+from tests.support.stack import Stack
 from tests.support.transactions import broker
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
@@ -51,7 +52,7 @@ def test_worker_reports_its_tasks_and_is_removed_on_shutdown(
         return (found := last_heartbeat("roster@here")) is not None and found.report.busy == 1
 
     try:
-        wait_until("it tells that it runs a task", works)
+        until(works, "it tells that it runs a task")
         (found,) = known().read()
         assert (found.report.kind, found.report.slots) == (ProcessKind.WORKER, 1)
         assert found.report.queues == ("bank.call", "celery")

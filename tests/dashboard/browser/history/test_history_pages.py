@@ -15,7 +15,7 @@ from tests.support.dashboard.browser.pages import MARKS, live
 from tests.support.dashboard.history import record_history, record_incident, record_intervention
 from tests.support.dashboard.transactions import Story, observe
 from tests.support.dashboard.users import viewer
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 pytestmark = MARKS
 LONG_NAME = "n" * 200
@@ -107,7 +107,7 @@ def test_the_charts_follow_the_range_the_pointer_and_the_theme(web, open_tab):
 
         for theme in ("light", "dark"):
             page.emulate_media(color_scheme=theme)
-            wait_until(f"the line is {theme}", lambda: chart.evaluate(HAS_LEGEND_COLOUR))
+            until(lambda: chart.evaluate(HAS_LEGEND_COLOUR), f"the line is {theme}")
 
         url, box = page.url, chart.locator(".u-over").bounding_box()
         page.mouse.move(box["x"] + box["width"] * 0.4, box["y"] + 40)

@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from tests.support.make_up import up
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 __all__ = ["up"]
 
@@ -39,7 +39,7 @@ def test_demo_shows_every_scene_and_stays_healthy(up, browser):
         def is_shown(address=address, text=text):
             return text in page.request.get(address).text()
 
-        wait_until(f"{address} shows {text}", is_shown, within_s=give_up_at - time.monotonic())
+        until(is_shown, f"{address} shows {text}", within_s=give_up_at - time.monotonic())
 
     expect(page.locator("h1")).to_have_attribute("data-health", "ok")
     assert page.request.get("/incidents/?format=json").json()["rows"] == []

@@ -10,7 +10,7 @@ from coordination.health.records import Incident
 from tests.support.dashboard.browser.pages import MARKS, live
 from tests.support.dashboard.browser.running_system import busy_cpus, running_system
 from tests.support.dashboard.users import viewer
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 pytestmark = [*MARKS, pytest.mark.alone]
 
@@ -77,7 +77,7 @@ def test_the_headline_names_each_outage_and_its_fix_and_recovers(system, open_ta
                 expect(page.locator("h1")).to_contain_text(title)
                 expect(problem.locator(".command code")).to_contain_text(command)
                 if name == "prepare":
-                    wait_until("an incident opens", Incident.objects.filter(cause=cause).exists)
+                    until(Incident.objects.filter(cause=cause).exists, "an incident opens")
             resumed_at = time.monotonic()
             wait_until_ok(page)
             recovered_s = time.monotonic() - resumed_at

@@ -1,8 +1,5 @@
 """The feed topics of the counter list and of one counter."""
 
-from collections.abc import Callable
-from typing import Any
-
 import pytest
 
 from coordination import counter
@@ -25,12 +22,6 @@ def session(transactional_db: None) -> str:
     return session_of(viewer())
 
 
-def until(state: TopicState, done: Callable[[dict[str, Any]], bool]) -> None:
-    """Apply frames until the rows satisfy `done`."""
-    while not done(state.rows):
-        state.step()
-
-
 def test_a_list_follows_every_change(web: Web, session: str) -> None:
     count("a", 1)
     with tab(web, session) as client:
@@ -38,7 +29,7 @@ def test_a_list_follows_every_change(web: Web, session: str) -> None:
         assert state.rows["database a"]["value"] == 1
         count("a", 5)
         count("b", 2)
-        until(state, lambda rows: "database b" in rows and rows["database a"]["value"] == 6)
+        state.until(lambda s: "database b" in s.rows and s.rows["database a"]["value"] == 6)
         assert state.rows["database a"]["last"]["after"] == 6
 
 
@@ -50,7 +41,7 @@ def test_a_list_follows_a_batch_of_which_the_feed_has_only_the_last_events(
         state = TopicState(client, "counters", filter="")
         counter("b", using=STORE).add_many([(1, f"op-{number}") for number in range(60)])
         count("a", *[1] * 110)
-        until(state, lambda rows: rows["database a"]["value"] == 111 and "database b" in rows)
+        state.until(lambda s: s.rows["database a"]["value"] == 111 and "database b" in s.rows)
         assert state.rows["database b"]["value"] == 60
 
 
@@ -59,7 +50,7 @@ def test_a_counter_becomes_idle_without_an_event(web: Web, session: str) -> None
     with tab(web, session) as client:
         state = TopicState(client, "counters", filter="state:counting")
         assert list(state.rows) == ["redis a"]
-        until(state, lambda rows: not rows)
+        state.until(lambda s: not s.rows)
 
 
 def test_a_sharded_counter_is_one_row_with_the_sum(web: Web, session: str) -> None:
@@ -71,7 +62,7 @@ def test_a_sharded_counter_is_one_row_with_the_sum(web: Web, session: str) -> No
         assert list(state.rows) == ["database hot"]
         hot.add_many([(1, f"op-{number}") for number in range(20)])
         observe()
-        until(state, lambda rows: rows["database hot"]["value"] == 31)
+        state.until(lambda s: s.rows["database hot"]["value"] == 31)
         assert list(state.rows) == ["database hot"]
 
 
@@ -82,7 +73,7 @@ def test_the_counter_topic_sends_its_history(web: Web, session: str) -> None:
         assert [each["version"] for each in state.agg["changes"]] == [2, 1]
         counter("a", using=STORE).adjust(4, actor="ada", reason="four were forgotten")
         observe()
-        until(state, lambda rows: rows["database a"]["value"] == 7)
+        state.until(lambda s: s.rows["database a"]["value"] == 7)
         while len(state.agg["changes"]) < 3:
             state.step()
         assert state.agg["changes"][0]["actor"] == "ada"
@@ -93,7 +84,7 @@ def test_a_violation_reaches_an_open_page_without_an_event(web: Web, session: st
     with tab(web, session) as client:
         state = TopicState(client, "counter:database a")
         CounterRecord.objects.filter(name="a").update(disputed="version 2 began at 9")
-        until(state, lambda rows: rows["database a"]["disputed"] == "version 2 began at 9")
+        state.until(lambda s: s.rows["database a"]["disputed"] == "version 2 began at 9")
 
 
 def test_an_unknown_counter_is_sent_after_its_first_change(web: Web, session: str) -> None:
@@ -101,7 +92,7 @@ def test_an_unknown_counter_is_sent_after_its_first_change(web: Web, session: st
         state = TopicState(client, "counter:database new")
         assert state.rows == {}
         count("new", 3)
-        until(state, lambda rows: rows.get("database new", {}).get("value") == 3)
+        state.until(lambda s: s.rows.get("database new", {}).get("value") == 3)
 
 
 def test_topic_of_a_counter_with_a_space_in_its_name_follows_changes(web, session):
@@ -109,4 +100,4 @@ def test_topic_of_a_counter_with_a_space_in_its_name_follows_changes(web, sessio
     with tab(web, session) as client:
         state = TopicState(client, "counter:database {a 1}")
         count("a 1", 2)
-        until(state, lambda _: len(state.agg["changes"]) == 2)
+        state.until(lambda s: len(state.agg["changes"]) == 2)

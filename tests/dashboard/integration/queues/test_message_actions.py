@@ -23,7 +23,7 @@ from tests.support.dashboard.queues import queue_operator, record, sweep, with_d
 from tests.support.dashboard.users import make_user, signed_in, viewer
 from tests.support.databases import ALIASES
 from tests.support.queues import stores
-from tests.support.stack import wait_until
+from tests.support.waiting import until
 
 rabbitmq_queues = stores.rabbitmq_queues
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
@@ -148,7 +148,7 @@ def test_invalid_requests_change_nothing():
 def test_a_store_that_cannot_export_says_so(rabbitmq_queues):
     q = queue(f"page:{secrets.token_hex(5)}", using=rabbitmq_queues)
     q.publish("x")
-    wait_until("the queue has its length", lambda: q.stats().ready == 1)
+    until(lambda: q.stats().ready == 1, "the queue has its length")
     text, _ = dialog(signed_in(queue_operator()), q, verb="purge", scope="messages")
     assert "Purge 1 ready message" in text
     assert "so they cannot be exported" in text

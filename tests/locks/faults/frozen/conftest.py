@@ -23,8 +23,8 @@ from tests.support.locks.contenders import child
 from tests.support.locks.frozen_stores import DEADLINE_S, Freeze
 from tests.support.locks.lock_stores import SQLITE, sqlite_locks
 from tests.support.locks.sqlite_locks import in_the_middle
-from tests.support.locks.store_requests import until
 from tests.support.locks.zookeeper_store import root
+from tests.support.waiting import until
 
 __all__ = ["own_redis", "own_zookeeper", "root", "sqlite_locks"]
 

@@ -19,8 +19,9 @@ from coordination.locks.continuations.tables import Continuation
 from coordination.locks.core.types import LockInfo
 from tests.support.databases import ALIASES
 from tests.support.locks import continuation_tasks
-from tests.support.stack import Stack, wait_until
+from tests.support.stack import Stack
 from tests.support.transactions import broker
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
@@ -70,9 +71,9 @@ def run_locked(
 
 
 def until_told(count: int, *, within_s: float = 30) -> list[list[str]]:
-    wait_until(
-        f"{count} lines are told",
+    until(
         lambda: len(continuation_tasks.logged()) >= count,
+        f"{count} lines are told",
         within_s=within_s,
     )
     return continuation_tasks.logged()
@@ -83,9 +84,8 @@ def until_kept(count: int) -> None:
 
     If the lock were handed over earlier, no process would confirm it and it would be requeued.
     """
-    wait_until(
-        f"{count} places are kept",
-        lambda: Continuation.objects.exclude(keeper="").count() == count,
+    until(
+        lambda: Continuation.objects.exclude(keeper="").count() == count, f"{count} places are kept"
     )
 
 
@@ -107,7 +107,7 @@ def test_tasks_run_in_fifo_order(stack: Stack, name: str) -> None:
     ]
     tokens = [int(token) for _, _, token in told[::2]]
     assert tokens == sorted(set(tokens))
-    wait_until("the lock is free", lambda: seen(name).holders == ())
+    until(lambda: seen(name).holders == (), "the lock is free")
     assert set(Continuation.objects.values_list("state", flat=True)) == {"done"}
 
 
@@ -148,7 +148,7 @@ def test_timed_out_task_triggers_on_timeout_and_never_runs(stack: Stack, name: s
     with lock(name):
         run_locked(name, "late", wait=1, on_timeout=signature("test.late", ("late",)))
         assert until_told(1) == [["late", "late"]]
-        wait_until("it left the queue", lambda: seen(name).waiters == ())
+        until(lambda: seen(name).waiters == (), "it left the queue")
     run_locked(name, "after")
 
     assert [line[:2] for line in until_told(3)[1:]] == [["begin", "after"], ["end", "after"]]
@@ -173,12 +173,12 @@ def test_task_restarts_with_a_newer_token_after_its_worker_is_killed(
 def test_queue_position_survives_a_killed_scheduler(stack: Stack, name: str) -> None:
     with lock(name):
         run_locked(name, "first")
-        wait_until("it is kept", lambda: kept_by() != "")
+        until(lambda: kept_by() != "", "it is kept")
         killed = kept_by()
         os.kill(stack.pid("sweep"), signal.SIGKILL)
         run_locked(name, "second")
         # The store keeps the queue position for 15 seconds without a poll.
-        wait_until("another keeper has it", lambda: kept_by() not in ("", killed))
+        until(lambda: kept_by() not in ("", killed), "another keeper has it")
 
     assert [who for _, who, _ in until_told(4)] == ["first", "first", "second", "second"]
 

@@ -27,10 +27,11 @@ from tests.support.connections.own_redis import OwnRedis, as_only_store, own_red
 from tests.support.locks.lock_stores import SQLITE, sqlite_locks
 from tests.support.locks.observers import an_importer, observe, record, use
 from tests.support.locks.sqlite_locks import look, sidecar
-from tests.support.locks.store_requests import expect_granted, held, make_request, pass_time, until
+from tests.support.locks.store_requests import expect_granted, held, make_request
 from tests.support.locks.zookeeper_store import client_of, other_process
 from tests.support.observing.observer_steps import run_sql
 from tests.support.unusual_arguments import unusual_names
+from tests.support.waiting import pass_time, until
 
 __all__ = ["own_redis", "sqlite_locks"]
 
@@ -305,7 +306,7 @@ def test_lost_zookeeper_events_start_a_new_generation(
         use("a")
         return zookeeper_locks().events(limit=1)[0].position > imported
 
-    until(forgotten, within_s=30)
+    until(forgotten)
     observe()
 
     assert era(zookeeper) == "1:whole"
@@ -327,7 +328,7 @@ def test_entries_before_a_gap_are_dropped(zookeeper: str, location: str) -> None
 def test_expiry_of_a_killed_holder_is_imported(zookeeper: str, location: str) -> None:
     importer = an_importer()
     with other_process(location, "hold"):
-        until(lambda: importer.step() > 0, within_s=20)
+        until(lambda: importer.step() > 0)
         observe()
         assert (record("a").holding, record("a").holders[0]["node"]) == (1, "other")
 
@@ -335,7 +336,7 @@ def test_expiry_of_a_killed_holder_is_imported(zookeeper: str, location: str) ->
         importer.step()
         return kinds(zookeeper, "a") == ["granted", "expired"]
 
-    until(ended, within_s=20)
+    until(ended)
     observe()
     assert (record("a").holding, record("a").last_end) == (0, "expired")
 

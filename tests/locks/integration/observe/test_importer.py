@@ -26,9 +26,10 @@ from tests.support.locks.observers import (
     record,
     use,
 )
-from tests.support.locks.store_requests import held, pass_time, until
+from tests.support.locks.store_requests import held
 from tests.support.observing.observer_steps import observe_once, stepping
 from tests.support.transactions.crashes.outages import DieAt, die_at
+from tests.support.waiting import pass_time, until
 
 __all__ = ["die_at", "own", "own_redis"]
 
@@ -216,7 +217,7 @@ def test_events_from_observer_downtime_are_imported_later(own: OwnRedis) -> None
         pass_time(0.7)
         own.thaw()
         use("a")
-        until(lambda: LockGrant.objects.filter(ended="released").count() == 2, within_s=20)
+        until(lambda: LockGrant.objects.filter(ended="released").count() == 2)
         own.kill()
         pass_time(0.3)
         own.start()

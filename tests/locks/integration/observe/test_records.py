@@ -31,8 +31,9 @@ from tests.support.locks.observers import (
     records,
     use,
 )
-from tests.support.locks.store_requests import expect_granted, held, make_request, pass_time, until
+from tests.support.locks.store_requests import expect_granted, held, make_request
 from tests.support.observing.observer_steps import run_sql
+from tests.support.waiting import pass_time, until
 
 __all__ = ["own", "own_redis"]
 
@@ -225,8 +226,8 @@ def test_observe_process_maintains_records_and_verdict(
         held(lock("a", ttl=0.05, renew=False).acquire())
         use("b")
         verdict = Verdict.objects.filter(name="mutual_exclusion", state="HOLDS", checked=2)
-        until(verdict.exists, within_s=30)
-        until(LockRecord.objects.filter(name="a", last_end="expired").exists, within_s=20)
+        until(verdict.exists)
+        until(LockRecord.objects.filter(name="a", last_end="expired").exists)
     finally:
         process.terminate()
     assert process.wait(20) == 0

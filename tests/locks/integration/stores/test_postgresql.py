@@ -38,17 +38,11 @@ from tests.support.locks.postgresql_locks import (
     proxy,
     store,
 )
-from tests.support.locks.store_requests import (
-    expect_granted,
-    held,
-    lock_info,
-    make_request,
-    pass_time,
-    until,
-)
+from tests.support.locks.store_requests import expect_granted, held, lock_info, make_request
 from tests.support.runtime.forked_child import fork, succeeded
 from tests.support.runtime.interrupted_conditions import interrupted_conditions
 from tests.support.transactions.ledger import execute
+from tests.support.waiting import pass_time, until
 
 __all__ = ["hasty", "proxy", "store"]
 
@@ -117,11 +111,7 @@ def test_a_waiter_outlives_a_restart(servers: Servers, settings: Settings) -> No
 
 def outlasting(call: Callable[[], object]) -> object:
     """Retry `call` until the server is back."""
-    while True:
-        try:
-            return call()
-        except (StoreUnavailable, OutcomeUnknown):
-            pass_time(0.05)
+    return until(lambda: [call()], retry_on=(StoreUnavailable, OutcomeUnknown))[0]
 
 
 VERBS: dict[str, Callable[[PostgresLocks], object]] = {
@@ -298,7 +288,7 @@ def test_waiters_poll_behind_a_pooler_without_listen(
         waiter = thread.submit(lock("a", wait=30).acquire)
         until(lambda: store._listener.is_receiving)
         store._listener._channel = "elsewhere"  # as if each transaction used a different session
-        until(lambda: not store._listener.is_receiving, within_s=20)
+        until(lambda: not store._listener.is_receiving)
         holder.release()
         freed = time.monotonic()
 

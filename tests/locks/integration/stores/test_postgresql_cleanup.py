@@ -10,14 +10,9 @@ from coordination import lock
 from coordination.locks.stores.postgresql.store import PostgresLocks
 from tests.support.databases import ALIASES
 from tests.support.locks.postgresql_locks import events, store
-from tests.support.locks.store_requests import (
-    expect_granted,
-    lock_info,
-    make_request,
-    pass_time,
-    until,
-)
+from tests.support.locks.store_requests import expect_granted, lock_info, make_request
 from tests.support.transactions.ledger import execute
+from tests.support.waiting import pass_time, until
 
 __all__ = ["store"]
 
@@ -82,7 +77,7 @@ def test_busy_store_cleans_up_old_rows(store: PostgresLocks) -> None:
         store.release(request)
         return execute("default", "SELECT count(*) FROM concord_lock WHERE name <> 'a'") == [(0,)]
 
-    until(worked, within_s=30)
+    until(worked)
 
 
 def test_raised_token_floor_survives_cleanup(

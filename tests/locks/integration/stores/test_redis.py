@@ -26,8 +26,9 @@ from tests.support.connections.losing_proxy import LosingProxy
 from tests.support.connections.own_redis import CuttingProxy, OwnRedis, own_redis
 from tests.support.deadlines import within
 from tests.support.locks.redis_locks import DEADLINE_S, durable, events, own
-from tests.support.locks.store_requests import expect_granted, held, make_request, until
+from tests.support.locks.store_requests import expect_granted, held, make_request
 from tests.support.transactions.unfinished import end_holding
+from tests.support.waiting import until
 
 __all__ = ["durable", "own", "own_redis"]
 
@@ -229,7 +230,7 @@ def test_holder_notices_that_redis_lost_its_lock(own: OwnRedis) -> None:
     grant = held(lock("a", ttl=0.6).acquire())
     own.client().flushall()
 
-    assert until(lambda: grant.lost is not None) < 0.6
+    until(lambda: grant.lost is not None, within_s=0.6)
 
 
 def test_leases_are_renewed_over_a_short_outage(own: OwnRedis) -> None:

@@ -17,7 +17,8 @@ from coordination.locks.core.types import Blocked, LastPoll, LockMode, Resource,
 from coordination.locks.stores.backends import lock_store
 from tests.support.connections.own_redis import OwnRedis, as_only_store, own, own_redis
 from tests.support.locks.redis_locks import DEADLINE_S, events
-from tests.support.locks.store_requests import expect_granted, held, make_request, pass_time, until
+from tests.support.locks.store_requests import expect_granted, held, make_request
+from tests.support.waiting import pass_time, until
 
 __all__ = ["own", "own_redis"]
 

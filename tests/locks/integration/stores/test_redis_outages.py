@@ -15,7 +15,8 @@ from coordination.locks.client.grant import Grant
 from tests.support.connections.own_redis import OwnRedis, as_only_store, own_redis
 from tests.support.deadlines import within
 from tests.support.locks.redis_locks import DEADLINE_S, durable, own
-from tests.support.locks.store_requests import held, pass_time, until
+from tests.support.locks.store_requests import held
+from tests.support.waiting import pass_time, until
 
 __all__ = ["durable", "own", "own_redis"]
 

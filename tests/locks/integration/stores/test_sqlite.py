@@ -32,8 +32,9 @@ from tests.support.locks.sqlite_locks import (
     sidecar,
     store,
 )
-from tests.support.locks.store_requests import held, make_request, pass_time, until
+from tests.support.locks.store_requests import held, make_request
 from tests.support.runtime.forked_child import fork, succeeded
+from tests.support.waiting import pass_time, until
 
 __all__ = ["hasty", "sqlite_locks", "store"]
 

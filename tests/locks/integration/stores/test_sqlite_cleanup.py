@@ -8,7 +8,8 @@ import pytest
 from coordination.locks.stores.sqlite.store import SqliteLocks
 from tests.support.locks.lock_stores import sqlite_locks
 from tests.support.locks.sqlite_locks import look, sidecar, store
-from tests.support.locks.store_requests import expect_granted, make_request, pass_time, until
+from tests.support.locks.store_requests import expect_granted, make_request
+from tests.support.waiting import pass_time, until
 
 __all__ = ["sqlite_locks", "store"]
 
@@ -32,5 +33,5 @@ def test_unused_locks_leave_only_events(store: SqliteLocks) -> None:
         store.release(request)
         return look("SELECT count(*) FROM claim") == [(0,)]
 
-    until(worked, within_s=30)
+    until(worked)
     assert store.contended() == []

@@ -14,14 +14,7 @@ from coordination.locks.core.types import AcquiredLease, Granted, ReleaseResult
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
 from tests.support.connections.own_zookeeper import LosingProxy, OwnZooKeeper, own_zookeeper
 from tests.support.deadlines import within
-from tests.support.locks.store_requests import (
-    expect_granted,
-    held,
-    lock_info,
-    make_request,
-    pass_time,
-    until,
-)
+from tests.support.locks.store_requests import expect_granted, held, lock_info, make_request
 from tests.support.locks.zookeeper_store import (
     DEADLINE_S,
     SESSION_S,
@@ -34,6 +27,7 @@ from tests.support.locks.zookeeper_store import (
     use,
 )
 from tests.support.transactions.unfinished import end_holding
+from tests.support.waiting import pass_time, until
 
 __all__ = ["own", "own_zookeeper", "root", "use"]
 

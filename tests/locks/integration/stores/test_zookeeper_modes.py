@@ -21,7 +21,8 @@ from coordination.locks.core.types import (
 from coordination.locks.stores.backends import lock_store
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
 from coordination.runtime.wakeup import Wakeup
-from tests.support.locks.store_requests import expect_granted, make_request, pass_time, until
+from tests.support.locks.store_requests import expect_granted, make_request
+from tests.support.waiting import pass_time, until
 
 STAY_MS = 5_000
 

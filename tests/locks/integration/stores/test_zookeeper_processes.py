@@ -8,7 +8,7 @@ from coordination import lock
 from coordination.exceptions import NotOwner
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
 from tests.support.connections.own_zookeeper import OwnZooKeeper, own_zookeeper
-from tests.support.locks.store_requests import held, lock_info, until
+from tests.support.locks.store_requests import held, lock_info
 from tests.support.locks.zookeeper_store import (
     SESSION_S,
     client_of,
@@ -20,6 +20,7 @@ from tests.support.locks.zookeeper_store import (
 )
 from tests.support.runtime.forked_child import fork, succeeded
 from tests.support.runtime.interrupted_conditions import interrupted_conditions
+from tests.support.waiting import until
 
 __all__ = ["own", "own_zookeeper", "root", "use"]
 

@@ -7,7 +7,7 @@ from coordination.connections.zookeeper.store import ZooKeeperStore
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
 from tests.support.connections.own_zookeeper import LosingProxy, OwnZooKeeper, own_zookeeper
-from tests.support.locks.store_requests import expect_granted, held, make_request, until
+from tests.support.locks.store_requests import expect_granted, held, make_request
 from tests.support.locks.zookeeper_store import (
     SESSION_S,
     claims,
@@ -18,6 +18,7 @@ from tests.support.locks.zookeeper_store import (
     use,
     wait_until_initialized,
 )
+from tests.support.waiting import until
 
 __all__ = ["own", "own_zookeeper", "root", "use"]
 
@@ -32,7 +33,7 @@ def test_claims_and_rising_tokens_outlive_a_restart(
     own_zookeeper.start()
 
     assert grant.lost is not None
-    until(lambda: bool(client_of().connected), within_s=20)
+    until(lambda: bool(client_of().connected))
     grant.release()
     assert held(lock("a", wait=5).acquire()).token > grant.token
 

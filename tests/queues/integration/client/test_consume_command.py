@@ -15,8 +15,9 @@ from pytest_django import Settings
 from coordination import queue
 from tests.support.connections.own_redis import OwnRedis, own_redis
 from tests.support.management.concord_command import ROOT, manage
-from tests.support.queues.consumption import balanced, until
+from tests.support.queues.consumption import balanced
 from tests.support.queues.handlers import LOG
+from tests.support.waiting import until
 
 __all__ = ["own_redis"]
 

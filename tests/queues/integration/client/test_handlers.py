@@ -14,7 +14,8 @@ from coordination.exceptions import InvalidArgument
 from coordination.queues.api import Delivery, Queue
 from tests.support.databases import ALIASES
 from tests.support.queues.consumer_thread import running
-from tests.support.queues.consumption import DEADLINE_S, one, until
+from tests.support.queues.consumption import DEADLINE_S, one
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -21,7 +21,6 @@ from coordination.queues.observe.records import MessageRecord, QueueRecord, Watc
 from coordination.queues.stores.redis.keys import events_key, shard_of
 from tests.support.connections.own_redis import OwnRedis, own_redis
 from tests.support.databases import ALIASES
-from tests.support.locks.store_requests import until
 from tests.support.observing.observer_steps import add_overdue_row, observe_once, run_sql, stepping
 from tests.support.queues.consumption import drained, one
 from tests.support.queues.observation import (
@@ -43,6 +42,7 @@ from tests.support.queues.observation import (
 from tests.support.queues.stores import sqlite_queues
 from tests.support.transactions.crashes.outages import DieAt, die_at
 from tests.support.unusual_arguments import unusual_names
+from tests.support.waiting import until
 
 __all__ = [
     "_django_db_helper",
@@ -256,12 +256,12 @@ def test_observe_command_samples_projects_audits_and_stops(
     try:
         work()
         # Allow time for the process to start.
-        until(lambda: Verdict.objects.filter(name="queue_balance").exists(), within_s=60)
-        until(lambda: audited() == ("HOLDS", ""), within_s=30)
-        until(lambda: MessageRecord.objects.filter(state="acked").count() == 3, within_s=30)
+        until(lambda: Verdict.objects.filter(name="queue_balance").exists())
+        until(lambda: audited() == ("HOLDS", ""))
+        until(lambda: MessageRecord.objects.filter(state="acked").count() == 3)
         until(lambda: QueueRecord.objects.filter(name="a", acked=3, events__gt=5).exists())
         queue("a").publish("more")
-        until(lambda: QueueRecord.objects.filter(name="a", published=10).exists(), within_s=30)
+        until(lambda: QueueRecord.objects.filter(name="a", published=10).exists())
     finally:
         observer.terminate()
         status = observer.wait(timeout=60)

@@ -17,7 +17,7 @@ from coordination.queues.stores.redis.keys import events_key, shard_of
 from tests.support.connections.own_redis import OwnRedis, own_redis
 from tests.support.databases import ALIASES
 from tests.support.observing.observer_steps import stepping
-from tests.support.queues.consumption import drained, one, until
+from tests.support.queues.consumption import drained, one
 from tests.support.queues.observation import (
     _django_db_helper,
     an_importer,
@@ -30,6 +30,7 @@ from tests.support.queues.observation import (
     sqlite_only,
 )
 from tests.support.queues.stores import sqlite_queues
+from tests.support.waiting import pass_time, until
 
 __all__ = ["_django_db_helper", "own", "own_redis", "sqlite_only", "sqlite_queues"]
 
@@ -187,12 +188,12 @@ def test_import_resumes_after_store_outages(own: OwnRedis) -> None:
         use("a")
         until(lambda: MessageRecord.objects.filter(state="acked").count() == 1)
         own.freeze()
-        threading.Event().wait(0.7)
+        pass_time(0.7)
         own.thaw()
         use("a")
         until(lambda: MessageRecord.objects.filter(state="acked").count() == 2)
         own.kill()
-        threading.Event().wait(0.3)
+        pass_time(0.3)
         own.start()
         use("b")
         until(lambda: MessageRecord.objects.filter(key="redis b", state="acked").exists())

@@ -17,7 +17,7 @@ from coordination.queues.observe.records import MessageRecord, QueueRecord
 from coordination.queues.observe.writer import QueueProjection
 from tests.support.connections.own_redis import own_redis
 from tests.support.databases import ALIASES
-from tests.support.queues.consumption import drained, one, until
+from tests.support.queues.consumption import drained, one
 from tests.support.queues.encryption import MARKER, use_keys
 from tests.support.queues.observation import (
     _django_db_helper,
@@ -32,6 +32,7 @@ from tests.support.queues.observation import (
     sqlite_only,
 )
 from tests.support.queues.stores import sqlite_queues
+from tests.support.waiting import until
 
 __all__ = [
     "_django_db_helper",

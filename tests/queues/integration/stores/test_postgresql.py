@@ -23,9 +23,10 @@ from tests.support.connections.postgresql_proxy import PostgresProxy
 from tests.support.databases import ALIASES
 from tests.support.deadlines import within
 from tests.support.locks.postgresql_locks import DEADLINE_S, frozen
-from tests.support.queues.consumption import balanced, drained, one, until
+from tests.support.queues.consumption import balanced, drained, one
 from tests.support.queues.postgresql_store import configured, events, proxy, store, warm
 from tests.support.transactions.ledger import execute
+from tests.support.waiting import until
 
 __all__ = ["proxy", "store"]
 

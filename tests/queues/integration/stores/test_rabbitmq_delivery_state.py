@@ -1,7 +1,6 @@
 """The attempts, leases and completion of RabbitMQ messages, as kept in a real Redis."""
 
 import secrets
-import threading
 
 import pytest
 
@@ -16,7 +15,7 @@ from coordination.queues.stores.rabbitmq.delivery_state import (
     delayed_copy_id,
 )
 from coordination.queues.stores.rabbitmq.redis_delivery_state import RedisDeliveryState
-from tests.support.queues.consumption import until
+from tests.support.waiting import pass_time, until
 
 DAY_MS = 86_400_000
 LEASE_MS = 30_000
@@ -137,7 +136,7 @@ def test_redelivery_starts_only_after_the_lease_expires(
 ) -> None:
     start_attempt(ledger, name, lease_ms=100)
     assert extended(ledger, name, lease_ms=LEASE_MS)
-    threading.Event().wait(0.15)
+    pass_time(0.15)
     held = start_attempt(ledger, name, op="other")
     assert (held.disposition, held.attempts) == (Disposition.LEASED, 1)
     assert 0 < held.left_ms <= LEASE_MS

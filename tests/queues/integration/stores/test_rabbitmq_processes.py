@@ -17,9 +17,10 @@ from coordination.connections.rabbitmq import address
 from coordination.queues.api import Delivery, Queue
 from tests.support.connections.rabbitmq_node import Node
 from tests.support.queues.consumer_thread import running
-from tests.support.queues.consumption import drained, one, until
+from tests.support.queues.consumption import drained, one
 from tests.support.queues.rabbitmq_store import configured, node, q
 from tests.support.runtime.forked_child import fork, succeeded
+from tests.support.waiting import until
 
 __all__ = ["configured", "node", "q"]
 

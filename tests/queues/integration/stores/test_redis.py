@@ -22,7 +22,8 @@ from coordination.queues.stores.declaration_cache import get_declaration
 from tests.support.connections.losing_proxy import LosingProxy
 from tests.support.connections.own_redis import OwnRedis, as_only_store, own_redis
 from tests.support.deadlines import within
-from tests.support.queues.consumption import balanced, drained, one, until
+from tests.support.queues.consumption import balanced, drained, one
+from tests.support.waiting import pass_time, until
 
 __all__ = ["own_redis"]
 
@@ -331,11 +332,11 @@ def test_consumer_started_during_outage_renews_leases(
 
     def handler(message: Delivery) -> None:
         seen.append(message.attempts)
-        threading.Event().wait(2.5)
+        pass_time(2.5)
 
     running = threads.submit(q.run, handler, concurrency=2, stop=stop)
     try:
-        threading.Event().wait(1)
+        pass_time(1)
         own.start()
         until(lambda: published(q))
         until(lambda: bool(seen) and q.stats().held == 0)

@@ -5,7 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 from coordination import queue
 from tests.support.connections.own_redis import OwnRedis, own, own_redis
-from tests.support.queues.consumption import balanced, one, until
+from tests.support.queues.consumption import balanced, one
+from tests.support.waiting import until
 
 __all__ = ["own", "own_redis"]
 

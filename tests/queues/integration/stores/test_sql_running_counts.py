@@ -13,9 +13,9 @@ from coordination.queues.api import Queue
 from coordination.queues.stores import backends, sql_codec
 from coordination.queues.stores.tables import MessageStage, QueueMessage
 from tests.support.databases import ALIASES
-from tests.support.locks.store_requests import pass_time
 from tests.support.queues.consumption import one
 from tests.support.queues.stores import postgresql_queues, sqlite_queues
+from tests.support.waiting import pass_time
 
 __all__ = ["postgresql_queues", "sqlite_queues"]
 

@@ -17,8 +17,9 @@ from coordination.queues.stores.sqlite.operations import BY_RECEIPT, READY
 from coordination.queues.stores.sqlite.transaction import IN_GROUP, SELECT
 from tests.support.databases import ALIASES
 from tests.support.queues.consumer_thread import running
-from tests.support.queues.consumption import balanced, drained, one, until
+from tests.support.queues.consumption import balanced, drained, one
 from tests.support.queues.stores import SQLITE, sqlite_queues
+from tests.support.waiting import until
 
 __all__ = ["sqlite_queues"]
 

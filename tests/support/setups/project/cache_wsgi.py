@@ -2,22 +2,14 @@
 
 import json
 import os
-import threading
 
 import django
 from django.conf import settings
 from django.core.cache import caches
 
-from coordination.runtime import clock
+from tests.support.waiting import until
 
 django.setup()
-
-
-def until(condition):
-    deadline = clock.monotonic() + 60
-    while not condition():
-        assert clock.monotonic() < deadline
-        threading.Event().wait(0.01)
 
 
 def has_local_hit(cache):

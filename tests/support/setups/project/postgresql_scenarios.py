@@ -25,18 +25,11 @@ from django.db.transaction import atomic
 import coordination as concord
 from coordination.connections.django_db import database
 from coordination.exceptions import InvalidArgument, StoreUnavailable, TransactionAborted
+from tests.support.waiting import until
 
 WAIT_S = 60
 seen = []
 """The schema and the class of `connection.tenant` in each step that has run."""
-
-
-def wait_for(condition):
-    for _ in range(WAIT_S * 20):
-        if condition():
-            return
-        threading.Event().wait(0.05)
-    raise AssertionError("timed out")
 
 
 def notes():
@@ -98,7 +91,7 @@ def commands_with_more_threads_than_connections():
 
         def stop_later():
             try:
-                wait_for(check)
+                until(check)
             finally:
                 os.kill(os.getpid(), signal.SIGTERM)
 
@@ -258,7 +251,7 @@ def recovery(schema_context):
     abort_without_compensation(schema_context, "north")
     assert by_tenant(schema_context) == [["done"], []]
     with schema_context("south"):
-        wait_for(lambda: sweep() or seen)
+        until(lambda: sweep() or seen)
         assert connection.schema_name == "south"
     assert seen == [("north", "Tenant")]
     assert by_tenant(schema_context) == [["undone"], []]
@@ -314,7 +307,7 @@ def dropped_schema(schema_context):
     with connection.cursor() as cursor:
         cursor.execute("DROP SCHEMA south CASCADE")
     failed = Branch.objects.filter(transaction_id=tx.gid, last_error__contains="no such schema")
-    wait_for(lambda: sweep() or failed.exists())
+    until(lambda: sweep() or failed.exists())
     assert not seen
 
 

@@ -19,6 +19,7 @@ from coordination.exceptions import ConflictError, StaleToken, TransactionAborte
 from coordination.membership.api import Membership
 from tests.support.setups.project.shop import tasks
 from tests.support.setups.project.shop.models import Account, Document, Entry
+from tests.support.waiting import pass_time
 
 WAIT_S = 30
 """A generous timeout in seconds, because the machine may be busy."""
@@ -53,7 +54,7 @@ def locks(name, store):
         for _ in range(3):
             with concord.lock(name, using=store, wait=WAIT_S) as grant:
                 inside.append(grant)
-                threading.Event().wait(0.005)
+                pass_time(0.005)
                 tokens.append(grant.token)
                 assert [inside.pop(), *inside] == [grant]
 

@@ -20,8 +20,9 @@ from coordination.transactions.recovery import orphans
 from coordination.transactions.stores.tables import Transaction
 from examples.bank.seed_data import seed
 from examples.bank.totals import settled_total
-from tests.support.stack import COMMANDS, Stack, wait_until
+from tests.support.stack import COMMANDS, Stack
 from tests.support.transactions import receipt_participants
+from tests.support.waiting import until
 
 RATE, RATE_LEAST = 75, 50
 """Transactions per second: the offered rate, and the minimum completion rate before a kill."""
@@ -29,10 +30,6 @@ RATE, RATE_LEAST = 75, 50
 # restarted workers could not connect.
 THREADS = 40
 ACCOUNTS = 400
-# Celery holds the slot of a killed child for ten seconds, and one worker has a single slot.
-FIRED_WITHIN_S = 45
-RECOVERED_WITHIN_S = 60
-ENDED_WITHIN_S = 30
 WORKER_STEPS = tuple(
     f"{step}.{side}"
     for step in (
@@ -86,19 +83,18 @@ class CrashRun:
         self.stack.run("observe", COMMANDS["observe"])
         self.stack.run("trickle", ("-m", "tests.support.transactions.crashes.background_load"))
         # Start the load only when the workers are ready; otherwise it just expires in the queue.
-        wait_until("workers commit", lambda: self.committed() > 3, within_s=60)
+        until(lambda: self.committed() > 3, "workers commit")
         load = ("--rate", str(RATE), "--threads", str(THREADS), "--accounts", str(ACCOUNTS))
         self.stack.run("load", ("manage.py", "demo", *load))
-        wait_until("the load runs", lambda: self.ended() > 100, within_s=60)
+        until(lambda: self.ended() > 100, "the load runs")
 
     def perform(self, kills: tuple[Kill, ...]) -> None:
         for number, kill in enumerate(kills, 1):
-            back_s = self._await_load()
-            took_s = self._kill(kill)
-            told = f"{kill} under load after {back_s:.1f} s, fired after {took_s:.1f} s"
-            print(f"{number}/{len(kills)} {told}", file=sys.stderr)
+            self._await_load()
+            self._kill(kill)
+            print(f"{number}/{len(kills)} {kill} fired under load", file=sys.stderr)
 
-    def _await_load(self) -> float:
+    def _await_load(self) -> None:
         """Wait until at least `RATE_LEAST` transactions have ended in the last second."""
         seen: deque[tuple[float, int]] = deque()
 
@@ -113,16 +109,16 @@ class CrashRun:
             took_s = seen[-1][0] - seen[0][0]
             return took_s >= 1 and seen[-1][1] - seen[0][1] >= RATE_LEAST * took_s
 
-        return wait_until(f"{RATE_LEAST} a second", loaded, within_s=RECOVERED_WITHIN_S)
+        until(loaded, f"{RATE_LEAST} a second")
 
-    def _kill(self, kill: Kill) -> float:
+    def _kill(self, kill: Kill) -> None:
         orders = self.orders[kill.by]
         fired = orders / f"{kill.step}.fired"
         fired.unlink(missing_ok=True)
         draft = orders / "draft"
         draft.write_text(json.dumps(self._order(kill)))
         draft.rename(orders / f"{kill.step}.arm")
-        return wait_until(f"{kill} fired", fired.exists, within_s=FIRED_WITHIN_S)
+        until(fired.exists, f"{kill} fired")
 
     def _order(self, kill: Kill) -> dict[str, object]:
         if kill.victim == "worker child" or (kill.victim, kill.by) == ("sweeper", "sweeper"):
@@ -130,14 +126,8 @@ class CrashRun:
         if kill.victim == "worker main":
             return {"action": "kill-parent", "signal": 9}
         name = {"sweeper": "sweep", "postmaster": "postgresql"}[kill.victim]
-        pids: list[int] = []
-
-        def running() -> bool:
-            pids[:] = [pid for server, pid in self.servers.pids().items() if server == name]
-            return bool(pids)
-
-        wait_until(f"{name} runs again", running)
-        return {"action": "kill-pid", "pid": pids[0], "signal": 9}
+        pid = until(lambda: self.servers.pids().get(name), f"{name} runs again")
+        return {"action": "kill-pid", "pid": pid, "signal": 9}
 
     def ended(self) -> int:
         """Count the ended transactions; 0 while the database is down."""
@@ -154,7 +144,7 @@ class CrashRun:
         """Stop the load, and return the seconds until every transaction has ended."""
         started = time.monotonic()
         self.stack.halt("load", "trickle")
-        wait_until("every transaction ended", self.all_ended, within_s=ENDED_WITHIN_S)
+        until(self.all_ended, "every transaction ended")
         return time.monotonic() - started
 
     def all_ended(self) -> bool:

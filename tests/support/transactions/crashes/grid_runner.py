@@ -27,10 +27,10 @@ from coordination.transactions.participants import breakers
 from coordination.transactions.recovery import orphans, sweeper
 from coordination.transactions.stores.tables import Transaction
 from tests.support.runtime.forked_child import fork
-from tests.support.stack import wait_until
 from tests.support.transactions.crashes.grid_participants import enlist
 from tests.support.transactions.ledger import execute
 from tests.support.transactions.saga_runs import DUE, EXPIRED, by_workers, deliver, taken
+from tests.support.waiting import until
 
 LIMIT_S = 100
 """The maximum lifetime of a child process, so that no test waits for one forever."""
@@ -123,7 +123,7 @@ class Scene:
         messages, self.late = self.late + taken(), []
         with suppress(CoordinationError):
             _work_off(messages)
-        wait_until("every transaction ended", all_ended, within_s=ENDED_WITHIN_S, pause_s=0.01)
+        until(all_ended, "every transaction ended")
 
     def _taken_over(self, actor: str, shape: Shape, step: str = "") -> tuple[str, Work, Path]:
         """Advance a transaction to where the actor takes over; return its gid, action and
@@ -168,7 +168,7 @@ def crash_postgresql(servers: Servers) -> None:
     killed = writer()
     os.kill(killed, signal.SIGKILL)
     # A new one appears when recovery is complete.
-    wait_until("PostgreSQL recovered", lambda: writer() not in (0, killed), pause_s=0.01)
+    until(lambda: writer() not in (0, killed), "PostgreSQL recovered")
     connections.close_all()
 
 

@@ -11,10 +11,10 @@ from coordination.exceptions import InvalidArgument, TransactionAborted
 from coordination.transactions.participants.context import Context
 from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.databases import ALIASES
-from tests.support.locks.store_requests import until
 from tests.support.threads import at_once, disconnected
 from tests.support.transactions import ledger
 from tests.support.transactions.effects import Effect, Published
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 

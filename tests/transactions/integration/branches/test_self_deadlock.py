@@ -14,11 +14,11 @@ from coordination.transactions.core.types import BranchWork
 from coordination.transactions.execution import worker
 from coordination.transactions.participants.context import Context
 from tests.support.databases import ALIASES
-from tests.support.stack import wait_until
 from tests.support.threads import disconnected
 from tests.support.transactions import ledger
 from tests.support.transactions.recovery import begun, row
 from tests.support.transactions.saga_steps import hooks
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
@@ -86,7 +86,7 @@ def test_self_deadlock_is_detected_behind_other_waiters() -> None:
         def wait() -> None:
             change = "UPDATE ledger SET amount = amount + 10"
             others.submit(disconnected, lambda: ledger.execute("bank_b", change))
-            wait_until("another waits", lambda: ledger.execute("default", WAITING) == [(1,)])
+            until(lambda: ledger.execute("default", WAITING) == [(1,)], "another waits")
 
         hooks["others"] = wait
         with pytest.raises(TransactionAborted, match=HELD):

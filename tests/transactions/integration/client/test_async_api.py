@@ -16,9 +16,9 @@ from coordination.transactions.messaging.outcome_mailbox import process_mailbox
 from coordination.transactions.stores.tables import Transaction
 from tests.support.databases import ALIASES
 from tests.support.runtime.forked_child import fork, succeeded
-from tests.support.stack import wait_until
 from tests.support.threads import disconnected
 from tests.support.transactions import broker, ledger
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
@@ -172,7 +172,7 @@ async def test_repeated_call_from_another_process_learns_the_outcome_soon(
     await aio.in_thread(lambda: elsewhere.update(mailbox="of another process"))
     second_ends = asyncio.to_thread(disconnected, lambda: repeat(second))
     both = asyncio.gather(second_ends, arepeat(third), return_exceptions=True)
-    await asyncio.to_thread(wait_until, "both wait", lambda: not (second._open or third._open))
+    await asyncio.to_thread(until, lambda: not (second._open or third._open), "both wait")
     await aio.in_thread(first.cancel)
 
     async with asyncio.timeout(15):

@@ -18,8 +18,8 @@ from coordination.transactions.participants.context import Context
 from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.databases import ALIASES
 from tests.support.runtime.forked_child import fork, succeeded
-from tests.support.stack import wait_until
 from tests.support.transactions import broker, ledger
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
@@ -154,15 +154,13 @@ def threads(*calls: Callable[[], object]) -> Iterator[None]:
 
 
 def gathered(number: int) -> None:
-    wait_until(
-        "they wait", lambda: len(group_commit._group_commit._waiting) == number, pause_s=0.005
-    )
+    until(lambda: len(group_commit._group_commit._waiting) == number, "they wait")
 
 
 def test_concurrent_begins_share_one_message() -> None:
     gids: list[str] = []
     with nobody_begins() as release, threads(lambda: gids.append(begin(10))):
-        wait_until("it is asked for", lambda: len(broker.messages("bank.prepare")) == 1)
+        until(lambda: len(broker.messages("bank.prepare")) == 1, "it is asked for")
         more = [lambda row=row: gids.append(begin(row)) for row in range(11, 16)]
         with threads(*more):
             gathered(5)
@@ -222,7 +220,7 @@ def test_transactions_behind_a_slow_body_are_handed_off() -> None:
     broker.clear()
     with threads(lambda: prepare_together(gids)):
         assert inside.wait(WAIT_S)
-        wait_until("the rest is passed on", lambda: len(broker.messages("bank.prepare")) == 2)
+        until(lambda: len(broker.messages("bank.prepare")) == 2, "the rest is passed on")
         for message in broker.messages("bank.prepare"):
             worker.prepare(**message.kwargs)
         decided = outcomes(gids)
@@ -253,9 +251,9 @@ def test_message_is_acked_only_after_the_watchdogs_votes(
         cursor.execute("BEGIN")
         cursor.execute("SELECT 1 FROM concord_transaction WHERE gid = %s FOR UPDATE", [gids[0]])
         go.set()
-        wait_until("the first is voted for", lambda: bool(ledger.execute("default", WAITS)))
+        until(lambda: bool(ledger.execute("default", WAITS)), "the first is voted for")
         enough.set()
-        wait_until("so is the other", lambda: outcomes(gids[1:]) == ["committed"])
+        until(lambda: outcomes(gids[1:]) == ["committed"], "so is the other")
         assert not done.wait(1)
         cursor.execute("COMMIT")
         assert done.wait(WAIT_S)
@@ -277,14 +275,14 @@ def test_deadline_counts_from_when_the_rows_are_written() -> None:
             heard.append(error.reason or "")
 
     with nobody_begins() as release, threads(lambda: begin(10)):
-        wait_until("it is asked for", lambda: len(broker.messages("bank.prepare")) == 1)
+        until(lambda: len(broker.messages("bank.prepare")) == 1, "it is asked for")
         with threads(call):
             gathered(1)
             release()
-            wait_until("it is begun", lambda: Transaction.objects.count() == 2)
+            until(lambda: Transaction.objects.count() == 2, "it is begun")
             late = Transaction.objects.get(name="late")
-            wait_until("it is late", lambda: expired(late.gid))
-            wait_until("it is asked for", lambda: len(broker.messages("bank.prepare")) == 2)
+            until(lambda: expired(late.gid), "it is late")
+            until(lambda: len(broker.messages("bank.prepare")) == 2, "it is asked for")
             worker.prepare(**broker.messages("bank.prepare")[1].kwargs)
 
     assert outcomes([late.gid]) == ["aborted"]
@@ -303,7 +301,7 @@ def test_child_forked_during_a_group_commit_begins_alone() -> None:
         return group_commit._group_commit.join(None)  # type: ignore[arg-type]
 
     with nobody_begins() as release, threads(lambda: begin(10)):
-        wait_until("it is asked for", lambda: len(broker.messages("bank.prepare")) == 1)
+        until(lambda: len(broker.messages("bank.prepare")) == 1, "it is asked for")
         pid = fork(child)
         release()
 

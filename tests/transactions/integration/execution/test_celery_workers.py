@@ -2,7 +2,6 @@
 
 import subprocess
 import sys
-import threading
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,7 +12,8 @@ from config.servers import Servers
 from coordination.transactions.recovery import orphans
 from coordination.transactions.stores.tables import Transaction
 from examples.bank.totals import settled_total
-from tests.support.stack import COMMANDS, Stack, wait_until
+from tests.support.stack import COMMANDS, Stack
+from tests.support.waiting import pass_time, until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "bank_a", "bank_b"])
 
@@ -41,15 +41,15 @@ def test_workers_vote_commit_abort_and_finish(stack: Stack) -> None:
         return Counter(finished.values_list("outcome", flat=True))
 
     stack.run("load", ("manage.py", "demo", "--rate", "20", "--accounts", "20"))
-    wait_until(
-        "20 transactions committed and one aborted",
+    until(
         lambda: outcomes() >= Counter(committed=20, aborted=1),
+        "20 transactions committed and one aborted",
         within_s=80,
     )
     stack.halt("load")
-    wait_until(
-        "every transaction ended",
+    until(
         lambda: not Transaction.objects.filter(ended_at__isnull=True).exists(),
+        "every transaction ended",
     )
 
     assert set(outcomes()) == {"committed", "aborted"}
@@ -70,12 +70,12 @@ def test_idle_rabbitmq_worker_shuts_down_promptly(
             stderr=file,
         )
     try:
-        wait_until("it is ready", lambda: " ready." in log.read_text(), within_s=90)
-        threading.Event().wait(1)  # so that it is idle
+        until(lambda: " ready." in log.read_text(), "it is ready", within_s=90)
+        pass_time(1)  # so that it is idle
         worker.terminate()
         # Otherwise it notices the signal five seconds after it was ready. The time to exit after
         # that depends on the machine.
-        wait_until("it looks up", lambda: "Closing Hub" in log.read_text(), within_s=3)
+        until(lambda: "Closing Hub" in log.read_text(), "it looks up", within_s=3)
         assert worker.wait(60) == 0
     finally:
         worker.kill()

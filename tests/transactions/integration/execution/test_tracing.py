@@ -25,9 +25,10 @@ from coordination.transactions.stores.tables import Transaction
 from tests.support.databases import WITH_LEDGERS
 from tests.support.http.example_service import called
 from tests.support.http.scripted_service import scripted
-from tests.support.stack import WORKER, Stack, wait_until
+from tests.support.stack import WORKER, Stack
 from tests.support.transactions import broker, ledger, traced_bodies
 from tests.support.transactions.spans import Spans, Traced, forget, named, one, trace_of, traced
+from tests.support.waiting import until
 
 __all__ = ["traced"]
 
@@ -100,10 +101,7 @@ def test_one_trace_leads_from_the_request_through_the_workers_to_the_decision(
             with distributed_transaction("checkout", deadline=60) as tx:
                 tx.enlist("bank.traced.add", cents=-10)
                 tx.enlist("bank.traced.too", cents=10)
-        wait_until(
-            "all spans are there",
-            lambda: len(named(spans_in(written), "concord.finish")) == 2,
-        )
+        until(lambda: len(named(spans_in(written), "concord.finish")) == 2, "all spans are there")
     finally:
         stack.stop()
 
@@ -291,7 +289,7 @@ def test_a_lock_that_was_waited_for_has_a_span_and_others_have_none(traced: Trac
     assert held is not None
 
     def release() -> None:
-        wait_until("somebody waits", lambda: len(lock(name).info().waiters) == 1)
+        until(lambda: len(lock(name).info().waiters) == 1, "somebody waits")
         held.release()
         released.set()
 

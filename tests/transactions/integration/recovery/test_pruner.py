@@ -40,6 +40,7 @@ from tests.support.transactions.retention import (
     judge,
     remembered,
 )
+from tests.support.waiting import until
 
 __all__ = ["_nothing_seen"]
 
@@ -329,15 +330,12 @@ def test_sweeper_prunes_until_it_is_stopped() -> None:
     threads = [threading.Thread(target=disconnected, args=(forgets,)) for _ in range(2)]
     for thread in threads:
         thread.start()
-    gone = threading.Event()
-    for _ in range(100):
-        if gone.wait(0.05) or (remembered(), everywhere()) == (0, 0):
-            break
-    stop.set()
-    for thread in threads:
-        thread.join(20)
-
-    assert (remembered(), everywhere()) == (0, 0)
+    try:
+        until(lambda: (remembered(), everywhere()) == (0, 0))
+    finally:
+        stop.set()
+        for thread in threads:
+            thread.join(20)
 
 
 def test_verify_skips_transactions_that_may_be_pruned() -> None:

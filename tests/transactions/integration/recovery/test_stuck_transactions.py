@@ -17,12 +17,12 @@ from coordination.transactions.recovery import orphans
 from coordination.transactions.stores.backends import store
 from coordination.transactions.stores.tables import Branch, Transaction
 from tests.support.databases import WITH_LEDGERS
-from tests.support.locks.store_requests import until
 from tests.support.observing.observing import move
 from tests.support.threads import disconnected
 from tests.support.transactions import ledger
 from tests.support.transactions.recovery import begun
 from tests.support.transactions.retention import age, judge
+from tests.support.waiting import until
 
 pytestmark = WITH_LEDGERS
 

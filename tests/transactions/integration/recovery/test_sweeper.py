@@ -16,10 +16,10 @@ from coordination.transactions.recovery import sweeper
 from coordination.transactions.stores.backends import store
 from coordination.transactions.stores.tables import Branch
 from tests.support.databases import ALIASES
-from tests.support.stack import wait_until
 from tests.support.threads import at_once, disconnected
 from tests.support.transactions import broker, ledger
 from tests.support.transactions.recovery import MOVE, PAST, begun, row, sweep, work_off
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
@@ -177,9 +177,9 @@ def test_sweeper_survives_an_unexpected_error(
     ledger.execute("default", PAST)
     sweeping.start()
     try:
-        wait_until("a sweep that fails", (tmp_path / "sweep.lease.after.fired").exists)
+        until((tmp_path / "sweep.lease.after.fired").exists, "a sweep that fails")
         ledger.execute("default", PAST)
-        wait_until("the next sweep", lambda: bool(broker.messages("bank.prepare")))
+        until(lambda: bool(broker.messages("bank.prepare")), "the next sweep")
     finally:
         stop.set()
         sweeping.join(20)

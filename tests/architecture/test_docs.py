@@ -15,6 +15,15 @@ PAGES = sorted(
 
 MANUAL = [page for page in PAGES if page.startswith("docs/")]
 
+#: CONTRIBUTING.md names the releases that the compatibility tests cover.
+HISTORY = ("CHANGELOG.md", "CONTRIBUTING.md", "docs/operations/upgrading.md", "docs/decisions/")
+EARLIER_RELEASE = r"""(?ix)
+    \b(?:first|earlier|older|old|previous)\s+(?:Concord\s+)?releases?\b
+    | \bof\s+an\s+(?:earlier|older)\s+version\b
+    | \b(?:earlier|older|previous)\s+versions?\s+of\s+Concord\b
+    | (?<![\d.])0\.[1-9]\d*\.\d+
+"""
+
 
 @cache
 def names_in_tests():
@@ -34,6 +43,10 @@ def prose(page):
     return re.sub(r"```.*?```", "", (ROOT / page).read_text(), flags=re.DOTALL)
 
 
+def matches(pattern, pages):
+    return [(page, found) for page in pages for found in re.findall(pattern, prose(page))]
+
+
 @pytest.mark.parametrize("page", PAGES)
 def test_links_lead_to_existing_files_and_headings(page):
     broken = []
@@ -44,13 +57,19 @@ def test_links_lead_to_existing_files_and_headings(page):
     assert broken == []
 
 
-@pytest.mark.parametrize("page", PAGES)
-def test_cited_tests_exist(page):
-    names = set(re.findall(r"\btest_\w+", prose(page)))
-    paths = set(re.findall(r"`(tests/[\w/.]+)(?:::\w+)?`", prose(page)))
+def test_cited_tests_exist():
+    names = matches(r"\btest_\w+", PAGES)
+    paths = matches(r"`(tests/[\w/.]+)(?:::\w+)?`", PAGES)
 
-    assert names - names_in_tests() == set()
-    assert {path for path in paths if not (ROOT / path).exists()} == set()
+    assert [(page, name) for page, name in names if name not in names_in_tests()] == []
+    assert [(page, path) for page, path in paths if not (ROOT / path).exists()] == []
+
+
+def test_only_the_pages_on_history_mention_earlier_releases():
+    pages = [page for page in PAGES if not page.startswith(HISTORY)]
+
+    assert matches(EARLIER_RELEASE, ["CHANGELOG.md"])
+    assert matches(EARLIER_RELEASE, pages) == [], "Move these to docs/operations/upgrading.md."
 
 
 @pytest.mark.parametrize("page", MANUAL)

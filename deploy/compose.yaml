@@ -80,7 +80,7 @@ services:
     user: redis
     restart: unless-stopped
     command: >-
-      redis-server --appendonly yes --maxmemory-policy noeviction
+      redis-server --appendonly yes --aof-load-truncated no --maxmemory-policy noeviction
       --requirepass "${REDIS_PASSWORD:?set it in deploy/.env}"
     environment:
       REDISCLI_AUTH: ${REDIS_PASSWORD:?set it in deploy/.env}

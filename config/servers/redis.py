@@ -23,6 +23,23 @@ appendfsync everysec
 save ""
 maxmemory-policy noeviction
 """
+# Redis 7 keeps its log in a folder with a manifest. The server is also `redis-check-aof`.
+_REPAIR_AND_START = """
+for log in appendonlydir/appendonly.aof.manifest appendonly.aof; do
+    [ ! -s $log ] || (exec -a redis-check-aof "$0" --fix $log <<< y) || exit
+done
+exec "$0" "$@" --aof-load-truncated no
+"""
+
+
+def start_command(binary: str, *arguments: str) -> tuple[str, ...]:
+    """Return the command that repairs the log in the current folder and then starts Redis.
+
+    A kill can cut the log in the middle of a script's writes. Redis's own repair leaves the first
+    part of those writes in the file, and applies it at the next restart. `redis-check-aof` removes
+    all of them.
+    """
+    return ("/bin/bash", "-c", _REPAIR_AND_START, binary, *arguments)
 
 
 class Redis:
@@ -46,7 +63,7 @@ class Redis:
         return (
             Program(
                 name="redis",
-                arguments=(str(self._binary), str(configuration)),
+                arguments=start_command(str(self._binary), str(configuration)),
                 environment={"LANG": "C.UTF-8", "PATH": "/usr/bin:/bin"},
                 folder=self._folder,
                 account=self._account,

@@ -21,7 +21,12 @@ def probe(alias: str) -> Probe:
         store = registry.redis_store(alias)
         store.call("PING")
         servers = info_by_server(store)
-        messages = (*_check_servers(alias, servers), *_check_channels(store), *_check_keys(store))
+        messages = (
+            *_check_servers(alias, servers),
+            *_check_log_repair(store, servers),
+            *_check_channels(store),
+            *_check_keys(store),
+        )
     except CoordinationError as error:
         message = Warning(
             str(error),
@@ -97,6 +102,31 @@ def _check_server(label: str, facts: ServerInfo) -> Iterator[CheckMessage]:
             hint="Set appendonly to yes. Otherwise a restart loses acknowledged writes.",
             id="concord.W126",
         )
+
+
+def _check_log_repair(
+    store: RedisStore, servers: Mapping[str, ServerInfo]
+) -> Iterator[CheckMessage]:
+    """Warn if Redis repairs a truncated append-only file by itself.
+
+    That repair removes the last command only. The script's earlier commands stay in the file, and
+    the next restart applies them.
+    """
+    try:
+        replies = store.call_all("CONFIG", "GET", "aof-load-truncated")
+    except CoordinationError as error:
+        if not is_rejection(error):
+            raise
+        return  # Hosted servers deny CONFIG, and their users cannot change this setting.
+    for address, facts in servers.items():
+        if facts.get("aof_enabled") == "1" and b"yes" in replies.get(address, ()):
+            yield Warning(
+                f"The store {store.alias!r} ({address}) can apply half of an operation after a "
+                "crash, which loses or miscounts data (aof-load-truncated yes).",
+                hint="Set aof-load-truncated to no. If Redis then refuses to start after a crash, "
+                "run redis-check-aof --fix on the file that it names.",
+                id="concord.W137",
+            )
 
 
 def _check_channels(store: RedisStore) -> Iterator[CheckMessage]:

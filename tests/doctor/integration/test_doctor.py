@@ -266,6 +266,16 @@ def test_w125_and_w126_redis_with_eviction_and_no_persistence(
     assert "allkeys-lru" in probe.detail
 
 
+@pytest.mark.parametrize(("repairs_itself", "expected"), [("yes", ["concord.W137"]), ("no", [])])
+def test_w137_redis_that_repairs_its_own_log(settings, own_redis, repairs_itself, expected):
+    settings.COORDINATION = _store_at(own_redis.url)
+    with own_redis.client() as client:
+        client.config_set("appendonly", "yes")
+        client.config_set("aof-load-truncated", repairs_itself)
+
+    assert [message.id for message in redis_probe.probe("redis").messages] == expected
+
+
 def test_e127_an_old_redis() -> None:
     found = redis_probe._check_server("redis", {"redis_version": "6.0.16"})
 

@@ -1,6 +1,7 @@
 """Redis queues while clients and the server are stopped, killed and restarted."""
 
 import json
+import os
 import random
 import signal
 from collections import Counter
@@ -26,7 +27,7 @@ from tests.support.queues.agents import (
     run,
     start,
 )
-from tests.support.queues.consumption import balanced, one
+from tests.support.queues.consumption import balanced, drained, one
 from tests.support.waiting import pass_time, until
 
 __all__ = ["own_redis"]
@@ -112,6 +113,30 @@ def test_no_message_is_lost_or_acked_twice(own: OwnRedis, tmp_path: Path, fault:
     log = tmp_path / "drained"
     drain(q, AgentLog(log), wait=3 * VISIBILITY_S)
     check(own, q, [*agents, Agent(0, log, ended=True)])
+
+
+@pytest.mark.parametrize(
+    ("operation", "cut_in"), [("publish", b"HSET"), ("reserve", b"HSET"), ("reserve", b"EXEC")]
+)
+def test_script_that_a_crash_cut_in_the_log_is_never_applied_in_part(own, operation, cut_in):
+    q = queue("work")
+    confirmed = q.publish_many(range(20))
+    if operation == "publish":
+        q.publish_many(range(20))
+    else:
+        q.reserve(batch=20)
+    own.kill()
+    # SIGKILL ends a write() at a page boundary, which can be in the middle of any command.
+    log = max(own.folder.rglob("appendonly*.aof"), key=lambda path: path.stat().st_size)
+    os.truncate(log, log.read_bytes().rindex(cut_in) + 2)
+
+    own.start()
+    confirmed += q.publish_many(range(3))
+    own.kill()
+    own.start()
+
+    assert [message.id for message in drained(q)] == confirmed
+    balanced(q)
 
 
 @pytest.mark.slow

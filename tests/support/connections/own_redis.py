@@ -14,11 +14,12 @@ import redis
 from pytest_django import Settings
 
 from config.servers.ports import free_port
+from config.servers.redis import start_command
 from tests.support.waiting import until
 
 
 class OwnRedis:
-    """One private server on a loopback port, without persistence."""
+    """One private server on a loopback port, by default without persistence."""
 
     def __init__(self, folder: Path, *options: str) -> None:
         self.folder = folder
@@ -29,9 +30,10 @@ class OwnRedis:
 
     def start(self) -> None:
         """Start the server and wait until it is ready."""
-        command = ["redis-server", "--port", str(self.port), "--bind", "127.0.0.1", "--save", ""]
+        options = ["--port", str(self.port), "--bind", "127.0.0.1", "--save", "", *self._options]
         self.process = subprocess.Popen(
-            [*command, "--dir", str(self.folder), *self._options],
+            start_command("redis-server", *options),
+            cwd=self.folder,
             stdout=subprocess.PIPE,
             text=True,
         )

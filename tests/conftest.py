@@ -33,13 +33,6 @@ hypothesis.settings.register_profile(
 hypothesis.settings.load_profile("concord")
 
 
-@pytest.hookimpl(trylast=True)
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Start files with slow tests first, so that they do not prolong a parallel run."""
-    slow = {item.path for item in items if item.get_closest_marker("slow")}
-    items.sort(key=lambda item: item.path not in slow)
-
-
 def pytest_collection_finish() -> None:
     """Exclude the thousands of collected tests from garbage collection, which is then faster."""
     gc.collect()

@@ -215,14 +215,14 @@ def test_source_gets_the_tenant_that_make_key_put_in_place_of_the_version(make, 
 @pytest.mark.parametrize(
     ("other", "expected"),
     [
-        (entry("WriteBackCache", SOURCE=Recording), ["concord.E055"]),
-        (entry("WriteBackCache") | {"KEY_FUNCTION": tenant_key}, ["concord.E055"]),
-        (entry("WriteNotifyCache"), ["concord.W054"]),
-        (entry("WriteBackCache", LEASE=3), []),
+        (lambda: entry("WriteBackCache", SOURCE=Recording), ["concord.E055"]),
+        (lambda: entry("WriteBackCache") | {"KEY_FUNCTION": tenant_key}, ["concord.E055"]),
+        (lambda: entry("WriteNotifyCache"), ["concord.W054"]),
+        (lambda: entry("WriteBackCache", LEASE=3), []),
     ],
 )
 def test_aliases_that_share_a_journal_must_agree(settings, other, expected):
-    settings.CACHES = {"default": entry("WriteBackCache"), "other": other}
+    settings.CACHES = {"default": entry("WriteBackCache"), "other": other()}
 
     found = run_checks(tags=["concord"], databases=[])
 

@@ -27,7 +27,6 @@ class CoordinationConfig(AppConfig):
         # The imports that look unused register checks, receivers and fork hooks.
         from coordination import checks  # noqa: F401
         from coordination.audit import groups
-        from coordination.caches import checks as cache_checks  # noqa: F401
         from coordination.celery_support import application
         from coordination.connections import fork_resets  # noqa: F401
         from coordination.http import checks as http_checks  # noqa: F401

@@ -1,7 +1,7 @@
 """Reads the project's COORDINATION setting, and caches the objects that are derived from it."""
 
 from collections.abc import Callable, Mapping
-from functools import cache, lru_cache
+from functools import cache, lru_cache, wraps
 from typing import TypeVar
 
 from django.conf import settings as django_settings
@@ -71,8 +71,13 @@ def when_changed(callback: Callable[[], object]) -> None:
 
 
 def cached(function: Callable[..., T]) -> Callable[..., T]:
-    """Like `functools.cache`, but the cache is cleared when COORDINATION changes."""
-    cached_function = cache(function)
+    """Like `functools.cache`, but the cache is cleared when COORDINATION changes.
+
+    Threads that make the first call together, which may import a store, all get the same result.
+    """
+    results: dict[tuple[object, ...], T] = {}
+    cached_function = cache(wraps(function)(lambda *key: results.setdefault(key, function(*key))))
+    when_changed(results.clear)
     when_changed(cached_function.cache_clear)
     return cached_function
 

@@ -9,8 +9,6 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils.module_loading import import_string
 
 from coordination import conf
-from coordination.connections.redis.aio import AsyncRedisConnection
-from coordination.connections.redis.store import RedisStore
 from coordination.connections.sqlite.sidecar import is_in_memory
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
 from coordination.kernel.reprs import short_repr
@@ -20,6 +18,8 @@ from coordination.runtime import testmode
 
 if TYPE_CHECKING:
     from coordination.connections.rabbitmq.store import RabbitMQStore
+    from coordination.connections.redis.aio import AsyncRedisConnection
+    from coordination.connections.redis.store import RedisStore
     from coordination.connections.zookeeper.store import ZooKeeperStore
 
 
@@ -78,7 +78,7 @@ def settings_of(alias: str) -> StoreSettings:
     return stores[alias]
 
 
-def redis_store(alias: str) -> RedisStore:
+def redis_store(alias: str) -> "RedisStore":
     """Return the client of a Redis store.
 
     Raises:
@@ -108,7 +108,7 @@ def rabbitmq_store(alias: str) -> "RabbitMQStore":
     return _rabbitmq_store(settings_of(alias).alias)
 
 
-def aconnection(alias: str) -> AsyncRedisConnection:
+def aconnection(alias: str) -> "AsyncRedisConnection":
     """Return a new asyncio connection to a Redis store, which the caller must close.
 
     Raises InvalidArgument if no store has this alias, and NotSupportedByStore if the store is not
@@ -117,6 +117,8 @@ def aconnection(alias: str) -> AsyncRedisConnection:
     store = settings_of(alias)
     if store.backend != REDIS:
         raise _wrong_backend(store, "Redis")
+    from coordination.connections.redis.aio import AsyncRedisConnection
+
     return AsyncRedisConnection(
         alias,
         store.location,
@@ -136,6 +138,16 @@ def vendor_of(store: StoreSettings) -> str:
             unknown_message("database", store.using, connections.settings), store=store.alias
         )
     return connections[store.using].vendor
+
+
+def technology_of(store: StoreSettings) -> str:
+    """Return a store's key in the tables of backends: its BACKEND, or its database's vendor.
+
+    A BACKEND that is a dotted path counts as Redis, because it names a subclass of RedisStore.
+    """
+    if store.backend == DATABASE:
+        return vendor_of(store)
+    return REDIS if "." in store.backend else store.backend
 
 
 def sidecar_path(store: StoreSettings) -> Path:
@@ -189,21 +201,24 @@ def _sidecar_next_to(name: str) -> Path:
 
 
 @conf.cached
-def _redis_store(alias: str) -> RedisStore:
+def _redis_store(alias: str) -> "RedisStore":
     store = settings_of(alias)
+    if store.backend != REDIS and "." not in store.backend:
+        raise _wrong_backend(store, "Redis")
+    from coordination.connections.redis.store import RedisStore
+
     if store.backend == REDIS:
         return RedisStore(alias, store.location, options=store.options)
-    if "." in store.backend:
-        try:
-            client = import_string(store.backend)(alias, store.location, options=store.options)
-        except (ImportError, TypeError) as error:
-            raise NotSupportedByStore(
-                f"Store {alias!r} has the BACKEND {store.backend!r}, which cannot be imported or "
-                f"called: {error}. Write 'redis', or the dotted path of a subclass of RedisStore.",
-                store=alias,
-            ) from error
-        if isinstance(client, RedisStore):
-            return client
+    try:
+        client = import_string(store.backend)(alias, store.location, options=store.options)
+    except (ImportError, TypeError) as error:
+        raise NotSupportedByStore(
+            f"Store {alias!r} has the BACKEND {store.backend!r}, which cannot be imported or "
+            f"called: {error}. Write 'redis', or the dotted path of a subclass of RedisStore.",
+            store=alias,
+        ) from error
+    if isinstance(client, RedisStore):
+        return client
     raise _wrong_backend(store, "Redis")
 
 

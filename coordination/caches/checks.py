@@ -1,4 +1,4 @@
-"""System checks for the Concord caches in `CACHES`."""
+"""System checks for the Concord caches in `CACHES`. `coordination.checks` registers them."""
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -7,7 +7,7 @@ from typing import Any
 from django.conf import settings
 from django.core.cache import caches
 from django.core.cache.backends.base import get_key_func
-from django.core.checks import CheckMessage, Error, Tags, Warning, register  # noqa: A004
+from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
@@ -194,10 +194,6 @@ def _backend(entry: CacheSettings) -> Any:
     return import_string(entry.get("BACKEND", ""))
 
 
-TAG = "concord"
-
-
-@register(TAG)
 def check_sources(app_configs: object, **_: Any) -> list[CheckMessage]:
     """Check that each write-back cache has a valid SOURCE (E060)."""
     return [
@@ -207,7 +203,6 @@ def check_sources(app_configs: object, **_: Any) -> list[CheckMessage]:
     ]
 
 
-@register(TAG, Tags.database)
 def check_journals(
     app_configs: object, databases: Sequence[str] | None = None, **_: Any
 ) -> list[CheckMessage]:

@@ -2,12 +2,14 @@
 
 import re
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from difflib import get_close_matches
 from typing import Any
 
 from django.conf import settings as django_settings
 from django.core.checks import CheckMessage, Error, Tags, Warning, register  # noqa: A004
 from django.core.exceptions import ImproperlyConfigured
+from django.utils.module_loading import import_string
 
 from coordination import conf, failpoints
 from coordination.checks.registration import TAG, with_settings
@@ -96,6 +98,31 @@ def check_no_failpoints(settings: Settings) -> Iterator[CheckMessage]:
 @register(TAG)
 def check_caches(app_configs: object, **_: Any) -> list[CheckMessage]:
     """Check the configuration of Concord's backends in `CACHES` (E050 to E052, W053)."""
-    from coordination.caches.checks import check_caches as check
+    checks = _cache_checks()
+    return list(checks.check_caches(django_settings.CACHES)) if checks else []
 
-    return list(check(django_settings.CACHES))
+
+@register(TAG)
+def check_cache_sources(app_configs: object, **_: Any) -> list[CheckMessage]:
+    """Check that each write-back cache has a valid SOURCE (E060)."""
+    return checks.check_sources(app_configs) if (checks := _cache_checks()) else []
+
+
+@register(TAG, Tags.database)
+def check_cache_journals(app_configs: object, **options: Any) -> list[CheckMessage]:
+    """Check that Redis can provide each write-back cache's DURABILITY (E160)."""
+    return checks.check_journals(app_configs, **options) if (checks := _cache_checks()) else []
+
+
+def _cache_checks() -> Any:
+    """Import the cache checks, which load redis-py, only if CACHES has a Concord backend."""
+    for entry in django_settings.CACHES.values():
+        with suppress(ImportError):  # Django reports it
+            bases = getattr(import_string(str(entry.get("BACKEND"))), "__mro__", ())
+            if any(base.__module__.startswith("coordination.") for base in bases):
+                break
+    else:
+        return None
+    from coordination.caches import checks
+
+    return checks

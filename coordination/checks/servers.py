@@ -10,9 +10,7 @@ from django.db import connections
 from coordination import conf
 from coordination.checks.registration import TAG
 from coordination.connections.redis.address import is_redis
-from coordination.doctor import acceptors as acceptors_probe
 from coordination.doctor import database as database_probe
-from coordination.doctor import redis as redis_probe
 
 
 @register(TAG, Tags.database)
@@ -31,8 +29,12 @@ def check_servers(
         messages += _check_database(alias, database_probe.roles_of(alias))
     for store in settings.stores.values():
         if is_redis(store.location):
+            from coordination.doctor import redis as redis_probe
+
             messages += redis_probe.probe(store.alias).messages
     if settings.consensus.acceptors:
+        from coordination.doctor import acceptors as acceptors_probe
+
         messages += acceptors_probe.probe().messages
     return messages
 

@@ -23,8 +23,6 @@ from coordination.connections.redis.address import (
     redis_urls_in,
     tls_files_of,
 )
-from coordination.connections.redis.cache_settings import locations_of
-from coordination.connections.redis.store import RedisStore
 from coordination.doctor import broker
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
 from coordination.kernel.settings.values import (
@@ -43,6 +41,8 @@ def check_redis_urls(settings: Settings) -> Iterator[CheckMessage]:
     """Check that the URL of each Redis store can be parsed (E018)."""
     for store in settings.stores.values():
         if is_redis(store.location):
+            from coordination.connections.redis.store import RedisStore
+
             try:
                 RedisStore(store.alias, store.location)
             except InvalidArgument as error:
@@ -58,12 +58,11 @@ def check_redis_urls(settings: Settings) -> Iterator[CheckMessage]:
 @with_settings
 def check_redis_is_not_shared(settings: Settings) -> Iterator[CheckMessage]:
     """Check that no cache, broker or result backend shares a store's Redis database (E009)."""
-    others = list(_redis_users())
     for store in settings.stores.values():
         if not is_redis(store.location):
             continue
         identity = identity_of(store.location)
-        for user, location in others:
+        for user, location in _redis_users():
             if identity_of(location) == identity:
                 example = "'OPTIONS': {'DB': 2}" if store.cache else "redis://host/1"
                 yield Error(
@@ -76,6 +75,8 @@ def check_redis_is_not_shared(settings: Settings) -> Iterator[CheckMessage]:
 
 
 def _redis_users() -> Iterator[tuple[str, str]]:
+    from coordination.connections.redis.cache_settings import locations_of
+
     for alias, cache in django_settings.CACHES.items():
         for location in locations_of(cache):
             yield f"CACHES[{alias!r}]", location
@@ -91,9 +92,10 @@ def _redis_users() -> Iterator[tuple[str, str]]:
 @with_settings
 def check_acceptors(settings: Settings) -> Iterator[CheckMessage]:
     """Check that each Paxos acceptor's store is supported (E040) and has its own server (W041)."""
-    from coordination.consensus.checks import check_acceptors as check
+    if settings.consensus.acceptors:
+        from coordination.consensus.checks import check_acceptors as check
 
-    return check(settings)
+        yield from check(settings)
 
 
 @register(TAG)
@@ -163,16 +165,17 @@ def check_store_clients(settings: Settings) -> Iterator[CheckMessage]:
 
 
 def _create_client(store: StoreSettings, settings: Settings) -> None:
-    from coordination.consensus.stores.backends import registers_of
-    from coordination.queues.stores.backends import queue_store
-
     if store.backend == ZOOKEEPER:
         registry.zookeeper_store(store.alias)
     elif store.backend == RABBITMQ:
+        from coordination.queues.stores.backends import queue_store
+
         queue_store(store.alias)
     elif store.backend != DATABASE:
         registry.redis_store(store.alias)
     elif store.alias == settings.transactions.register != DATABASE:
+        from coordination.consensus.stores.backends import registers_of
+
         registers_of(store.alias)
 
 

@@ -8,8 +8,6 @@ from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
 
 from coordination.celery_support import application
 from coordination.connections.redis.address import is_redis
-from coordination.connections.redis.server_info import info_by_server
-from coordination.connections.redis.store import RedisStore
 from coordination.doctor import Probe, failure_hint, failure_phrase
 from coordination.exceptions import CoordinationError
 from coordination.kernel.urls import MALFORMED
@@ -51,6 +49,9 @@ def probe(app: Any) -> Probe:
 def _is_cluster(location: str) -> bool:
     if not is_redis(location):
         return False
+    from coordination.connections.redis.server_info import info_by_server
+    from coordination.connections.redis.store import RedisStore
+
     try:
         store = RedisStore("broker", location)
         servers = info_by_server(store)

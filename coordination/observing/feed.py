@@ -30,12 +30,14 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from enum import StrEnum
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import CoordinationError
 from coordination.kernel.events import StoreEvent
 from coordination.kernel.timestamps import us_to_iso
+
+if TYPE_CHECKING:
+    from coordination.connections.redis.store import RedisStore
 
 ENTRIES_MAX = 20_000
 DATA_BYTES_MAX = 8_192

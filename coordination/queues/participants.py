@@ -28,7 +28,6 @@ from coordination.queues.stores import declaration_cache as declarations
 from coordination.queues.stores import defaults, published_in_tests
 from coordination.queues.stores.backends import queue_holds, queue_store
 from coordination.queues.stores.message_encryption import encrypt_batch
-from coordination.queues.stores.postgresql.store import PostgreSQLQueues
 from coordination.queues.stores.protocol import QueueHolds
 from coordination.transactions.core.types import Mode
 from coordination.transactions.participants.capacity_holds import (
@@ -151,6 +150,8 @@ def on_committed(
 
     The branch could not notify them itself, because a prepared transaction cannot send NOTIFY.
     """
+    from coordination.queues.stores.postgresql.store import PostgreSQLQueues
+
     target = queue_store(store)
     assert isinstance(target, PostgreSQLQueues)
     target.wake(queue, len(messages))

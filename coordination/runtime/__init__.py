@@ -3,7 +3,7 @@
 README.md explains how Concord's state stays valid in servers that fork or use gevent.
 """
 
-from coordination.runtime import greenlets, uwsgi
+from coordination.runtime import greenlets, imports, uwsgi
 from coordination.runtime.hooks import check_fork, register
 from coordination.runtime.threads import (
     keeps_sessions,
@@ -24,4 +24,5 @@ __all__ = [
 ]
 
 greenlets.install()
+imports.install()
 uwsgi.install()

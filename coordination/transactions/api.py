@@ -84,6 +84,7 @@ class DistributedTransaction:
         self._wait = validate_wait(wait)
         self._then = serialize_continuation(then)
         self._register = resolve_register(register, self._protocol)
+        process_mailbox()  # may import the Redis client, which must not count against the deadline
         self._node = settings.node
         self._enlisted: list[Enlistment] = []
         self._open = True

@@ -4,11 +4,14 @@ import logging
 import os
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
+from importlib import import_module
 from typing import Any, Final
 
 from celery import current_app
-from celery.signals import setup_logging, worker_ready
+from celery.signals import celeryd_after_setup, setup_logging, worker_ready
 
+from coordination import conf, registry
 from coordination.celery_support import application
 from coordination.celery_support.default_routes import TASK_PREFIX
 
@@ -71,6 +74,16 @@ def wake_up_every_second(sender: Any, **_: Any) -> None:
     worker_ready.disconnect(wake_up_every_second)
     if (hub := getattr(sender, "hub", None)) is not None:
         hub.timer.call_repeatedly(1.0, lambda: None)
+
+
+@celeryd_after_setup.connect(dispatch_uid=__name__)
+def _import_stores(**_: Any) -> None:
+    """Import the configured stores as a worker starts, because a task's deadline runs already."""
+    for store in conf.current().stores.values():
+        technology = registry.technology_of(store)
+        for primitive in ("counters", "locks", "queues"):
+            with suppress(ImportError):  # there is no such store, or its library is not installed
+                import_module(f"coordination.{primitive}.stores.{technology}.store")
 
 
 def _announce_ready(**_: Any) -> None:

@@ -5,11 +5,13 @@ The key `concord:{node}:workers` is a hash from process name to `<Redis time in 
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from coordination import conf, registry
-from coordination.connections.redis.store import RedisStore
 from coordination.workers.types import LastHeartbeat, ProcessStatus
+
+if TYPE_CHECKING:
+    from coordination.connections.redis.store import RedisStore
 
 RETENTION_S: Final = 3600
 """How long the last heartbeat of a dead process is kept."""

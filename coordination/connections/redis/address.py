@@ -6,9 +6,6 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import SplitResult, parse_qsl, quote, urlencode
 
-from redis.connection import parse_url, to_bool
-
-from coordination.connections.redis.options import TLS_FILE_OPTIONS
 from coordination.kernel.settings.values import REDIS_SCHEMES
 from coordination.kernel.urls import MALFORMED, canonical
 
@@ -48,9 +45,11 @@ def identity_of(location: str) -> tuple[str, int]:
     Two URLs of the same database give the same pair. A URL that cannot be parsed is returned as
     `(location, 0)`, so it matches only itself.
     """
+    from redis import connection
+
     try:
         sentinel = parse_sentinel_url(location)
-        options: dict[str, Any] = parse_url(sentinel.location if sentinel else location)  # type: ignore[no-untyped-call]
+        options: dict[str, Any] = connection.parse_url(sentinel.location if sentinel else location)  # type: ignore[no-untyped-call]
     except ValueError:
         return location, 0
     if sentinel is not None:
@@ -103,6 +102,8 @@ def _sentinel_urls(scheme: str, hosts: str, params: Mapping[str, str]) -> tuple[
     `sentinel_` overrides an option. If `sentinel_ssl` is given, it turns TLS on or off for the
     Sentinels, and they inherit none of the primary's TLS options.
     """
+    from redis import connection
+
     overrides = {
         name.removeprefix(_SENTINEL_PREFIX): value
         for name, value in params.items()
@@ -110,7 +111,7 @@ def _sentinel_urls(scheme: str, hosts: str, params: Mapping[str, str]) -> tuple[
     }
     skipped: tuple[str, ...] = (_SENTINEL_PREFIX, "db", "credential_provider")
     if "ssl" in overrides:
-        scheme = "rediss" if to_bool(overrides.pop("ssl")) else "redis"  # type: ignore[no-untyped-call]
+        scheme = "rediss" if connection.to_bool(overrides.pop("ssl")) else "redis"  # type: ignore[no-untyped-call]
         skipped += ("ssl_",)
     user, password = (quote(overrides.pop(name, ""), safe="") for name in ("username", "password"))
     login = f"{user}:{password}@" if user or password else ""
@@ -124,6 +125,8 @@ def _sentinel_urls(scheme: str, hosts: str, params: Mapping[str, str]) -> tuple[
 
 def tls_files_of(location: str) -> list[str]:
     """Return the certificate and key files that a URL names, for its server or its Sentinels."""
+    from coordination.connections.redis.options import TLS_FILE_OPTIONS
+
     query = parse_qsl(_split(location).query)
     return sorted(
         {path for name, path in query if name.removeprefix(_SENTINEL_PREFIX) in TLS_FILE_OPTIONS}

@@ -5,13 +5,13 @@ import contextlib
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from redis import RedisError, ResponseError
 from redis.asyncio.connection import (
     AbstractConnection,
     Connection,
     SSLConnection,
     UnixDomainSocketConnection,
 )
-from redis.exceptions import RedisError, ResponseError
 
 from coordination.connections import tls
 from coordination.connections.redis.address import address_of

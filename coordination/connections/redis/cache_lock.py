@@ -3,8 +3,8 @@
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from redis import lock
 from redis.connection import Encoder  # type: ignore[attr-defined]
-from redis.lock import Lock
 
 from coordination.connections.redis.store import Argument, RedisStore
 
@@ -32,7 +32,7 @@ class _LockClient:
         return run
 
 
-class CacheLock(Lock):
+class CacheLock(lock.Lock):
     """A Redis lock that is compatible with django-redis's `cache.lock()`.
 
     Both use the same key and token format, so a lock held through one blocks the other.

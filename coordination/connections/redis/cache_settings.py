@@ -8,7 +8,7 @@ from enum import Enum
 from typing import Any
 from urllib.parse import parse_qsl, quote, urlencode, urlsplit
 
-from redis.connection import Connection, SSLConnection, UnixDomainSocketConnection
+from redis import Connection, SSLConnection, UnixDomainSocketConnection
 from redis.sentinel import SentinelManagedConnection, SentinelManagedSSLConnection
 
 from coordination.connections.redis.address import (

@@ -12,8 +12,8 @@ from itertools import chain
 from typing import Any
 
 import hiredis
+from redis import TimeoutError as RedisTimeoutError
 from redis.connection import AbstractConnection
-from redis.exceptions import TimeoutError as RedisTimeoutError
 
 from coordination.connections.redis.commands import encode_commands
 from coordination.connections.redis.errors import RedisReplyError

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlsplit
 
+from redis import CredentialProvider
 from redis.connection import parse_url
-from redis.credentials import CredentialProvider
 
 from coordination.connections import tls
 from coordination.kernel.suggestions import unknown_message

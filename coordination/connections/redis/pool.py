@@ -4,13 +4,13 @@ import weakref
 from collections.abc import Mapping
 from typing import Any
 
+from redis import RedisError
 from redis.connection import (
     AbstractConnection,
     Connection,
     SSLConnection,
     UnixDomainSocketConnection,
 )
-from redis.exceptions import RedisError
 
 from coordination.connections import tls
 from coordination.connections.idle_pool import AbandonedCall, IdlePool, drop_abandoned

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from redis.crc import key_slot
+from redis import crc
 
 SLOTS = 16_384
 _SCRIPTS = frozenset({"EVAL", "EVALSHA"})
@@ -88,7 +88,7 @@ def key_of(command: Sequence[Any]) -> Any | None:
 
 def slot_of_key(key: Any) -> int:
     """Return the slot of a key, or of its hash tag if it has one."""
-    slot: int = key_slot(key if isinstance(key, bytes) else str(key).encode())
+    slot: int = crc.key_slot(key if isinstance(key, bytes) else str(key).encode())
     return slot
 
 

@@ -11,12 +11,13 @@ from coordination.consensus.stores.paxos.store import PaxosRegisters
 from coordination.consensus.stores.postgresql.acceptor import PostgresAcceptor
 from coordination.consensus.stores.postgresql.store import PostgresRegisters
 from coordination.consensus.stores.protocol import Acceptor, RegisterStore
-from coordination.consensus.stores.redis.acceptor import RedisAcceptor
 from coordination.exceptions import InvalidArgument, NotSupportedByStore
 from coordination.kernel.settings.values import DATABASE, REDIS, ZOOKEEPER, StoreSettings
 
 
 def _redis_acceptor(settings: StoreSettings) -> Acceptor:
+    from coordination.consensus.stores.redis.acceptor import RedisAcceptor
+
     return RedisAcceptor(registry.redis_store(settings.alias))
 
 
@@ -49,24 +50,13 @@ ACCEPTORS: dict[str, Callable[[StoreSettings], Acceptor]] = {
 _open_quorums: list[PaxosRegisters] = []
 
 
-def _technology(settings: StoreSettings) -> str:
-    """Return the kind of server that a store uses, as a key of `REGISTER_STORES` or `ACCEPTORS`.
-
-    For a database store, this is the database vendor. A BACKEND that is a dotted path counts as
-    Redis, because it names a subclass of RedisStore.
-    """
-    if settings.backend == DATABASE:
-        return registry.vendor_of(settings)
-    return REDIS if "." in settings.backend else settings.backend
-
-
 def acceptor_of(alias: str) -> Acceptor:
     """Return the Paxos acceptor (a voting member of the quorum) for the store `alias`.
 
     Raises NotSupportedByStore, before any I/O, if this kind of store cannot be an acceptor.
     """
     settings = registry.settings_of(alias)
-    technology = _technology(settings)
+    technology = registry.technology_of(settings)
     if technology not in ACCEPTORS:
         raise NotSupportedByStore(
             f"Store {alias!r} uses {technology}, which cannot be an acceptor (a voting member of "
@@ -104,7 +94,7 @@ def registers_of(using: str) -> RegisterStore:
     if using == PAXOS:
         return quorum()
     settings = registry.settings_of(using)
-    technology = _technology(settings)
+    technology = registry.technology_of(settings)
     if technology not in REGISTER_STORES:
         raise NotSupportedByStore(
             f"Store {using!r} cannot hold registers (write-once values) by itself. Use a "

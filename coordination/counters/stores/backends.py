@@ -9,21 +9,16 @@ import logging
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
+from typing import TYPE_CHECKING
 
 from coordination import conf, registry
 from coordination.counters.stores.event_source import CounterEventSource, CounterStateReader
-from coordination.counters.stores.postgresql.store import PostgresCounterStore
-from coordination.counters.stores.postgresql.value_reader import PostgresCounterStateReader
 from coordination.counters.stores.protocol import CounterHolds, CounterStore
-from coordination.counters.stores.redis.capacity_holds import RedisCounterHolds
-from coordination.counters.stores.redis.events import RedisCounterEvents
-from coordination.counters.stores.redis.store import RedisCounterStore
-from coordination.counters.stores.redis.windows import RedisWindows
-from coordination.counters.stores.sqlite.capacity_holds import SqliteCounterHolds
-from coordination.counters.stores.sqlite.events import SqliteCounterEvents
-from coordination.counters.stores.sqlite.store import SqliteCounterStore
 from coordination.exceptions import CoordinationError, NotSupportedByStore
 from coordination.kernel.settings.values import DATABASE, RABBITMQ, REDIS, ZOOKEEPER, StoreSettings
+
+if TYPE_CHECKING:
+    from coordination.counters.stores.redis.windows import RedisWindows
 
 logger = logging.getLogger(__name__)
 
@@ -48,17 +43,28 @@ class CounterBackend:
 
 
 def _redis(settings: StoreSettings, node: str) -> CounterBackend:
+    from coordination.counters.stores.redis.capacity_holds import RedisCounterHolds
+    from coordination.counters.stores.redis.events import RedisCounterEvents
+    from coordination.counters.stores.redis.store import RedisCounterStore
+
     store = RedisCounterStore(registry.redis_store(settings.alias), node=node)
     events = RedisCounterEvents(store.redis)
     return CounterBackend(store, events, events, partial(RedisCounterHolds, store))
 
 
 def _postgresql(settings: StoreSettings, node: str) -> CounterBackend:
+    from coordination.counters.stores.postgresql.store import PostgresCounterStore
+    from coordination.counters.stores.postgresql.value_reader import PostgresCounterStateReader
+
     store = PostgresCounterStore(settings, node=node)
     return CounterBackend(store, PostgresCounterStateReader(store))
 
 
 def _sqlite(settings: StoreSettings, node: str) -> CounterBackend:
+    from coordination.counters.stores.sqlite.capacity_holds import SqliteCounterHolds
+    from coordination.counters.stores.sqlite.events import SqliteCounterEvents
+    from coordination.counters.stores.sqlite.store import SqliteCounterStore
+
     store = SqliteCounterStore(settings, node=node)
     events = SqliteCounterEvents(store)
     return CounterBackend(store, events, events, partial(SqliteCounterHolds, store))
@@ -84,17 +90,10 @@ BACKENDS: Mapping[str, Callable[[StoreSettings, str], CounterBackend]] = {
 }
 
 
-def _technology(settings: StoreSettings) -> str:
-    if settings.backend == DATABASE:
-        return registry.vendor_of(settings)
-    # A dotted path names a project's own subclass of the Redis store.
-    return REDIS if "." in settings.backend else settings.backend
-
-
 @conf.cached
 def _backend(alias: str) -> CounterBackend:
     settings = registry.settings_of(alias)
-    technology = _technology(settings)
+    technology = registry.technology_of(settings)
     if technology not in BACKENDS:
         raise NotSupportedByStore(
             f"Store {alias!r} uses {technology}, but counters need Redis, ZooKeeper, PostgreSQL or "
@@ -128,6 +127,8 @@ def window_store(alias: str) -> RedisWindows:
 
     Raises NotSupportedByStore unless the store is Redis.
     """
+    from coordination.counters.stores.redis.windows import RedisWindows
+
     settings = registry.settings_of(alias)
     if settings.backend in (DATABASE, ZOOKEEPER, RABBITMQ):
         raise NotSupportedByStore(

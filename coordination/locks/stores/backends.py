@@ -9,12 +9,7 @@ from coordination.exceptions import NotSupportedByStore
 from coordination.kernel.settings.values import DATABASE, RABBITMQ, REDIS, ZOOKEEPER, StoreSettings
 from coordination.locks.core.types import ResourceKind
 from coordination.locks.stores.event_source import LockEventSource
-from coordination.locks.stores.postgresql.store import PostgresLocks
 from coordination.locks.stores.protocol import LockStore
-from coordination.locks.stores.redis.events import RedisLockEvents
-from coordination.locks.stores.redis.store import RedisLocks
-from coordination.locks.stores.sqlite.events import SqliteLockEvents
-from coordination.locks.stores.sqlite.store import SqliteLocks
 
 logger = logging.getLogger(__name__)
 
@@ -35,10 +30,14 @@ class LockBackend(NamedTuple):
 
 
 def _redis_locks(settings: StoreSettings, *, node: str) -> LockStore:
+    from coordination.locks.stores.redis.store import RedisLocks
+
     return RedisLocks(registry.redis_store(settings.alias), node=node)
 
 
 def _redis_events(settings: StoreSettings) -> LockEventSource | None:
+    from coordination.locks.stores.redis.events import RedisLockEvents
+
     try:
         return RedisLockEvents(registry.redis_store(settings.alias))
     except NotSupportedByStore:
@@ -47,7 +46,21 @@ def _redis_events(settings: StoreSettings) -> LockEventSource | None:
         return None  # RabbitMQ, or a custom backend that is not a Redis store
 
 
+def _postgresql_locks(settings: StoreSettings, *, node: str) -> LockStore:
+    from coordination.locks.stores.postgresql.store import PostgresLocks
+
+    return PostgresLocks(settings, node=node)
+
+
+def _sqlite_locks(settings: StoreSettings, *, node: str) -> LockStore:
+    from coordination.locks.stores.sqlite.store import SqliteLocks
+
+    return SqliteLocks(settings, node=node)
+
+
 def _sqlite_events(settings: StoreSettings) -> LockEventSource | None:
+    from coordination.locks.stores.sqlite.events import SqliteLockEvents
+
     try:
         registry.sidecar_path(settings)
     except NotSupportedByStore:
@@ -79,8 +92,8 @@ def _zookeeper_events(settings: StoreSettings) -> LockEventSource | None:
 BACKENDS: dict[str, LockBackend] = {
     REDIS: LockBackend(_redis_locks, _redis_events),
     ZOOKEEPER: LockBackend(_zookeeper_locks, _zookeeper_events),
-    "postgresql": LockBackend(PostgresLocks, None),
-    "sqlite": LockBackend(SqliteLocks, _sqlite_events),
+    "postgresql": LockBackend(_postgresql_locks, None),
+    "sqlite": LockBackend(_sqlite_locks, _sqlite_events),
 }
 """The `LockBackend` for each kind of store. The key is the store's BACKEND setting or, for a
 database store, the database's vendor.

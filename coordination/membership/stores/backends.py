@@ -6,10 +6,11 @@ from coordination import conf, registry
 from coordination.exceptions import NotSupportedByStore
 from coordination.kernel.settings.values import DATABASE, RABBITMQ, REDIS, ZOOKEEPER
 from coordination.membership.stores.protocol import MemberStore
-from coordination.membership.stores.redis.store import RedisMemberStore
 
 
 def _redis(alias: str) -> MemberStore:
+    from coordination.membership.stores.redis.store import RedisMemberStore
+
     return RedisMemberStore(registry.redis_store(alias))
 
 

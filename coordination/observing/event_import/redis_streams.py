@@ -6,10 +6,12 @@ Each shard has one Redis stream, whose oldest entries are trimmed.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
-from coordination.connections.redis.store import RedisStore
 from coordination.observing.event_import.streams import StreamEntry, StreamPage, TimestampedEvent
+
+if TYPE_CHECKING:
+    from coordination.connections.redis.store import RedisStore
 
 EventT = TypeVar("EventT", bound=TimestampedEvent)
 

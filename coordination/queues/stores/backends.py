@@ -13,16 +13,8 @@ from coordination import conf, registry
 from coordination.exceptions import NotSupportedByStore
 from coordination.kernel.settings.values import DATABASE, RABBITMQ, ZOOKEEPER, StoreSettings
 from coordination.queues.stores.event_source import QueueEventSource
-from coordination.queues.stores.postgresql.store import PostgreSQLQueues
 from coordination.queues.stores.protocol import MessageCounter, QueueHolds, QueueStore
-from coordination.queues.stores.redis.capacity_holds import RedisQueueHolds
-from coordination.queues.stores.redis.events import RedisQueueEvents
-from coordination.queues.stores.redis.message_counter import RedisMessageCounter
-from coordination.queues.stores.redis.store import RedisQueues
 from coordination.queues.stores.sql_message_counter import SqlMessageCounter
-from coordination.queues.stores.sqlite.capacity_holds import SqliteQueueHolds
-from coordination.queues.stores.sqlite.events import SqliteQueueEvents
-from coordination.queues.stores.sqlite.store import SqliteQueues
 
 
 class QueueStoreFactories(NamedTuple):
@@ -48,39 +40,58 @@ class QueueStoreFactories(NamedTuple):
 
 
 def _postgresql(settings: StoreSettings) -> QueueStore:
+    from coordination.queues.stores.postgresql.store import PostgreSQLQueues
+
     return PostgreSQLQueues(settings, node=conf.current().node)
 
 
 def _sqlite(settings: StoreSettings) -> QueueStore:
+    from coordination.queues.stores.sqlite.store import SqliteQueues
+
     registry.sidecar_path(settings)  # rejects an in-memory database
     return SqliteQueues(settings, node=conf.current().node)
 
 
+def _sqlite_holds(store: Any) -> QueueHolds:
+    from coordination.queues.stores.sqlite.capacity_holds import SqliteQueueHolds
+
+    return SqliteQueueHolds(store)
+
+
 def _sqlite_events(settings: StoreSettings) -> QueueEventSource:
+    from coordination.queues.stores.sqlite.events import SqliteQueueEvents
+
     registry.sidecar_path(settings)  # rejects an in-memory database
     return SqliteQueueEvents(settings)
 
 
 def _redis(settings: StoreSettings) -> QueueStore:
+    from coordination.queues.stores.redis.store import RedisQueues
+
     return RedisQueues(registry.redis_store(settings.alias), node=conf.current().node)
 
 
-def _redis_holds(store: RedisQueues) -> QueueHolds:
+def _redis_holds(store: Any) -> QueueHolds:
+    from coordination.queues.stores.redis.capacity_holds import RedisQueueHolds
+
     return RedisQueueHolds(store, registry.redis_store(store.alias), node=conf.current().node)
 
 
 def _redis_counter(store: QueueStore) -> MessageCounter:
+    from coordination.queues.stores.redis.message_counter import RedisMessageCounter
+
     return RedisMessageCounter(registry.redis_store(store.alias), store)
 
 
 def _redis_events(settings: StoreSettings) -> QueueEventSource:
+    from coordination.queues.stores.redis.events import RedisQueueEvents
+
     return RedisQueueEvents(registry.redis_store(settings.alias))
 
 
 def _rabbitmq(settings: StoreSettings) -> QueueStore:
     alias = settings.alias
-    store = registry.rabbitmq_store(alias)
-    # Imported here, because the AMQP library is an optional extra.
+    store = registry.rabbitmq_store(alias)  # raises if the AMQP library is not installed
     from coordination.queues.stores.rabbitmq.redis_delivery_state import RedisDeliveryState
     from coordination.queues.stores.rabbitmq.store import RabbitMQQueues
 
@@ -103,21 +114,14 @@ def _rabbitmq_holds(store: Any) -> QueueHolds:
 
 BACKENDS: Final = {
     "postgresql": QueueStoreFactories(_postgresql, None, SqlMessageCounter, None),
-    "sqlite": QueueStoreFactories(_sqlite, SqliteQueueHolds, SqlMessageCounter, _sqlite_events),
+    "sqlite": QueueStoreFactories(_sqlite, _sqlite_holds, SqlMessageCounter, _sqlite_events),
     "redis": QueueStoreFactories(_redis, _redis_holds, _redis_counter, _redis_events),
     "rabbitmq": QueueStoreFactories(_rabbitmq, _rabbitmq_holds, None, None),
 }
 
 
-def _technology(settings: StoreSettings) -> str:
-    if settings.backend == DATABASE:
-        return registry.vendor_of(settings)
-    # A dotted BACKEND names a subclass of RedisStore.
-    return "redis" if "." in settings.backend else settings.backend
-
-
 def _factories(settings: StoreSettings) -> QueueStoreFactories:
-    technology = _technology(settings)
+    technology = registry.technology_of(settings)
     if technology in BACKENDS:
         return BACKENDS[technology]
     if settings.backend == DATABASE:
@@ -189,5 +193,6 @@ def unmonitored() -> list[str]:
     return [
         store.alias
         for store in settings.stores.values()
-        if _technology(store) == "postgresql" and store.using != settings.transactions.using
+        if registry.technology_of(store) == "postgresql"
+        and store.using != settings.transactions.using
     ]

@@ -16,12 +16,15 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
+from typing import TYPE_CHECKING
 
 from coordination import conf, registry, runtime
-from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import CoordinationError
 from coordination.runtime import clock, timeouts
 from coordination.transactions.core.types import Outcome
+
+if TYPE_CHECKING:
+    from coordination.connections.redis.store import RedisStore
 
 logger = logging.getLogger(__name__)
 
@@ -111,7 +114,7 @@ class Mailbox:
     Decisions from other processes arrive on a Redis list. Without Redis, the callers poll for them.
     """
 
-    def __init__(self, store: RedisStore | None, *, node: str, poll_ms: int = POLL_MS) -> None:
+    def __init__(self, store: "RedisStore | None", *, node: str, poll_ms: int = POLL_MS) -> None:
         self._store = store
         self._node = node
         self._poll_ms = poll_ms
@@ -223,7 +226,7 @@ class Mailbox:
             self._push(self._store, by_address)
 
     def _push(
-        self, store: RedisStore, by_address: Mapping[str, Sequence[Mapping[str, str]]]
+        self, store: "RedisStore", by_address: Mapping[str, Sequence[Mapping[str, str]]]
     ) -> None:
         calls: list[tuple[str | int, ...]] = []
         for address, payload in by_address.items():
@@ -245,7 +248,7 @@ class Mailbox:
         for waiter in waiters:
             waiter.notify(decision)
 
-    def _read(self, store: RedisStore) -> None:
+    def _read(self, store: "RedisStore") -> None:
         while True:
             try:
                 reply = store.blocking(

@@ -7,13 +7,14 @@ from collections.abc import Callable, Mapping
 
 from coordination import conf, registry
 from coordination.exceptions import NotSupportedByStore
-from coordination.kernel.settings.values import DATABASE, REDIS, StoreSettings
+from coordination.kernel.settings.values import REDIS, StoreSettings
 from coordination.versions.stores.database.store import DatabaseVersionStore
 from coordination.versions.stores.protocol import VersionStore
-from coordination.versions.stores.redis.store import RedisVersions
 
 
 def _redis(settings: StoreSettings) -> VersionStore:
+    from coordination.versions.stores.redis.store import RedisVersions
+
     return RedisVersions(registry.redis_store(settings.alias), node=conf.current().node)
 
 
@@ -35,11 +36,7 @@ def version_store(alias: str) -> VersionStore:
     Raises NotSupportedByStore unless the store is PostgreSQL, SQLite or Redis.
     """
     settings = registry.settings_of(alias)
-    if settings.backend == DATABASE:
-        technology = registry.vendor_of(settings)
-    else:
-        # A dotted path names a project's own subclass of the Redis store.
-        technology = REDIS if "." in settings.backend else settings.backend
+    technology = registry.technology_of(settings)
     if technology not in BACKENDS:
         raise NotSupportedByStore(
             f"Store {alias!r} uses {technology}, but optimistic() needs PostgreSQL, SQLite or "

@@ -1,0 +1,191 @@
+"""Stores and client libraries load on first use. Each test starts a process that has none yet."""
+
+import json
+import os
+import secrets
+import subprocess
+import sys
+from fnmatch import filter as matching
+
+import pytest
+
+SETTINGS = """
+from config.settings import DATABASES
+SECRET_KEY = "first use"
+DATABASES = {{"default": DATABASES["default"]}}
+INSTALLED_APPS = [
+    "django.contrib.auth", "django.contrib.contenttypes", "coordination",
+]
+COORDINATION = {{"NODE": "first-use", **{coordination!r}}}
+"""
+OTHER_STORES = [
+    "redis", "hiredis", "django_redis", "kazoo", "cryptography", "coordination.caches.backends",
+    *(f"coordination.*.stores.{each}" for each in ("redis", "sqlite", "rabbitmq", "zookeeper")),
+]  # fmt: skip
+LOCK_STORE = "coordination.locks.stores.postgresql"
+OTHER_PRIMITIVES = [f"coordination.{each}.stores.postgresql" for each in ("counters", "queues")]
+
+
+@pytest.fixture
+def run(process_environment, tmp_path):
+    """Run a program after `django.setup()`, and return the names of the modules it then has."""
+
+    def run(program, *, redis=False, before=""):
+        stores = {
+            "db": {"BACKEND": "database"},
+            "redis": {"BACKEND": "redis", "LOCATION": os.environ["REDIS_URL"]},
+        }
+        coordination = {"STORES": stores, "DEFAULT": "redis"} if redis else {}
+        (tmp_path / "first_use.py").write_text(SETTINGS.format(coordination=coordination))
+        path = os.pathsep.join([str(tmp_path), process_environment.get("PYTHONPATH", "")])
+        lines = [
+            before,
+            "import django, json, os, sys, threading",
+            "django.setup()",
+            f"import coordination; NAME = 'test:{secrets.token_hex(4)}'",
+            program,
+            "print(json.dumps(list(sys.modules)))",
+        ]
+        done = subprocess.run(
+            [sys.executable, "-c", "\n".join(lines)],
+            env=process_environment | {"DJANGO_SETTINGS_MODULE": "first_use", "PYTHONPATH": path},
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        assert done.returncode == 0, done.stderr
+        return json.loads(done.stdout.splitlines()[-1])
+
+    return run
+
+
+def among(modules, patterns):
+    return [module for pattern in patterns for module in matching(modules, pattern)]
+
+
+@pytest.mark.parametrize("redis", [False, True])
+def test_setup_loads_no_store(run, redis):
+    assert among(run("", redis=redis), [*OTHER_STORES, *OTHER_PRIMITIVES, LOCK_STORE]) == []
+
+
+def test_system_checks_load_no_store_that_is_not_configured(run):
+    modules = run("from django.core.management import call_command; call_command('check')")
+
+    assert among(modules, [*OTHER_STORES, *OTHER_PRIMITIVES, LOCK_STORE]) == []
+
+
+def test_postgresql_lock_loads_only_its_own_store(run):
+    modules = run("coordination.lock(NAME).acquire().release()")
+
+    assert LOCK_STORE in modules
+    assert among(modules, [*OTHER_STORES, *OTHER_PRIMITIVES]) == []
+
+
+@pytest.mark.parametrize(
+    ("build", "call"),
+    [
+        ("lock(NAME)", "acquire().release()"),
+        ("counter(NAME)", "add(1)"),
+        ("queue(NAME)", "publish(1)"),
+    ],
+)
+def test_store_is_loaded_before_the_first_call_starts(run, build, call):
+    program = f"""
+handle = coordination.{build}
+before = set(sys.modules)
+handle.{call}
+late = [name for name in set(sys.modules) - before if name.startswith(("coordination", "redis"))]
+assert not late, late
+"""
+    run(program, redis=True)
+
+
+def test_transaction_loads_redis_before_its_deadline_starts(run):
+    assert "redis" in run("coordination.distributed_transaction(NAME, deadline=5)", redis=True)
+
+
+def test_worker_loads_the_configured_stores_before_its_first_task(run):
+    program = """
+from coordination.workers import celery_worker
+celery_worker._import_stores()
+"""
+    modules = run(program, redis=True)
+
+    assert {LOCK_STORE, *OTHER_PRIMITIVES, "coordination.queues.stores.redis"} <= set(modules)
+    assert among(modules, ["coordination.*.stores.sqlite"]) == []
+
+
+def test_threads_that_start_together_share_one_client(run):
+    program = """
+from concurrent.futures import ThreadPoolExecutor
+from importlib import import_module
+from coordination import registry
+
+sys.setswitchinterval(1e-5)
+calls = [
+    lambda: coordination.lock(NAME).acquire().release(),
+    lambda: coordination.counter(NAME).add(1),
+    lambda: coordination.queue(NAME).publish(1),
+    lambda: import_module("coordination.caches.backends.write_notify"),
+    lambda: registry.aconnection("redis"),
+    *[lambda: registry.redis_store("redis")] * 3,
+]
+start = threading.Barrier(len(calls))
+with ThreadPoolExecutor(len(calls)) as pool:
+    results = list(pool.map(lambda call: (start.wait(), call())[1], calls))
+assert results[-3:] == [registry.redis_store("redis")] * 3
+"""
+    run(program, redis=True)
+
+
+def test_child_forked_during_another_threads_import_can_use_the_store(run):
+    program = """
+import signal, time
+importing = threading.Event()
+
+class SlowDisk:
+    # Unlike a finder, a trace function runs without the global import lock, which a fork takes.
+    def __call__(self, frame, event, argument):
+        if frame.f_globals.get("__name__") == "redis" and not importing.is_set():
+            importing.set()
+            time.sleep(0.5)
+
+threading.settrace(SlowDisk())
+threading.Thread(target=coordination.lock, args=[NAME]).start()
+importing.wait()
+if (pid := os.fork()) == 0:
+    signal.alarm(60)
+    coordination.lock(NAME).acquire().release()
+    os._exit(0)
+assert os.waitpid(pid, 0)[1] == 0
+"""
+    run(program, redis=True)
+
+
+def test_first_use_inside_an_event_loop(run):
+    program = """
+import asyncio
+
+async def main():
+    async with coordination.lock(NAME):
+        pass
+
+asyncio.run(main())
+"""
+    run(program, redis=True)
+
+
+@pytest.mark.parametrize("patched", ["before setup", "after setup"])
+def test_first_use_in_greenlets(run, patched):
+    patch = "from gevent import monkey; monkey.patch_all()"
+    program = f"""
+{patch if patched == "after setup" else ""}
+import gevent
+
+def hold():
+    with coordination.lock(NAME):
+        gevent.sleep(0.01)
+
+gevent.joinall([gevent.spawn(hold) for _ in range(3)], raise_error=True)
+"""
+    run(program, redis=True, before=patch if patched == "before setup" else "")

@@ -28,6 +28,7 @@ from tests.support.connections.postgresql_proxy import PostgresProxy, proxied
 from tests.support.counters.counter_operations import VERBS
 from tests.support.counters.counter_stores import _django_db_helper
 from tests.support.locks.postgresql_locks import frozen
+from tests.support.table_statistics import rows_read
 from tests.support.threads import at_once, disconnected
 from tests.support.transactions.ledger import execute
 from tests.support.waiting import until
@@ -251,14 +252,8 @@ def test_cleanup_reads_no_live_results() -> None:
     )
     execute("default", "ANALYZE concord_counter_answer")
 
-    rows_read = (
-        "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables "
-        "WHERE relid = 'concord_counter_answer'::regclass"
-    )
-    with transaction.atomic():
-        before = execute("default", rows_read)
-        execute("default", postgresql_store.CLEAN_UP)
-        assert execute("default", rows_read) == before
+    clean_up = partial(execute, "default", postgresql_store.CLEAN_UP)
+    assert rows_read("concord_counter_answer", clean_up) == 0
 
 
 def test_inside_a_transaction_only_op_ids_are_remembered() -> None:

@@ -7,6 +7,7 @@ from coordination.locks.stores.postgresql.store import PostgresLocks
 from tests.support.databases import ALIASES
 from tests.support.locks.postgresql_locks import store
 from tests.support.locks.store_requests import lock_info, make_request
+from tests.support.table_statistics import rows_read
 from tests.support.transactions.ledger import execute
 
 __all__ = ["store"]
@@ -17,25 +18,21 @@ ACQUIRE = """
 SELECT answer FROM concord_lock_acquire(
     'lock', 'a', %s, 'exclusive', 1, 60000, 60000, 60000, '', '', '{}', 'channel', 'locks test')"""
 RELEASE = "SELECT concord_lock_release('lock', 'a', %s, 1000, '{}', 'locks test')"
-ROWS_READ = """
-SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables
-WHERE relname = 'concord_lock_claim'"""
 
 
 def test_join_and_handover_read_few_rows_of_a_long_queue() -> None:
-    execute("default", "ANALYZE concord_lock_claim")  # the plans are made for an empty table
-    with transaction.atomic():
-        for number in range(200):
-            execute("default", ACQUIRE, str(number))
-        ((before,),) = execute("default", ROWS_READ)
-
+    def join_and_hand_over():
         assert execute("default", ACQUIRE, "last") == [("waiting",)]
         assert execute("default", RELEASE, "100") == [("left",)]
         assert execute("default", RELEASE, "0") == [("released",)]
         assert execute("default", ACQUIRE, "1") == [("held",)]
 
-        ((after,),) = execute("default", ROWS_READ)
-    assert after - before < 20
+    execute("default", "ANALYZE concord_lock_claim")  # the plans are made for an empty table
+    with transaction.atomic():
+        for number in range(200):
+            execute("default", ACQUIRE, str(number))
+
+        assert rows_read("concord_lock_claim", join_and_hand_over) < 20
 
 
 def test_heartbeat_waits_for_no_locked_row(store: PostgresLocks) -> None:

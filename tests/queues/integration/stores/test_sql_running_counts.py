@@ -15,6 +15,7 @@ from coordination.queues.stores.tables import MessageStage, QueueMessage
 from tests.support.databases import ALIASES
 from tests.support.queues.consumption import one
 from tests.support.queues.stores import postgresql_queues, sqlite_queues
+from tests.support.table_statistics import rows_read
 from tests.support.waiting import pass_time
 
 __all__ = ["postgresql_queues", "sqlite_queues"]
@@ -22,9 +23,7 @@ __all__ = ["postgresql_queues", "sqlite_queues"]
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
 MIGRATION = import_module("coordination.migrations.0036_queue_depth")
-ROWS_READ = """
-SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables
-WHERE relname = '{}'"""
+MESSAGES = "concord_queue_message"
 OF_ALL_KINDS = [
     *range(5),
     *(Message(n, delay=3600) for n in range(2)),
@@ -62,14 +61,6 @@ def check_stats(q: Queue) -> None:
     assert stats.delayed == count("a", MessageStage.DELAYED)
     assert stats.in_flight == count("a", MessageStage.IN_FLIGHT)
     assert stats.dead == count("a.dlq", *MessageStage)
-
-
-def rows_read(q: Queue, sql: str, table: str = "concord_queue_message") -> int:
-    """Return how many rows of a table PostgreSQL reads for a statement."""
-    with transaction.atomic():
-        ((before,),) = run(q, ROWS_READ.format(table))
-        run(q, sql)
-        return int(run(q, ROWS_READ.format(table))[0][0] - before)
 
 
 def test_counts_follow_every_change(q: Queue) -> None:
@@ -155,8 +146,9 @@ def test_sqlite_stats_and_max_length_cost_the_same_at_any_depth(q: Queue) -> Non
 @only_postgresql
 def test_stats_reads_only_the_oldest_message(q: Queue) -> None:
     q.publish_many(range(1_000))
+    stats = sql_codec.stats_sql(name="'a'", dead_letter="'a.dlq'", now="0")
 
-    assert rows_read(q, sql_codec.stats_sql(name="'a'", dead_letter="'a.dlq'", now="0")) <= 11
+    assert rows_read(MESSAGES, lambda: run(q, stats)) <= 11
 
 
 @only_postgresql
@@ -166,7 +158,7 @@ def test_reserve_does_not_read_the_whole_expired_backlog(q: Queue) -> None:
     pass_time(0.01)
     reserve = "SELECT concord_queue_reserve('s n', 'a', 'op', 1000, 1, 1000000, 0, '', '', 0)"
 
-    assert rows_read(q, reserve) < 3_500
+    assert rows_read(MESSAGES, lambda: run(q, reserve)) < 3_500
 
 
 @only_postgresql
@@ -174,7 +166,7 @@ def test_advancing_a_group_does_not_read_all_its_messages(q: Queue) -> None:
     q.publish_many([Message(n, group="g") for n in range(1_000)])
     advance = "SELECT concord_queue_free(id, '{g}', 0) FROM concord_queue WHERE name = 'a'"
 
-    assert rows_read(q, advance) <= 5
+    assert rows_read(MESSAGES, lambda: run(q, advance)) <= 5
 
 
 @only_postgresql
@@ -194,7 +186,7 @@ def test_cleanup_does_not_read_the_totals_of_all_queues(q: Queue) -> None:
     run(q, "SELECT concord_queue_tidy()")  # the connection keeps this plan for an empty table
     run(q, "INSERT INTO concord_queue_tally (queue_id) SELECT -generate_series(1, 2500)")
 
-    assert rows_read(q, "SELECT concord_queue_tidy()", "concord_queue_tally") <= 1_000
+    assert rows_read("concord_queue_tally", lambda: run(q, "SELECT concord_queue_tidy()")) <= 1_000
 
 
 @only_postgresql

@@ -1,7 +1,7 @@
 """The PostgreSQL tables for registers (values that can be set only once).
 
 A database either stores registers by itself, or keeps its state as one of several Paxos acceptors.
-Only the SQL functions of migration 0014 write to these tables.
+Only the functions in `postgresql/functions.sql` write to these tables.
 """
 
 from django.db import models

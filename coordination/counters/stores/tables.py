@@ -1,6 +1,6 @@
 """The tables in which a database store keeps counters.
 
-Only the SQL functions of migration 0008 write to them on PostgreSQL, and only `stores/sqlite/` on
+Only the functions in `postgresql/functions.sql` write to them on PostgreSQL, and only `sqlite/` on
 SQLite. Times are microseconds by the server's or the host's clock.
 """
 

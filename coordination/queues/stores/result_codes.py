@@ -15,7 +15,7 @@ LEASE_EXPIRED_ERROR = "Its taker said nothing in time."
 """The error text saved with a message whose lease expired on its last attempt.
 
 Do not change the text: it is stored with messages, and all stores must match the text that the
-PostgreSQL function in migration 0009 writes.
+PostgreSQL function `concord_queue_bring_on` writes.
 """
 
 

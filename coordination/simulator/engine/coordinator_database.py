@@ -2,7 +2,7 @@
 
 It models one transaction's rows, the database's clock, and which writes have reached the disk.
 
-Each method is one atomic statement, and models an SQL function of migration 0002.
+Each method is one atomic statement, and models an SQL function of `CoordinatorStore`.
 """
 
 from collections.abc import Callable

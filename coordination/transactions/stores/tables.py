@@ -1,7 +1,7 @@
 """The source of truth for distributed transactions: the rows from which the engine decides.
 
 `Transaction` and `Branch` are in the coordinator's database; `Witness` and `Barrier` are in every
-participant's database. Only the SQL functions of migration 0002 and `branches/` write them.
+participant's database. Only `postgresql/functions.sql` and `branches/` write them.
 """
 
 from django.db import models

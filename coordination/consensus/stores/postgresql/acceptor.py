@@ -44,8 +44,7 @@ from coordination.exceptions import StoreUnavailable
 from coordination.kernel.settings.values import StoreSettings
 
 REQUEST_SQL = "SELECT * FROM concord_acceptor_ask($1, $2, $3)"
-# The operations, the statuses and the function names are defined by migration 0014. There, "seat"
-# is the acceptor's identity, "birth" initializes it, "bury" wipes it, and "look" reads a register.
+# `functions.sql` explains the names of the functions, their operations and their statuses.
 OPERATIONS = {PrepareRequest: "prepare", AcceptRequest: "accept", ReadRequest: "look"}
 INFO_SQL = "SELECT * FROM concord_acceptor_seat()"
 UPDATE_IDENTITY_SQL = "SELECT concord_acceptor_sit($1, $2, $3, $4)"

@@ -1,1 +1,1 @@
-"""Counters in PostgreSQL. The SQL functions are in the migrations."""
+"""Counters in PostgreSQL. `functions.sql` describes the SQL functions."""

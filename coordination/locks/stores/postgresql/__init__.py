@@ -1,1 +1,1 @@
-"""The PostgreSQL lock store. Its SQL functions are installed by the migrations."""
+"""The PostgreSQL lock store. `functions.sql` describes its SQL functions."""

@@ -1,1 +1,1 @@
-"""Queues in PostgreSQL, implemented with SQL functions."""
+"""Queues in PostgreSQL, implemented with the SQL functions in `functions.sql`."""

@@ -3,8 +3,7 @@
 Publishing inside `atomic()` on the store's database uses Django's connection and joins that
 transaction. Every other operation runs on the store's own connections. In the caller's transaction,
 a rollback would undo the counting of a delivery attempt, or release a message that is still being
-processed. Leases and delays use the server's clock. The locking is described in
-`migrations/sql/0009_queues.sql`, and the running counts in `0036_queue_depth.sql`.
+processed. Leases and delays use the server's clock. `functions.sql` describes the locking.
 """
 
 import json
@@ -76,7 +75,7 @@ FIRST_USE = "SELECT set_config('concord.first_use', %s, true)"
 """SQL that marks an op id as new, so that `publish` does not look up a saved result for it.
 
 Under SERIALIZABLE, that lookup would conflict with concurrent publishers. See
-`migrations/sql/0025_queue_answers.sql`.
+`concord_queue_told` in `functions.sql`.
 """
 CLEANUP = "SELECT concord_queue_tidy()"
 # No join: with the queue id known in advance, the index returns the rows in order.

@@ -1,4 +1,4 @@
-"""The coordinator's store on PostgreSQL. Each method calls an SQL function of migration 0002.
+"""The coordinator's store on PostgreSQL. Each method calls a function in `functions.sql`.
 
 Every operation is atomic and idempotent, so it is retried once after a lost reply and returns the
 original result. It is not retried inside the caller's open database transaction, because the

@@ -1,0 +1,191 @@
+-- The PostgreSQL functions of counters.
+--
+-- This is a readable copy that a test compares with a migrated database. Editing it changes no
+-- database; see "PostgreSQL functions" in CONTRIBUTING.md.
+--
+-- Each call is one statement, either in autocommit or in the caller's transaction. A function that
+-- changes a counter first locks its row. Under READ COMMITTED, each later statement takes a new
+-- snapshot, and therefore sees the changes and saved results of the row's earlier holders. Several
+-- shards of one counter are locked in shard order.
+--
+-- The SET clauses force index scans. A connection caches a plan until the table is next analyzed,
+-- and a plan made for an empty table would read all of it. JIT is off because a disabled plan type
+-- has a cost that would trigger compilation.
+--
+-- Names (../tables.py describes the columns):
+--   call    the op id of a change
+--   answer  a change's result, saved in concord_counter_answer for retries
+--   ending  the status of a change
+--   said    a summary of the change, such as "+5", which reveals an op id that was reused
+--   p_node  "<store alias> <node name>" of the caller
+--   p_kind  the kind of the event to emit
+--   p_note  extra event data: the counter's options, and the actor and reason of a manual change
+--
+-- History is read with concord_recent_counter_events, in observing/storage/functions.sql.
+
+
+-- Apply one change, or return the saved result of the first call with the same op id.
+-- Called by StoredCounter.change() and concord_counter_change_many.
+--
+--   p_limits    the initial, lowest and highest value
+--   p_wait_ms   how long to wait for the row lock
+--   p_verb      the operation: 'add' adds p_number, and any other sets the counter to p_number
+--   p_expected  the value that the counter must have, or NULL
+--   p_kept_ms   how long to save the result; 0 does not save it
+--
+-- Returns the ending 'done', 'mismatch' (with p_expected), 'exceeded' (a limit), or 'sharded' if
+-- the counter has several rows but the caller declared one shard.
+CREATE OR REPLACE FUNCTION concord_counter_change(
+    p_node text, p_name text, p_shards integer, p_limits bigint[], p_wait_ms bigint,
+    p_shard integer, p_verb text, p_kind text, p_number bigint, p_expected bigint,
+    p_call text, p_said text, p_kept_ms bigint, p_note jsonb DEFAULT '{}',
+    OUT ending text, OUT value bigint, OUT version bigint, OUT said text
+) LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+DECLARE
+    c concord_counter;
+    other concord_counter;
+    wanted bigint := p_number;
+    former text := current_setting('lock_timeout');
+BEGIN
+    -- Without this limit, the change could be applied after the caller has timed out.
+    PERFORM set_config('lock_timeout', p_wait_ms::text, true);
+    c := concord_counter_open(p_name, p_shard, p_limits[1]);
+    ending := NULL;
+    SELECT a.ending, a.value, a.version, a.said INTO ending, value, version, said
+        FROM concord_counter_answer a
+        WHERE a.name = p_name AND a.call = p_call AND a.until_us > concord_now_us();
+    IF ending IS NULL THEN
+        value := c.value;
+        IF p_shards > 1 THEN
+            SELECT sum(r.value) INTO value FROM concord_counter r WHERE r.name = p_name;
+        END IF;
+        IF p_verb = 'add' THEN wanted := value + p_number; END IF;
+        IF p_shards = 1 AND EXISTS (
+            SELECT FROM concord_counter r WHERE r.name = p_name AND r.shard > 0)
+        THEN ending := 'sharded';
+        ELSIF p_expected <> value THEN ending := 'mismatch';
+        ELSIF wanted NOT BETWEEN p_limits[2] AND p_limits[3] THEN ending := 'exceeded';
+        ELSE
+            ending := 'done';
+            -- Setting a sharded counter puts the whole value in shard 0.
+            IF p_shards > 1 AND p_verb <> 'add' THEN
+                FOR other IN SELECT * FROM concord_counter r
+                    WHERE r.name = p_name AND r.shard > 0 ORDER BY r.shard FOR NO KEY UPDATE
+                LOOP
+                    PERFORM concord_counter_write(other, p_node, p_kind, p_call, 0, p_note);
+                END LOOP;
+            END IF;
+            c := concord_counter_write(c, p_node, p_kind, p_call,
+                CASE WHEN p_verb = 'add' THEN c.value + p_number ELSE p_number END, p_note);
+            value := wanted;
+        END IF;
+        version := c.version;
+        said := p_said;
+        IF p_kept_ms > 0 AND ending <> 'sharded' THEN
+            INSERT INTO concord_counter_answer AS a
+                (name, call, ending, value, version, said, until_us)
+            VALUES (p_name, p_call, ending, value, version, said,
+                concord_now_us() + p_kept_ms * 1000)
+            ON CONFLICT (name, call) DO UPDATE SET (ending, value, version, said, until_us) =
+                (excluded.ending, excluded.value, excluded.version, excluded.said,
+                    excluded.until_us);
+        END IF;
+    END IF;
+    -- The caller's transaction may continue, so restore its timeout.
+    PERFORM set_config('lock_timeout', former, true);
+END $$;
+
+
+-- Apply several changes to one counter, in order. Each succeeds or is rejected on its own.
+-- p_changes has an array for each, with the arguments of concord_counter_change from p_shard on.
+-- Called by StoredCounter.change_many().
+CREATE OR REPLACE FUNCTION concord_counter_change_many(
+    p_node text, p_name text, p_shards integer, p_limits bigint[], p_wait_ms bigint, p_changes jsonb
+) RETURNS TABLE (o_ending text, o_value bigint, o_version bigint, o_said text)
+LANGUAGE plpgsql AS $$
+DECLARE
+    e jsonb;
+BEGIN
+    FOR e IN SELECT * FROM jsonb_array_elements(p_changes) LOOP
+        SELECT r.ending, r.value, r.version, r.said INTO o_ending, o_value, o_version, o_said
+            FROM concord_counter_change(p_node, p_name, p_shards, p_limits, p_wait_ms,
+                (e->>0)::integer, e->>1, e->>2, (e->>3)::bigint, (e->>4)::bigint, e->>5, e->>6,
+                (e->>7)::bigint, coalesce((e->>8)::jsonb, '{}')) r;
+        RETURN NEXT;
+    END LOOP;
+END $$;
+
+
+-- Lock and return the row of one shard, creating it if necessary.
+-- Called by concord_counter_change.
+CREATE OR REPLACE FUNCTION concord_counter_open(p_name text, p_shard integer, p_initial bigint)
+RETURNS concord_counter LANGUAGE plpgsql AS $$
+DECLARE
+    c concord_counter;
+BEGIN
+    LOOP
+        SELECT * INTO c FROM concord_counter r
+            WHERE r.name = p_name AND r.shard = p_shard FOR NO KEY UPDATE;
+        IF FOUND THEN RETURN c; END IF;
+        -- Creating a shard locks shard 0, so no new shard can appear while that row is locked.
+        IF p_shard > 0 THEN PERFORM concord_counter_open(p_name, 0, p_initial); END IF;
+        INSERT INTO concord_counter (name, shard, value, version)
+            VALUES (p_name, p_shard, CASE WHEN p_shard = 0 THEN p_initial ELSE 0 END, 0)
+            ON CONFLICT DO NOTHING;
+    END LOOP;
+END $$;
+
+
+-- Update a locked counter row, and emit its event.
+-- Called by concord_counter_change.
+--
+-- The event's name is "<store alias> <name> [<shard>]". A name with a space goes in braces, as in
+-- `quote_name` (kernel/names.py), so that the counter "a 1" differs from shard 1 of the counter
+-- "a".
+CREATE OR REPLACE FUNCTION concord_counter_write(
+    INOUT c concord_counter, p_node text, p_kind text, p_call text, p_value bigint, p_note jsonb
+) LANGUAGE plpgsql AS $$
+DECLARE
+    before bigint := c.value;
+BEGIN
+    c.value := p_value;
+    c.version := c.version + 1;
+    UPDATE concord_counter r SET value = c.value, version = c.version
+        WHERE r.name = c.name AND r.shard = c.shard;
+    -- An event with this version exists only if the row was deleted outside Concord.
+    INSERT INTO concord_event_row (kind, object, name, version, at, node, actor, data)
+    VALUES (p_kind, 'counter',
+        concat_ws(' ', split_part(p_node, ' ', 1),
+            CASE WHEN strpos(c.name, ' ') > 0 THEN '{' || c.name || '}' ELSE c.name END,
+            nullif(c.shard, 0)),
+        c.version, clock_timestamp(), split_part(p_node, ' ', 2), coalesce(p_note->>'actor', ''),
+        p_note || jsonb_build_object(
+            'id', p_call, 'before', before, 'after', c.value, 'shard', c.shard))
+    ON CONFLICT (object, name, version) DO NOTHING;
+END $$;
+
+
+-- Delete a batch of expired results, and cap the event table. That table's trigger cannot cap it if
+-- every writer is SERIALIZABLE.
+-- Called by the store after about 1 % of changes, outside the caller's transaction.
+CREATE OR REPLACE FUNCTION concord_counter_clean_up() RETURNS void LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+BEGIN
+    -- The subquery makes the time a constant, so that the index scan stops at the first live
+    -- result.
+    DELETE FROM concord_counter_answer WHERE ctid = ANY (ARRAY(
+        SELECT ctid FROM concord_counter_answer WHERE until_us <= (SELECT concord_now_us())
+        ORDER BY until_us LIMIT 2000 FOR UPDATE SKIP LOCKED));
+    PERFORM concord_event_cap((SELECT id FROM concord_event_row ORDER BY id DESC LIMIT 1));
+END $$;
+
+
+-- Delete ("forget") a batch of expired results.
+-- Only processes of Concord 0.1.0 call it. concord_counter_clean_up has replaced it.
+CREATE OR REPLACE FUNCTION concord_counter_forget() RETURNS void LANGUAGE sql AS $$
+    DELETE FROM concord_counter_answer a WHERE (a.name, a.call) IN (
+        SELECT b.name, b.call FROM concord_counter_answer b
+        WHERE b.until_us <= concord_now_us() ORDER BY b.until_us LIMIT 1000
+        FOR UPDATE SKIP LOCKED)
+$$;

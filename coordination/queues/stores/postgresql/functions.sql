@@ -1,0 +1,1182 @@
+-- The PostgreSQL functions of queues.
+--
+-- This is a readable copy that a test compares with a migrated database. Editing it changes no
+-- database; see "PostgreSQL functions" in CONTRIBUTING.md.
+--
+-- Each operation is one statement, on a connection in autocommit. Only publishing can also run in
+-- the caller's transaction.
+--
+-- Locking. No row is updated by all callers of a queue. Totals and counts are sums of inserted
+-- rows, and each event has its own name instead of a version. An event that another caused has the
+-- greater id. Settling and extending wait for message rows; consumers and bulk operations skip
+-- locked ones. Each queue has two advisory locks. A call waits for at most one of each, in this
+-- order:
+--   group  is held while choosing the next message of a message group. Publishing never waits for
+--          it, so no caller's transaction holds it: a consumer later puts the new message in order.
+--   room   is held while adding to a queue that has a max_length, inside atomic() until the commit.
+-- Under READ COMMITTED, each statement after a lock sees the work of the lock's earlier holders.
+--
+-- Plans. A plan made for an empty queue must stay fast for a full one, so the SET clauses force
+-- index scans, with one plan for all arguments. They also apply to the helpers that a function
+-- calls. JIT is off because a disabled plan type has a cost that would trigger compilation. `+ 0`
+-- selects an index: all of concord_queue_message's indexes but the primary key begin with such an
+-- expression.
+--
+-- A message's `stage`, and the meaning of `sort` in that stage (../tables.py describes the
+-- columns):
+--   0  ready; 9 - priority, or -1 for a suspect
+--   1  delayed; the due time
+--   2  newly arrived in its group
+--   3  waiting for an earlier message of its group
+--   4  in flight; the end of the lease
+--
+-- Names:
+--   taken         reserved. `taken_by` is the op id of the call that reserved the message.
+--   lapsed        the message's lease expired
+--   suspect       a message whose last lease expired, and which may have crashed its consumer
+--   died, buried  dead-lettered, and arrived in the dead-letter queue
+--   answer, said  a result. concord_queue_answer saves it for retries with the same op id.
+--   tally         an increment to a queue's totals, such as the messages published
+--   depth         an increment to the numbers of messages that are now in each stage
+--   p_node        "<store alias> <node name>" of the caller
+--   p_queue       the queue's name; p_id is its id, and `q` its row
+--   p_op          the op id
+--   p_kept_ms     how long the result is saved
+--   p_said        in an operator's action, the actor and the reason; in a helper, the result
+--   p_bound       the max_length of the receiving queue, or NULL
+--   *_us          microseconds on this server's clock, as is p_now
+--
+-- A list is passed as one text with a line for each item; an empty text means that all items have
+-- the default. An operation returns 'undeclared' if a queue that it needs has no row.
+
+
+-- --- Operations ----------------------------------------------------------------------------------
+
+
+-- Create a queue with these options, or with p_replace overwrite its options. Returns the options
+-- that are now stored, as JSON.
+-- Called by QueueStore.declare(), and after any operation has returned 'undeclared'.
+CREATE OR REPLACE FUNCTION concord_queue_declare(
+    p_node text, p_queue text, p_declaration text, p_replace boolean
+) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    v_stands text;
+BEGIN
+    SELECT q.declaration INTO v_stands FROM concord_queue q WHERE q.name = p_queue;
+    IF FOUND AND (NOT p_replace OR v_stands = p_declaration) THEN RETURN v_stands; END IF;
+    INSERT INTO concord_queue AS q (name, declaration, publishing_paused, consuming_paused)
+    VALUES (p_queue, p_declaration, false, false)
+    ON CONFLICT (name) DO UPDATE SET declaration = excluded.declaration WHERE p_replace;
+    IF FOUND THEN
+        PERFORM concord_queue_tell(p_node, p_queue, '', 'queue.declared', NULL,
+            p_declaration::jsonb);
+        RETURN p_declaration;
+    END IF;
+    RETURN (SELECT q.declaration FROM concord_queue q WHERE q.name = p_queue);
+END $$;
+
+
+-- Add a batch of messages, all or none.
+-- Called by QueueStore.publish().
+--
+--   p_content    a newline and a digest of the request, or ''. It is saved after the result, and
+--                reveals an op id that was reused for other messages.
+--   p_window_ms  how long a dedup id suppresses duplicates
+--   p_wakes      whether to notify waiters. It is false in the caller's transaction, because one
+--                that has sent a NOTIFY cannot be prepared.
+--   p_delays     each message's delay in microseconds, or 0 to use its time in p_dues
+--   p_lasts      each message's lifetime in microseconds, or 0 for no expiry
+--   p_wait_ms    how long to wait for the locks of other publishers
+--
+-- Returns 'ok', 'paused', 'full', or:
+--   as <id> ...  with dedup ids: each message's id, or for a duplicate that of the original
+--   blind        the transaction's snapshot may be too old to check max_length
+CREATE OR REPLACE FUNCTION concord_queue_publish(
+    p_node text, p_queue text, p_op text, p_kept_ms bigint, p_content text, p_bound int,
+    p_window_ms bigint, p_wakes boolean, p_ids text, p_headers text, p_bodies text,
+    p_priorities text, p_delays text, p_dues text, p_lasts text, p_groups text, p_dedups text,
+    p_wait_ms int
+) RETURNS text LANGUAGE plpgsql
+SET jit = off SET plan_cache_mode = force_generic_plan
+-- This clause makes PostgreSQL restore the caller's lock_timeout when the function returns.
+SET lock_timeout = 0 AS $$
+DECLARE
+    q concord_queue;
+    v_locked boolean;
+    v_groups text[];
+    d record;
+    v_now bigint := concord_now_us();
+    v_ids text[] := string_to_array(p_ids, E'\n');
+    v_dedups text[] := string_to_array(p_dedups, E'\n');
+    v_firsts text[];
+    v_fresh text[] := v_ids;
+    v_answer text;
+    v_data jsonb;
+BEGIN
+    SELECT * INTO q FROM concord_queue r WHERE r.name = p_queue;
+    IF NOT FOUND THEN RETURN 'undeclared'; END IF;
+    v_answer := concord_queue_told(q.id, p_op, v_now);
+    IF v_answer IS NOT NULL THEN RETURN v_answer; END IF;
+    IF q.publishing_paused THEN RETURN 'paused'; END IF;
+    -- Without this limit, the messages could be published after the caller has timed out.
+    PERFORM set_config('lock_timeout', p_wait_ms::text, true);
+    v_answer := 'ok';
+    IF p_bound IS NOT NULL THEN
+        IF current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
+            RETURN 'blind';
+        END IF;
+        PERFORM concord_queue_lock('room', q.id);
+        -- Expired messages must not use up capacity. Those in groups are deleted only if the group
+        -- lock is free, and never in the caller's transaction, which would hold it until the
+        -- commit.
+        v_locked := p_wakes AND concord_queue_try_lock('group', q.id);
+        v_groups := concord_queue_expire(q, p_node, p_op, v_now, v_locked);
+        IF v_locked THEN PERFORM concord_queue_free(q.id, v_groups, v_now); END IF;
+        -- Live messages, plus the new ones that are not duplicates.
+        IF concord_queue_held(q.id) - concord_queue_expired(q.id, v_now) + (
+            SELECT count(DISTINCT CASE WHEN x.dedup > '' THEN 'd' || x.dedup ELSE 'i' || x.id END)
+            FROM unnest(v_ids, v_dedups) x (id, dedup)
+            WHERE NOT EXISTS (SELECT FROM concord_queue_dedup f WHERE f.queue_id = q.id
+                AND f.dedup = x.dedup AND f.until_us > v_now)) > p_bound THEN
+            RETURN 'full';
+        END IF;
+    END IF;
+    IF p_dedups <> '' THEN
+        -- Insert the dedup ids in sorted order, so that two calls cannot deadlock.
+        FOR d IN SELECT DISTINCT ON (x.dedup) x.dedup, x.id
+            FROM unnest(v_dedups, v_ids) WITH ORDINALITY x (dedup, id, n)
+            WHERE x.dedup > '' ORDER BY x.dedup, x.n LOOP
+            INSERT INTO concord_queue_dedup AS f (queue_id, dedup, message, until_us)
+            VALUES (q.id, d.dedup, d.id, v_now + p_window_ms * 1000)
+            ON CONFLICT (queue_id, dedup) DO UPDATE SET
+                message = excluded.message, until_us = excluded.until_us
+                WHERE f.until_us <= v_now;
+        END LOOP;
+        SELECT array_agg(coalesce(f.message, x.id) ORDER BY x.n),
+            array_agg(x.id ORDER BY x.n) FILTER (WHERE coalesce(f.message, x.id) = x.id)
+        INTO v_firsts, v_fresh FROM unnest(v_dedups, v_ids) WITH ORDINALITY x (dedup, id, n)
+        LEFT JOIN concord_queue_dedup f ON f.queue_id = q.id AND f.dedup = x.dedup;
+        v_answer := 'as ' || array_to_string(v_firsts, ' ');
+    END IF;
+    -- v_fresh lists the messages that are not duplicates.
+    IF v_fresh IS NULL THEN
+        PERFORM concord_queue_remember(q.id, p_op, v_answer || p_content, v_now, p_kept_ms);
+        RETURN v_answer;
+    END IF;
+    v_data := jsonb_build_object('op', p_op, 'ids', v_fresh);
+    IF p_priorities || p_delays || p_dues || p_groups <> '' THEN
+        SELECT v_data || jsonb_build_object(
+            'priorities', array_agg(coalesce(x.priority, '0')::int ORDER BY x.n),
+            'dues', array_agg(CASE WHEN x.delay::bigint > 0 THEN v_now + x.delay::bigint
+                ELSE coalesce(x.due, '0')::bigint END ORDER BY x.n),
+            'groups', array_agg(coalesce(x.grp, '') ORDER BY x.n))
+        INTO v_data FROM unnest(v_ids, string_to_array(p_priorities, E'\n'),
+            string_to_array(p_delays, E'\n'), string_to_array(p_dues, E'\n'),
+            string_to_array(p_groups, E'\n'))
+            WITH ORDINALITY x (id, priority, delay, due, grp, n)
+        WHERE p_dedups = '' OR x.id = ANY (v_fresh);
+    END IF;
+    -- Save the result before inserting messages: this waits for a concurrent duplicate of the call.
+    PERFORM concord_queue_record(p_node, p_queue, q.id, p_op, v_answer || p_content, v_now,
+        p_kept_ms, 'message.published', v_data, cardinality(v_fresh), 0, 0);
+
+    INSERT INTO concord_queue_message (queue_id, stage, sort, seq, message, body, headers,
+        priority, grp, published_us, due_us, expires_us, attempts, taken_by, suspect, source, error)
+    SELECT q.id,
+        CASE WHEN y.grp > '' THEN 2 WHEN y.due > v_now THEN 1 ELSE 0 END,
+        CASE WHEN y.grp > '' THEN 0 WHEN y.due > v_now THEN y.due ELSE 9 - y.priority END,
+        nextval('concord_queue_seq'), y.id, y.body, y.headers, y.priority, y.grp, v_now, y.due,
+        CASE WHEN y.lasts > 0 THEN v_now + y.lasts ELSE 0 END, 0, '', false, '', ''
+    FROM (
+        SELECT x.n, x.id, x.body, coalesce(x.headers, '{}') AS headers,
+            coalesce(x.priority, '0')::smallint AS priority, coalesce(x.grp, '') AS grp,
+            CASE WHEN x.delay::bigint > 0 THEN v_now + x.delay::bigint
+                ELSE coalesce(x.due, '0')::bigint END AS due,
+            coalesce(x.lasts, '0')::bigint AS lasts
+        FROM unnest(v_ids, string_to_array(p_bodies, E'\n'), string_to_array(p_headers, E'\n'),
+            string_to_array(p_priorities, E'\n'), string_to_array(p_delays, E'\n'),
+            string_to_array(p_dues, E'\n'), string_to_array(p_lasts, E'\n'),
+            string_to_array(p_groups, E'\n'))
+            WITH ORDINALITY x (id, body, headers, priority, delay, due, lasts, grp, n)
+    ) y WHERE p_dedups = '' OR y.id = ANY (v_fresh) ORDER BY y.n;
+    IF p_wakes THEN PERFORM concord_queue_wake(q.id, cardinality(v_fresh)); END IF;
+    RETURN v_answer;
+END $$;
+
+
+-- Reserve up to p_count messages, or register a waiter if there are none.
+-- Called by QueueStore.reserve().
+--
+--   p_max_attempts  the attempts after which an expired lease dead-letters a message to the queue
+--                   p_dead; 0 for no limit
+--   p_stay_us       how long to stay registered for a NOTIFY on p_channel; 0 does not register
+--
+-- Returns the answer 'ok' or 'undeclared', and the messages in `taken`, with a line for each field.
+-- If there are none, look_us is the time until the caller should poll again.
+CREATE OR REPLACE FUNCTION concord_queue_reserve(
+    p_node text, p_queue text, p_op text, p_kept_ms bigint, p_count int, p_visibility_us bigint,
+    p_max_attempts int, p_dead text, p_channel text, p_stay_us bigint,
+    OUT answer text, OUT look_us bigint, OUT taken text
+) LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
+SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+    q concord_queue;
+    v_now bigint := concord_now_us();
+    v_said text;
+    v_rows tid[];
+    v_first bigint;
+    v_ids text[];
+    v_attempts int[];
+BEGIN
+    answer := 'undeclared';
+    SELECT * INTO q FROM concord_queue r WHERE r.name = p_queue;
+    IF NOT FOUND THEN RETURN; END IF;
+    v_said := concord_queue_told(q.id, p_op, v_now);
+    -- A retry gets those messages of the first call that it still holds.
+    IF v_said IS NOT NULL THEN
+        answer := 'ok';
+        look_us := 60000000;
+        SELECT string_agg(concat_ws(E'\n', m.seq, m.message, m.attempts, m.priority, m.published_us,
+                m.expires_us, m.suspect::int, m.grp, m.source, m.error, m.headers, m.body),
+            E'\n' ORDER BY m.seq) INTO taken
+        FROM concord_queue_message m WHERE m.seq + 0 = ANY (string_to_array(v_said, ' ')::bigint[])
+            AND m.taken_by > '' AND m.taken_by = p_op AND m.queue_id + 0 = q.id;
+        RETURN;
+    END IF;
+    -- First handle expired leases, finished delays, new messages of groups and expired messages.
+    IF EXISTS (SELECT FROM concord_queue_message m WHERE m.queue_id = q.id AND m.stage = 4
+            AND m.sort <= v_now)
+        OR EXISTS (SELECT FROM concord_queue_message m WHERE m.queue_id = q.id AND m.stage = 1
+            AND m.sort <= v_now)
+        OR EXISTS (SELECT FROM concord_queue_message m WHERE m.queue_id = q.id AND m.stage = 2)
+        OR EXISTS (SELECT FROM concord_queue_message m WHERE m.queue_id + 0 = q.id
+            AND m.expires_us > 0 AND m.expires_us <= v_now AND m.taken_by = '') THEN
+        IF NOT concord_queue_bring_on(q, p_node, p_op, v_now, p_max_attempts, p_dead) THEN
+            RETURN;
+        END IF;
+    END IF;
+    answer := 'ok';
+    IF NOT q.consuming_paused THEN
+        SELECT array_agg(t.ctid), min(t.sort) INTO v_rows, v_first FROM (
+            -- More may have expired than one call deletes, so up to 100 are skipped. Only the rows
+            -- that the outer query reads are locked.
+            SELECT f.ctid, f.sort FROM (
+                SELECT m.ctid, m.sort, m.expires_us FROM concord_queue_message m
+                WHERE m.queue_id = q.id AND m.stage = 0
+                ORDER BY m.sort, m.seq LIMIT p_count + 100 FOR UPDATE SKIP LOCKED) f
+            WHERE f.expires_us = 0 OR f.expires_us > v_now LIMIT p_count) t;
+        -- A suspect is delivered alone.
+        IF v_first < 0 THEN
+            v_rows := v_rows[1:1];
+        END IF;
+    END IF;
+    IF v_rows IS NULL THEN
+        look_us := 0;
+        -- A live message may be behind the remaining expired ones, so the caller polls again at
+        -- once.
+        IF NOT q.consuming_paused AND EXISTS (SELECT FROM concord_queue_message m
+            WHERE m.queue_id + 0 = q.id AND m.expires_us > 0 AND m.expires_us <= v_now
+                AND m.taken_by = '') THEN RETURN; END IF;
+        look_us := concord_queue_wait(q.id, p_op, p_channel, p_stay_us, v_now);
+        RETURN;
+    END IF;
+    -- The lease starts now, not before this call waited for locks.
+    v_now := concord_now_us();
+    look_us := 0;
+    WITH mine AS (
+        UPDATE concord_queue_message m SET stage = 4, sort = v_now + p_visibility_us,
+            attempts = m.attempts + 1, taken_by = p_op
+        WHERE m.ctid = ANY (v_rows)
+        RETURNING m.message, m.attempts, m.seq, m.priority,
+            concat_ws(E'\n', m.seq, m.message, m.attempts, m.priority, m.published_us,
+                m.expires_us, m.suspect::int, m.grp, m.source, m.error, m.headers, m.body) AS lines)
+    SELECT string_agg(t.lines, E'\n'), string_agg(t.seq::text, ' '), array_agg(t.message),
+        array_agg(t.attempts)
+    INTO taken, v_said, v_ids, v_attempts
+    FROM (SELECT * FROM mine ORDER BY priority DESC, seq) t;
+    PERFORM concord_queue_record(p_node, p_queue, q.id, p_op, v_said, v_now, p_kept_ms,
+        'message.taken', jsonb_build_object('op', p_op, 'ids', v_ids, 'attempts', v_attempts,
+        'until', v_now + p_visibility_us), 0, cardinality(v_ids), 0);
+    DELETE FROM concord_queue_waiter w WHERE w.queue_id = q.id AND w.op = p_op;
+END $$;
+
+
+-- Unregister a waiter. If it was already notified, notify another waiter instead.
+-- Called by QueueStore.cancel_wait().
+CREATE OR REPLACE FUNCTION concord_queue_leave(p_queue text, p_op text)
+RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    v_id bigint;
+BEGIN
+    PERFORM set_config('synchronous_commit', 'off', true);
+    SELECT q.id INTO v_id FROM concord_queue q WHERE q.name = p_queue;
+    DELETE FROM concord_queue_waiter w WHERE w.queue_id = v_id AND w.op = p_op;
+    IF NOT FOUND THEN PERFORM concord_queue_wake(v_id, 1); END IF;
+END $$;
+
+
+-- Ack, retry, dead-letter or release reserved messages. Each succeeds or fails on its own.
+-- Called by QueueStore.settle().
+--
+--   p_dead      the dead-letter queue. If it is '', a message to dead-letter is retried instead.
+--   p_receipts  the receipts, each "<attempts>.<op id>.<seq>.<message id>", sorted by seq. p_seqs
+--               and p_ids repeat their last two parts.
+--   p_verbs     the action for each message, or '' if all are acked and no seq occurs twice
+--   p_delays    the delay of each retry, in microseconds
+--
+-- Returns a digit for each receipt: 1 if it was settled, and 0 if it is no longer valid.
+CREATE OR REPLACE FUNCTION concord_queue_settle(
+    p_node text, p_queue text, p_op text, p_kept_ms bigint, p_dead text, p_receipts text,
+    p_seqs text, p_ids text, p_verbs text, p_delays text, p_errors text
+) RETURNS text LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
+SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+    q concord_queue;
+    m concord_queue_message;
+    v_now bigint := concord_now_us();
+    v_receipts text[] := string_to_array(p_receipts, E'\n');
+    v_seqs bigint[] := string_to_array(p_seqs, E'\n')::bigint[];
+    v_verbs text[] := string_to_array(p_verbs, E'\n');
+    v_delays bigint[] := string_to_array(p_delays, E'\n')::bigint[];
+    v_errors text[] := string_to_array(p_errors, E'\n');
+    v_answer text;
+    v_dead bigint;
+    v_index int;
+    v_good int[] := '{}';
+    v_acked text[] := '{}';
+    v_retried text[] := '{}';
+    v_retried_of text[] := '{}';
+    v_dues bigint[] := '{}';
+    v_released text[] := '{}';
+    v_groups text[] := '{}';
+    v_ids text[];
+    v_freed int;
+    v_row tid;
+    v_digits text[] := array_fill('0'::text, ARRAY[cardinality(v_seqs)]);
+BEGIN
+    SELECT * INTO q FROM concord_queue r WHERE r.name = p_queue;
+    IF NOT FOUND THEN RETURN 'undeclared'; END IF;
+    IF p_dead <> '' THEN
+        SELECT r.id INTO v_dead FROM concord_queue r WHERE r.name = p_dead;
+        IF NOT FOUND THEN RETURN 'undeclared'; END IF;
+    END IF;
+    v_answer := concord_queue_told(q.id, p_op, v_now);
+    IF v_answer IS NOT NULL THEN RETURN v_answer; END IF;
+
+    -- The common case takes one statement.
+    IF p_verbs = '' THEN
+        WITH gone AS (
+            DELETE FROM concord_queue_message t WHERE t.seq + 0 = ANY (v_seqs)
+                AND t.taken_by > '' AND t.queue_id + 0 = q.id
+                AND v_receipts[array_position(v_seqs, t.seq)]
+                    = concat_ws('.', t.attempts, t.taken_by, t.seq, t.message)
+            RETURNING array_position(v_seqs, t.seq) AS n, t.message, t.grp)
+        SELECT coalesce(array_agg(g.n), '{}'), coalesce(array_agg(g.message), '{}'),
+            coalesce(array_agg(g.grp), '{}')
+        INTO v_good, v_acked, v_groups FROM gone g;
+    ELSE
+        FOR m IN SELECT * FROM concord_queue_message t WHERE t.seq + 0 = ANY (v_seqs)
+            AND t.taken_by > '' AND t.queue_id + 0 = q.id ORDER BY t.seq FOR UPDATE LOOP
+            v_index := array_position(v_receipts,
+                concat_ws('.', m.attempts, m.taken_by, m.seq, m.message));
+            CONTINUE WHEN v_index IS NULL;
+            v_good := v_good || v_index;
+            CASE
+            WHEN v_verbs[v_index] = 'ack' THEN
+                DELETE FROM concord_queue_message t WHERE t.queue_id = q.id AND t.stage = 4
+                    AND t.sort = m.sort AND t.seq = m.seq;
+                v_acked := v_acked || m.message;
+                v_groups := v_groups || m.grp;
+            WHEN v_verbs[v_index] = 'dead' AND p_dead <> '' THEN
+                SELECT t.ctid INTO v_row FROM concord_queue_message t WHERE t.queue_id = q.id
+                    AND t.stage = 4 AND t.sort = m.sort AND t.seq = m.seq;
+                PERFORM concord_queue_bury(ARRAY[v_row], p_node, p_op, q.id, p_queue, v_dead,
+                    p_dead, v_errors[v_index], '{}');
+                v_groups := v_groups || m.grp;
+            WHEN v_verbs[v_index] = 'release' THEN
+                -- The message was not processed, so the attempt does not count and a suspect stays
+                -- one.
+                UPDATE concord_queue_message t SET stage = 0, attempts = t.attempts - 1,
+                    taken_by = '',
+                    sort = CASE WHEN t.suspect THEN -1 ELSE 9 - t.priority END
+                WHERE t.queue_id = q.id AND t.stage = 4 AND t.sort = m.sort AND t.seq = m.seq;
+                v_released := v_released || m.message;
+            ELSE
+                UPDATE concord_queue_message t SET
+                    stage = CASE WHEN v_delays[v_index] > 0 THEN 1 ELSE 0 END,
+                    sort = CASE WHEN v_delays[v_index] > 0 THEN v_now + v_delays[v_index]
+                        ELSE 9 - t.priority END,
+                    taken_by = '', suspect = false, error = v_errors[v_index]
+                WHERE t.queue_id = q.id AND t.stage = 4 AND t.sort = m.sort AND t.seq = m.seq;
+                v_retried := v_retried || m.message;
+                v_retried_of := v_retried_of || v_errors[v_index];
+                v_dues := v_dues
+                    || CASE WHEN v_delays[v_index] > 0 THEN v_now + v_delays[v_index] ELSE 0 END;
+            END CASE;
+        END LOOP;
+    END IF;
+
+    FOREACH v_index IN ARRAY v_good LOOP
+        v_digits[v_index] := '1';
+    END LOOP;
+    v_answer := array_to_string(v_digits, '');
+    IF v_acked <> '{}' THEN
+        PERFORM concord_queue_record(p_node, p_queue, q.id, p_op, v_answer, v_now, p_kept_ms,
+            'message.acked', jsonb_build_object('op', p_op, 'ids', v_acked), 0, 0,
+            cardinality(v_acked));
+    ELSE
+        PERFORM concord_queue_remember(q.id, p_op, v_answer, v_now, p_kept_ms);
+    END IF;
+    IF v_retried <> '{}' THEN
+        PERFORM concord_queue_tell(p_node, p_queue, p_op, 'message.retried', v_retried,
+            jsonb_build_object('errors', v_retried_of, 'dues', v_dues));
+    END IF;
+    IF v_released <> '{}' THEN
+        PERFORM concord_queue_tell(p_node, p_queue, p_op, 'message.released', v_released, '{}');
+    END IF;
+    IF cardinality(v_good) < cardinality(v_digits) THEN
+        SELECT array_agg(x.id ORDER BY x.n) INTO v_ids
+        FROM unnest(v_digits, string_to_array(p_ids, E'\n')) WITH ORDINALITY x (digit, id, n)
+        WHERE x.digit = '0';
+        PERFORM concord_queue_tell(p_node, p_queue, p_op, 'message.refused', v_ids, '{}');
+    END IF;
+    v_freed := cardinality(v_retried || v_released);
+    IF array_to_string(v_groups, '') <> '' THEN
+        PERFORM concord_queue_lock('group', q.id);
+        v_freed := v_freed + concord_queue_free(q.id, v_groups, v_now);
+    END IF;
+    -- A delayed retry counts too, because a waiter must learn when to poll again.
+    IF v_freed > 0 THEN PERFORM concord_queue_wake(q.id, v_freed); END IF;
+    RETURN v_answer;
+END $$;
+
+
+-- Set the leases of reserved messages to end p_lease_us from now. The lists and the result are as
+-- in concord_queue_settle.
+-- Called by QueueStore.extend().
+CREATE OR REPLACE FUNCTION concord_queue_extend(
+    p_node text, p_queue text, p_lease_us bigint, p_receipts text, p_seqs text
+) RETURNS text LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
+SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+    v_id bigint;
+    v_until bigint := concord_now_us() + p_lease_us;
+    v_receipts text[] := string_to_array(p_receipts, E'\n');
+    v_good text[];
+    v_ids text[];
+BEGIN
+    SELECT r.id INTO v_id FROM concord_queue r WHERE r.name = p_queue;
+    IF NOT FOUND THEN RETURN 'undeclared'; END IF;
+    WITH kept AS (
+        UPDATE concord_queue_message t SET sort = v_until
+        WHERE t.seq + 0 = ANY (string_to_array(p_seqs, E'\n')::bigint[])
+            AND t.taken_by > '' AND t.queue_id + 0 = v_id
+            AND concat_ws('.', t.attempts, t.taken_by, t.seq, t.message)
+                = ANY (v_receipts)
+        RETURNING concat_ws('.', t.attempts, t.taken_by, t.seq, t.message) AS receipt, t.message)
+    SELECT coalesce(array_agg(k.receipt), '{}'), coalesce(array_agg(k.message), '{}')
+    INTO v_good, v_ids FROM kept k;
+    IF v_ids <> '{}' THEN
+        PERFORM concord_queue_tell(p_node, p_queue, '', 'message.extended', v_ids,
+            jsonb_build_object('until', v_until));
+    END IF;
+    RETURN (SELECT string_agg(CASE WHEN x.receipt = ANY (v_good) THEN '1' ELSE '0' END, ''
+        ORDER BY x.n) FROM unnest(v_receipts) WITH ORDINALITY x (receipt, n));
+END $$;
+
+
+-- Set whether publishing and consuming are paused. Unless consuming is paused, notify the waiters.
+-- Called by QueueStore.pause().
+CREATE OR REPLACE FUNCTION concord_queue_pause(
+    p_node text, p_queue text, p_publishing boolean, p_consuming boolean, p_said jsonb
+) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+    v_id bigint;
+BEGIN
+    UPDATE concord_queue q SET publishing_paused = p_publishing, consuming_paused = p_consuming
+        WHERE q.name = p_queue RETURNING q.id INTO v_id;
+    IF NOT FOUND THEN RETURN 'undeclared'; END IF;
+    PERFORM concord_queue_tell(p_node, p_queue, '', 'queue.paused', NULL, jsonb_build_object(
+        'publishing', p_publishing::int, 'consuming', p_consuming::int, 'said', p_said));
+    IF NOT p_consuming THEN PERFORM concord_queue_wake(v_id, 1000); END IF;
+    RETURN 'ok';
+END $$;
+
+
+-- Run one step of a bulk move, redrive or purge, on up to p_limit messages that are not in flight.
+-- It has nothing to do with the sweeper process.
+-- Called by QueueStore.move() and QueueStore.purge().
+--
+--   p_last     the cursor: the highest seq to include, or NULL for all messages that exist now
+--   p_died_in  for a redrive, the queue whose dead letters to move; otherwise ''
+--   p_to       the target queue, or '' to delete the messages
+--   p_wait_ms  how long to wait for locks, which a publisher's transaction may hold
+--
+-- Returns 'full', or "<number of messages> <cursor>". The cursor is empty after the last step.
+CREATE OR REPLACE FUNCTION concord_queue_sweep(
+    p_node text, p_queue text, p_op text, p_kept_ms bigint, p_limit int, p_last bigint,
+    p_died_in text, p_said jsonb, p_to text, p_bound int, p_wait_ms int
+) RETURNS text LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off
+SET plan_cache_mode = force_generic_plan AS $$
+DECLARE
+    q concord_queue;
+    v_to bigint;
+    v_now bigint := concord_now_us();
+    v_last bigint := p_last;
+    v_limit int := p_limit;
+    v_answer text;
+    v_rows tid[];
+    v_ids text[] := '{}';
+    v_groups text[];
+    v_redriven boolean := p_died_in <> '';
+BEGIN
+    PERFORM set_config('lock_timeout', p_wait_ms::text, true);
+    SELECT * INTO q FROM concord_queue r WHERE r.name = p_queue;
+    IF NOT FOUND THEN RETURN 'undeclared'; END IF;
+    IF p_to <> '' THEN
+        SELECT r.id INTO v_to FROM concord_queue r WHERE r.name = p_to;
+        IF NOT FOUND THEN RETURN 'undeclared'; END IF;
+    END IF;
+    v_answer := concord_queue_told(q.id, p_op, v_now);
+    IF v_answer IS NOT NULL THEN RETURN v_answer; END IF;
+    PERFORM concord_queue_lock('group', q.id);
+    IF p_to <> '' AND p_bound IS NOT NULL THEN
+        PERFORM concord_queue_lock('room', v_to);
+        v_limit := least(p_limit,
+            p_bound - concord_queue_held(v_to) + concord_queue_expired(v_to, v_now));
+        IF v_limit <= 0 THEN RETURN 'full'; END IF;
+    END IF;
+    IF v_last IS NULL THEN v_last := pg_sequence_last_value('concord_queue_seq'); END IF;
+    IF v_redriven THEN
+        v_rows := ARRAY(SELECT m.ctid FROM concord_queue_message m
+            WHERE m.queue_id + 0 = q.id AND m.source = p_died_in AND m.source > ''
+                AND m.taken_by = '' AND m.seq <= v_last
+            ORDER BY m.seq LIMIT v_limit FOR UPDATE SKIP LOCKED);
+    ELSE
+        v_rows := ARRAY(SELECT m.ctid FROM concord_queue_message m
+            WHERE m.queue_id = q.id AND m.stage < 4 AND m.seq <= v_last
+            ORDER BY m.stage, m.sort, m.seq LIMIT v_limit FOR UPDATE SKIP LOCKED);
+    END IF;
+    IF v_rows <> '{}' THEN
+        SELECT array_agg(m.message ORDER BY m.stage, m.sort, m.seq), array_agg(m.grp)
+            INTO v_ids, v_groups FROM concord_queue_message m WHERE m.ctid = ANY (v_rows);
+        IF p_to = '' THEN
+            DELETE FROM concord_queue_message m WHERE m.ctid = ANY (v_rows);
+            INSERT INTO concord_queue_tally (queue_id, purged) VALUES (q.id, cardinality(v_ids));
+            PERFORM concord_queue_tell(p_node, p_queue, p_op, 'message.purged', v_ids,
+                jsonb_build_object('said', p_said));
+        ELSE
+            -- Assign the new sequence numbers in the order of the source queue.
+            WITH numbered AS (
+                SELECT n.row, nextval('concord_queue_seq') AS fresh FROM (
+                    SELECT m.ctid AS row FROM concord_queue_message m
+                    WHERE m.ctid = ANY (v_rows) ORDER BY m.stage, m.sort, m.seq) n)
+            UPDATE concord_queue_message m SET queue_id = v_to,
+                stage = CASE WHEN m.grp > '' THEN 2 ELSE 0 END,
+                sort = CASE WHEN m.grp > '' THEN 0 ELSE 9 - m.priority END,
+                seq = n.fresh, attempts = 0, suspect = false, due_us = 0,
+                source = CASE WHEN v_redriven THEN '' ELSE m.source END
+            FROM numbered n WHERE m.ctid = n.row;
+            INSERT INTO concord_queue_tally (queue_id, moved_out)
+                VALUES (q.id, cardinality(v_ids));
+            INSERT INTO concord_queue_tally (queue_id, redriven, moved_in) VALUES (v_to,
+                CASE WHEN v_redriven THEN cardinality(v_ids) ELSE 0 END,
+                CASE WHEN v_redriven THEN 0 ELSE cardinality(v_ids) END);
+            PERFORM concord_queue_tell(p_node, p_queue, p_op, 'message.moved', v_ids,
+                jsonb_build_object('said', p_said, 'to', p_to));
+            PERFORM concord_queue_tell(p_node, p_to, p_op,
+                CASE WHEN v_redriven THEN 'message.redriven' ELSE 'message.arrived' END, v_ids,
+                jsonb_build_object('said', p_said, 'source', p_queue));
+            PERFORM concord_queue_wake(v_to, cardinality(v_ids));
+        END IF;
+        PERFORM concord_queue_wake(q.id, concord_queue_free(q.id, v_groups, v_now));
+    END IF;
+    v_answer := cardinality(v_ids) || ' '
+        || CASE WHEN cardinality(v_ids) < v_limit THEN '' ELSE v_last::text END;
+    PERFORM concord_queue_remember(q.id, p_op, v_answer, v_now, p_kept_ms);
+    RETURN v_answer;
+END $$;
+
+
+-- Move or delete the one message p_message. p_died_in and p_to are as in concord_queue_sweep.
+-- Called by QueueStore.pick().
+--
+-- Returns '1', 'full', or '0' if the message is missing, locked or in flight.
+CREATE OR REPLACE FUNCTION concord_queue_pick(
+    p_node text, p_queue text, p_op text, p_kept_ms bigint, p_message text, p_died_in text,
+    p_said jsonb, p_to text, p_bound int
+) RETURNS text LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+    q concord_queue;
+    m concord_queue_message;
+    v_to bigint;
+    v_now bigint := concord_now_us();
+    v_answer text;
+    v_ids text[] := ARRAY[p_message];
+    v_redriven boolean := p_died_in <> '';
+BEGIN
+    SELECT * INTO q FROM concord_queue r WHERE r.name = p_queue;
+    IF NOT FOUND THEN RETURN 'undeclared'; END IF;
+    IF p_to <> '' THEN
+        SELECT r.id INTO v_to FROM concord_queue r WHERE r.name = p_to;
+        IF NOT FOUND THEN RETURN 'undeclared'; END IF;
+    END IF;
+    v_answer := concord_queue_told(q.id, p_op, v_now);
+    IF v_answer IS NOT NULL THEN RETURN v_answer; END IF;
+    PERFORM concord_queue_lock('group', q.id);
+    IF p_to <> '' AND p_bound IS NOT NULL THEN
+        PERFORM concord_queue_lock('room', v_to);
+        IF concord_queue_held(v_to) >= p_bound THEN RETURN 'full'; END IF;
+    END IF;
+    -- There is no index on message ids, so this scans the queue's messages.
+    SELECT * INTO m FROM concord_queue_message x
+        WHERE x.queue_id = q.id AND x.stage < 4 AND x.message = p_message
+            AND (NOT v_redriven OR x.source = p_died_in)
+        LIMIT 1 FOR UPDATE SKIP LOCKED;
+    IF FOUND THEN
+        IF p_to = '' THEN
+            DELETE FROM concord_queue_message x WHERE x.queue_id = m.queue_id
+                AND x.stage = m.stage AND x.sort = m.sort AND x.seq = m.seq;
+            INSERT INTO concord_queue_tally (queue_id, purged) VALUES (q.id, 1);
+            PERFORM concord_queue_tell(p_node, p_queue, p_op, 'message.purged', v_ids,
+                jsonb_build_object('said', p_said));
+        ELSE
+            UPDATE concord_queue_message x SET queue_id = v_to,
+                stage = CASE WHEN x.grp > '' THEN 2 ELSE 0 END,
+                sort = CASE WHEN x.grp > '' THEN 0 ELSE 9 - x.priority END,
+                seq = nextval('concord_queue_seq'), attempts = 0, suspect = false, due_us = 0,
+                source = CASE WHEN v_redriven THEN '' ELSE x.source END
+            WHERE x.queue_id = m.queue_id
+                AND x.stage = m.stage AND x.sort = m.sort AND x.seq = m.seq;
+            INSERT INTO concord_queue_tally (queue_id, moved_out) VALUES (q.id, 1);
+            INSERT INTO concord_queue_tally (queue_id, redriven, moved_in)
+                VALUES (v_to, v_redriven::int, (NOT v_redriven)::int);
+            PERFORM concord_queue_tell(p_node, p_queue, p_op, 'message.moved', v_ids,
+                jsonb_build_object('said', p_said, 'to', p_to));
+            PERFORM concord_queue_tell(p_node, p_to, p_op,
+                CASE WHEN v_redriven THEN 'message.redriven' ELSE 'message.arrived' END, v_ids,
+                jsonb_build_object('said', p_said, 'source', p_queue));
+            PERFORM concord_queue_wake(v_to, 1);
+        END IF;
+        PERFORM concord_queue_wake(q.id, concord_queue_free(q.id, ARRAY[m.grp], v_now));
+        v_answer := '1';
+    ELSE
+        v_answer := '0';
+    END IF;
+    PERFORM concord_queue_remember(q.id, p_op, v_answer, v_now, p_kept_ms);
+    RETURN v_answer;
+END $$;
+
+
+-- Notify up to p_count waiters of the queue with this name.
+-- Called by the store after the commit of a caller's transaction that published messages.
+CREATE OR REPLACE FUNCTION concord_queue_wake_by_name(p_queue text, p_count int) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM set_config('synchronous_commit', 'off', true);
+    PERFORM concord_queue_wake(q.id, p_count) FROM concord_queue q WHERE q.name = p_queue;
+END $$;
+
+
+-- Clean up: delete a batch of expired results, dedup ids and waiters, and merge the rows of totals
+-- and counts.
+-- Called by the store after about 1 % of its calls.
+CREATE OR REPLACE FUNCTION concord_queue_tidy() RETURNS void LANGUAGE plpgsql
+-- A sequential scan would compare every row with each of the thousands of row ids.
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+DECLARE
+    v_now bigint := concord_now_us();
+    -- The recently used queues that have several rows of totals. A queue that is missed here is
+    -- merged after a later use.
+    v_queues bigint[] := ARRAY(SELECT r.queue_id FROM (
+            SELECT DISTINCT n.queue_id FROM (
+                SELECT t.queue_id FROM concord_queue_tally t ORDER BY t.id DESC LIMIT 300) n) r
+        WHERE EXISTS (SELECT FROM concord_queue_tally t WHERE t.queue_id = r.queue_id OFFSET 1));
+BEGIN
+    PERFORM set_config('synchronous_commit', 'off', true);
+    DELETE FROM concord_queue_answer a WHERE a.ctid = ANY (ARRAY(
+        SELECT b.ctid FROM concord_queue_answer b WHERE b.until_us <= v_now
+        ORDER BY b.until_us LIMIT 1000 FOR UPDATE SKIP LOCKED));
+    DELETE FROM concord_queue_dedup a WHERE a.ctid = ANY (ARRAY(
+        SELECT b.ctid FROM concord_queue_dedup b WHERE b.until_us <= v_now
+        ORDER BY b.until_us LIMIT 1000 FOR UPDATE SKIP LOCKED));
+    DELETE FROM concord_queue_waiter a WHERE a.ctid = ANY (ARRAY(
+        SELECT b.ctid FROM concord_queue_waiter b WHERE b.until_us <= v_now
+        LIMIT 1000 FOR UPDATE SKIP LOCKED));
+    WITH gone AS (
+        DELETE FROM concord_queue_tally a WHERE a.ctid = ANY (ARRAY(
+            SELECT b.ctid FROM concord_queue_tally b WHERE b.queue_id = ANY (v_queues)
+            LIMIT 2000 FOR UPDATE SKIP LOCKED))
+        RETURNING a.*)
+    INSERT INTO concord_queue_tally (queue_id, published, acked, dead, expired, purged, moved_in,
+        moved_out, redriven, delivered, lapsed)
+    SELECT g.queue_id, sum(g.published), sum(g.acked), sum(g.dead), sum(g.expired),
+        sum(g.purged), sum(g.moved_in), sum(g.moved_out), sum(g.redriven), sum(g.delivered),
+        sum(g.lapsed)
+    FROM gone g GROUP BY g.queue_id;
+    PERFORM concord_queue_merge_depths();
+END $$;
+
+
+-- --- Expiry, delays and dead letters -------------------------------------------------------------
+
+
+-- Bring a queue up to date: handle a bounded number of expired leases, expired messages, finished
+-- delays and new messages of groups. Returns false if a message must be dead-lettered but the queue
+-- p_dead is not declared.
+-- Called by concord_queue_reserve.
+CREATE OR REPLACE FUNCTION concord_queue_bring_on(
+    q concord_queue, p_node text, p_op text, p_now bigint, p_max_attempts int, p_dead text
+) RETURNS boolean LANGUAGE plpgsql AS $$
+DECLARE
+    v_rows tid[];
+    v_ids text[];
+    v_groups text[] := '{}';
+    v_more text[];
+    v_dead bigint;
+    v_locked boolean;
+BEGIN
+    -- Take the group lock only if a message of a group is affected.
+    v_locked := EXISTS (SELECT FROM concord_queue_message m WHERE m.queue_id = q.id
+            AND m.stage = 2)
+        OR EXISTS (SELECT FROM concord_queue_message m WHERE m.queue_id = q.id AND m.stage = 4
+            AND m.sort <= p_now AND m.grp <> '')
+        -- Only among the expired messages that this call deletes.
+        OR EXISTS (SELECT FROM (
+            SELECT m.grp FROM concord_queue_message m WHERE m.queue_id + 0 = q.id
+                AND m.expires_us > 0 AND m.expires_us <= p_now AND m.taken_by = ''
+            ORDER BY m.expires_us LIMIT 1000) e WHERE e.grp <> '');
+    IF v_locked THEN PERFORM concord_queue_lock('group', q.id); END IF;
+
+    -- A message whose lease expired is delivered first and alone: it may have crashed its consumer.
+    v_rows := ARRAY(SELECT m.ctid FROM concord_queue_message m
+        WHERE m.queue_id = q.id AND m.stage = 4 AND m.sort <= p_now
+            AND (p_max_attempts = 0 OR m.attempts < p_max_attempts)
+        ORDER BY m.sort LIMIT 100 FOR UPDATE SKIP LOCKED);
+    IF v_rows <> '{}' THEN
+        WITH again AS (UPDATE concord_queue_message m
+            SET stage = 0, sort = -1, taken_by = '', suspect = true
+            WHERE m.ctid = ANY (v_rows) RETURNING m.message)
+        SELECT array_agg(a.message) INTO v_ids FROM again a;
+        INSERT INTO concord_queue_tally (queue_id, lapsed) VALUES (q.id, cardinality(v_ids));
+        PERFORM concord_queue_tell(p_node, q.name, p_op, 'message.lapsed', v_ids, '{}');
+    END IF;
+    -- Dead-letter the messages whose last attempt expired. The error text means "the consumer's
+    -- lease expired", and must equal LEASE_EXPIRED_ERROR in ../result_codes.py.
+    IF p_max_attempts > 0 THEN
+        SELECT array_agg(t.ctid), array_agg(t.grp) INTO v_rows, v_more FROM (
+            SELECT m.ctid, m.grp FROM concord_queue_message m
+            WHERE m.queue_id = q.id AND m.stage = 4 AND m.sort <= p_now
+                AND m.attempts >= p_max_attempts AND (v_locked OR m.grp = '')
+            ORDER BY m.sort LIMIT 100 FOR UPDATE SKIP LOCKED) t;
+        IF v_rows IS NOT NULL THEN
+            SELECT d.id INTO v_dead FROM concord_queue d WHERE d.name = p_dead;
+            IF NOT FOUND THEN RETURN false; END IF;
+            INSERT INTO concord_queue_tally (queue_id, lapsed)
+                VALUES (q.id, cardinality(v_rows));
+            PERFORM concord_queue_bury(v_rows, p_node, p_op, q.id, q.name, v_dead, p_dead,
+                '"Its taker said nothing in time."', '{"lapsed": true}');
+            v_groups := v_groups || v_more;
+        END IF;
+    END IF;
+
+    v_groups := v_groups || concord_queue_expire(q, p_node, p_op, p_now, v_locked);
+
+    v_rows := ARRAY(SELECT m.ctid FROM concord_queue_message m
+        WHERE m.queue_id = q.id AND m.stage = 1 AND m.sort <= p_now
+        ORDER BY m.sort LIMIT 1000 FOR UPDATE SKIP LOCKED);
+    IF v_rows <> '{}' THEN
+        UPDATE concord_queue_message m SET stage = 0, sort = 9 - m.priority
+            WHERE m.ctid = ANY (v_rows);
+    END IF;
+
+    IF v_locked THEN
+        -- Put new messages in line within their groups, and advance every affected group.
+        WITH seen AS (
+            UPDATE concord_queue_message m SET stage = 3 WHERE m.ctid = ANY (ARRAY(
+                SELECT a.ctid FROM concord_queue_message a
+                WHERE a.queue_id = q.id AND a.stage = 2 ORDER BY a.sort, a.seq LIMIT 1000))
+            RETURNING m.grp)
+        SELECT v_groups || array_agg(s.grp) INTO v_groups FROM seen s;
+        PERFORM concord_queue_free(q.id, v_groups, p_now);
+    END IF;
+    RETURN true;
+END $$;
+
+
+-- Delete up to 1,000 expired messages that are not in flight, and return their groups. Messages of
+-- groups are included only with p_groups, which requires the group lock.
+-- Called by concord_queue_bring_on and concord_queue_publish.
+CREATE OR REPLACE FUNCTION concord_queue_expire(
+    q concord_queue, p_node text, p_op text, p_now bigint, p_groups boolean
+) RETURNS text[] LANGUAGE plpgsql AS $$
+DECLARE
+    v_rows tid[];
+    v_ids text[];
+    v_groups text[];
+BEGIN
+    v_rows := ARRAY(SELECT m.ctid FROM concord_queue_message m
+        WHERE m.queue_id + 0 = q.id AND m.expires_us > 0 AND m.expires_us <= p_now
+            AND m.taken_by = '' AND (p_groups OR m.grp = '')
+        ORDER BY m.expires_us LIMIT 1000 FOR UPDATE SKIP LOCKED);
+    IF v_rows = '{}' THEN RETURN '{}'; END IF;
+    WITH gone AS (DELETE FROM concord_queue_message m WHERE m.ctid = ANY (v_rows)
+        RETURNING m.message, m.grp)
+    SELECT array_agg(g.message), array_agg(g.grp) INTO v_ids, v_groups FROM gone g;
+    INSERT INTO concord_queue_tally (queue_id, expired) VALUES (q.id, cardinality(v_ids));
+    PERFORM concord_queue_tell(p_node, q.name, p_op, 'message.expired', v_ids, '{}');
+    RETURN v_groups;
+END $$;
+
+
+-- Dead-letter ("bury") messages: move the locked rows p_rows from the queue p_queue (id p_from) to
+-- the end of the queue p_dead (id p_to). p_more is extra event data.
+-- Called by concord_queue_settle and concord_queue_bring_on.
+CREATE OR REPLACE FUNCTION concord_queue_bury(
+    p_rows tid[], p_node text, p_op text, p_from bigint, p_queue text, p_to bigint, p_dead text,
+    p_error text, p_more jsonb
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    v_ids text[];
+BEGIN
+    WITH died AS (
+        UPDATE concord_queue_message m SET queue_id = p_to,
+            stage = CASE WHEN m.grp > '' THEN 2 ELSE 0 END,
+            sort = CASE WHEN m.grp > '' THEN 0 ELSE 9 - m.priority END,
+            seq = nextval('concord_queue_seq'), attempts = 0, taken_by = '', suspect = false,
+            due_us = 0, expires_us = 0, source = p_queue, error = p_error
+        WHERE m.ctid = ANY (p_rows) RETURNING m.seq, m.message
+    ) SELECT array_agg(d.message ORDER BY d.seq) INTO v_ids FROM died d;
+    INSERT INTO concord_queue_tally (queue_id, dead) VALUES (p_from, cardinality(v_ids));
+    INSERT INTO concord_queue_tally (queue_id, moved_in) VALUES (p_to, cardinality(v_ids));
+    PERFORM concord_queue_tell(p_node, p_queue, p_op, 'message.died', v_ids,
+        p_more || jsonb_build_object('error', p_error, 'to', p_dead));
+    PERFORM concord_queue_tell(p_node, p_dead, p_op, 'message.buried', v_ids,
+        jsonb_build_object('source', p_queue));
+    PERFORM concord_queue_wake(p_to, cardinality(v_ids));
+END $$;
+
+
+-- --- Message groups ------------------------------------------------------------------------------
+
+
+-- Advance these groups: make the next message of each ready or delayed, and return the number of
+-- such messages. One statement updates them all, so that they add one row to the counts.
+-- Called, with the group lock held, by every function that removes a message from a group or puts
+-- one in line.
+CREATE OR REPLACE FUNCTION concord_queue_free(p_id bigint, p_groups text[], p_now bigint)
+RETURNS int
+LANGUAGE plpgsql SET enable_seqscan = off SET enable_bitmapscan = off AS $$
+DECLARE
+    v_rows tid[] := array_remove(ARRAY(SELECT concord_queue_next_of_group(p_id, g.name)
+        FROM (SELECT DISTINCT unnest(p_groups) AS name) g WHERE g.name > ''), NULL);
+BEGIN
+    IF v_rows <> '{}' THEN
+        UPDATE concord_queue_message m SET
+            stage = CASE WHEN m.due_us > p_now THEN 1 ELSE 0 END,
+            sort = CASE WHEN m.due_us > p_now THEN m.due_us ELSE 9 - m.priority END
+        WHERE m.ctid = ANY (v_rows);
+    END IF;
+    RETURN cardinality(v_rows);
+END $$;
+
+
+-- Lock the next message of a group, and return its row id. Returns NULL if the group is empty, or
+-- already has a message that is ready, delayed or in flight.
+-- Called by concord_queue_free.
+CREATE OR REPLACE FUNCTION concord_queue_next_of_group(p_id bigint, p_group text) RETURNS tid
+LANGUAGE plpgsql AS $$
+DECLARE
+    v_stage smallint;
+    v_seq bigint;
+BEGIN
+    -- One lookup per stage: with `stage IN (...)`, the planner may read the whole group instead.
+    SELECT s.stage, n.seq INTO v_stage, v_seq FROM (VALUES (0), (1), (2), (3), (4)) s (stage),
+    LATERAL (
+        SELECT m.seq FROM concord_queue_message m
+        WHERE m.queue_id + 0 = p_id AND m.grp = p_group AND m.grp > '' AND m.stage = s.stage
+        ORDER BY m.seq LIMIT 1) n
+    ORDER BY s.stage IN (2, 3), n.seq LIMIT 1;
+    IF NOT FOUND OR v_stage NOT IN (2, 3) THEN RETURN NULL; END IF;
+    RETURN (SELECT m.ctid FROM concord_queue_message m WHERE m.queue_id + 0 = p_id
+        AND m.grp = p_group AND m.grp > '' AND m.stage = v_stage AND m.seq = v_seq FOR UPDATE);
+END $$;
+
+
+-- --- Waiters -------------------------------------------------------------------------------------
+
+
+-- Register or extend a waiter, or with p_stay_us = 0 unregister it. Returns the microseconds until
+-- it should poll: when the next delay or lease ends, and at most a minute.
+-- Called by concord_queue_reserve when it finds no message.
+CREATE OR REPLACE FUNCTION concord_queue_wait(
+    p_id bigint, p_op text, p_channel text, p_stay_us bigint, p_now bigint
+) RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+    v_until bigint;
+BEGIN
+    -- A registration that a crash loses is repeated by the next poll.
+    PERFORM set_config('synchronous_commit', 'off', true);
+    IF p_stay_us = 0 THEN
+        DELETE FROM concord_queue_waiter w WHERE w.queue_id = p_id AND w.op = p_op;
+    ELSE
+        SELECT w.until_us INTO v_until FROM concord_queue_waiter w
+            WHERE w.queue_id = p_id AND w.op = p_op;
+        IF v_until IS NULL OR v_until < p_now + p_stay_us / 2 THEN
+            INSERT INTO concord_queue_waiter AS w (queue_id, op, channel, until_us)
+            VALUES (p_id, p_op, p_channel, p_now + p_stay_us)
+            ON CONFLICT (queue_id, op) DO UPDATE
+                SET channel = excluded.channel, until_us = excluded.until_us;
+        END IF;
+        IF v_until IS NULL THEN
+            -- A concurrent publisher may have missed this waiter, while this call missed its
+            -- message. Poll again in 30 ms.
+            RETURN 30000;
+        END IF;
+    END IF;
+    RETURN greatest(0, least(60000000,
+        (SELECT m.sort FROM concord_queue_message m WHERE m.queue_id = p_id AND m.stage = 1
+            ORDER BY m.sort LIMIT 1) - concord_now_us(),
+        (SELECT m.sort FROM concord_queue_message m WHERE m.queue_id = p_id AND m.stage = 4
+            ORDER BY m.sort LIMIT 1) - concord_now_us()));
+END $$;
+
+
+-- Unregister and notify up to p_count waiters. The payload is the op id of the waiter's reserve
+-- call.
+-- Called by the functions that make messages available.
+CREATE OR REPLACE FUNCTION concord_queue_wake(p_id bigint, p_count int)
+RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    w record;
+BEGIN
+    FOR w IN DELETE FROM concord_queue_waiter x WHERE x.ctid = ANY (ARRAY(
+        SELECT y.ctid FROM concord_queue_waiter y
+        WHERE y.queue_id = p_id AND y.until_us > concord_now_us()
+        ORDER BY y.until_us LIMIT p_count FOR UPDATE SKIP LOCKED)) RETURNING x.channel, x.op LOOP
+        PERFORM pg_notify(w.channel, w.op);
+    END LOOP;
+END $$;
+
+
+-- --- Advisory locks and capacity -----------------------------------------------------------------
+
+
+-- Take a queue's advisory lock 'group' or 'room' until the transaction ends.
+-- Called by the functions that advance a group or add to a queue with a max_length.
+CREATE OR REPLACE FUNCTION concord_queue_lock(p_what text, p_id bigint)
+RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM pg_advisory_xact_lock(hashtextextended('concord_queue_' || p_what, p_id));
+END $$;
+
+
+-- Take the same lock as concord_queue_lock if it is free, and return whether it was.
+-- Called by concord_queue_publish.
+CREATE OR REPLACE FUNCTION concord_queue_try_lock(p_what text, p_id bigint) RETURNS boolean
+LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN pg_try_advisory_xact_lock(hashtextextended('concord_queue_' || p_what, p_id));
+END $$;
+
+
+-- Return the number of messages that a queue holds, in any stage, from its totals.
+-- Called by concord_queue_publish, concord_queue_sweep and concord_queue_pick to check max_length.
+CREATE OR REPLACE FUNCTION concord_queue_held(p_id bigint) RETURNS bigint LANGUAGE plpgsql AS $$
+BEGIN
+    RETURN (SELECT coalesce(sum(published + moved_in + redriven
+            - acked - dead - expired - purged - moved_out), 0)
+        FROM concord_queue_tally t WHERE t.queue_id = p_id);
+END $$;
+
+
+-- Return the number of expired messages that are not in flight and have not been deleted yet.
+-- Called by concord_queue_publish and concord_queue_sweep, which do not count them for max_length.
+CREATE OR REPLACE FUNCTION concord_queue_expired(p_id bigint, p_now bigint)
+RETURNS bigint LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off AS $$
+BEGIN
+    RETURN (SELECT count(*) FROM concord_queue_message m WHERE m.queue_id + 0 = p_id
+        AND m.expires_us > 0 AND m.expires_us <= p_now AND m.taken_by = '');
+END $$;
+
+
+-- --- Saved results and events --------------------------------------------------------------------
+
+
+-- Return the saved result of an op id (what the first call was "told"), or NULL.
+-- Called by every operation that saves its result, before it changes anything.
+CREATE OR REPLACE FUNCTION concord_queue_told(p_id bigint, p_op text, p_now bigint)
+RETURNS text LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+BEGIN
+    -- A publisher in its own transaction sets concord.first_use to an op id that is certainly new.
+    -- Under SERIALIZABLE, the lookup's predicate lock would conflict with the result that every
+    -- concurrent publisher inserts, and abort transactions that share no row.
+    IF current_setting('concord.first_use', true) = p_op THEN RETURN NULL; END IF;
+    -- "+ 0" rules out the index on until_us, in which every live result would match.
+    RETURN (SELECT a.said FROM concord_queue_answer a
+        WHERE a.queue_id = p_id AND a.op = p_op AND a.until_us + 0 > p_now);
+END $$;
+
+
+-- Save the result of an op id. If a concurrent duplicate of the call saved one first, raise 40001.
+-- That rolls this call back, and its retry gets the saved result.
+-- Called by the operations that save a result without concord_queue_record.
+CREATE OR REPLACE FUNCTION concord_queue_remember(
+    p_id bigint, p_op text, p_said text, p_now bigint, p_kept_ms bigint
+) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO concord_queue_answer AS a (queue_id, op, said, until_us)
+    VALUES (p_id, p_op, p_said, p_now + p_kept_ms * 1000)
+    ON CONFLICT (queue_id, op) DO UPDATE SET said = excluded.said, until_us = excluded.until_us
+        WHERE a.until_us <= p_now;
+    IF NOT FOUND THEN
+        RAISE EXCEPTION 'concurrent copies of call %', p_op USING ERRCODE = '40001';
+    END IF;
+END $$;
+
+
+-- Save a call's result, emit its event and add to the queue's totals, in one statement. Raises
+-- 40001 like concord_queue_remember. The function is unrelated to the observer's table of the same
+-- name.
+-- Called by concord_queue_publish, concord_queue_reserve and concord_queue_settle.
+CREATE OR REPLACE FUNCTION concord_queue_record(
+    p_node text, p_queue text, p_id bigint, p_op text, p_said text, p_now bigint,
+    p_kept_ms bigint, p_kind text, p_data jsonb, p_published int, p_delivered int, p_acked int
+) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    v_first boolean;
+BEGIN
+    WITH remembered AS (
+        INSERT INTO concord_queue_answer AS a (queue_id, op, said, until_us)
+        VALUES (p_id, p_op, p_said, p_now + p_kept_ms * 1000)
+        ON CONFLICT (queue_id, op) DO UPDATE
+            SET said = excluded.said, until_us = excluded.until_us WHERE a.until_us <= p_now
+        RETURNING 1
+    ), told AS (
+        INSERT INTO concord_event_row (kind, object, name, version, at, node, actor, data)
+        VALUES (p_kind, 'queue',
+            concord_queue_key(p_node, p_queue), 1, clock_timestamp(),
+            split_part(p_node, ' ', 2), '', p_data)
+    ), tallied AS (
+        INSERT INTO concord_queue_tally (queue_id, published, delivered, acked)
+        VALUES (p_id, p_published, p_delivered, p_acked)
+    ) SELECT true INTO v_first FROM remembered;
+    IF v_first IS NULL THEN
+        RAISE EXCEPTION 'concurrent copies of call %', p_op USING ERRCODE = '40001';
+    END IF;
+END $$;
+
+
+-- Emit ("tell") one event about the messages p_ids, or about the queue itself if p_ids is NULL.
+-- Called for every event that concord_queue_record does not emit.
+CREATE OR REPLACE FUNCTION concord_queue_tell(
+    p_node text, p_queue text, p_op text, p_kind text, p_ids text[], p_data jsonb
+) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO concord_event_row (kind, object, name, version, at, node, actor, data)
+    VALUES (p_kind, 'queue',
+        concord_queue_key(p_node, p_queue), 1,
+        clock_timestamp(), split_part(p_node, ' ', 2), coalesce(p_data->'said'->>'actor', ''),
+        CASE WHEN p_ids IS NULL THEN '{}' ELSE jsonb_build_object('ids', p_ids) END
+            || jsonb_build_object('op', p_op) || p_data);
+END $$;
+
+
+-- Return a unique name for one event: "<store alias> <queue> <time>.<number>".
+-- Called by concord_queue_tell and concord_queue_record.
+CREATE OR REPLACE FUNCTION concord_queue_key(p_node text, p_queue text)
+RETURNS text LANGUAGE sql AS $$
+    SELECT concat_ws(' ', split_part(p_node, ' ', 1), p_queue,
+        concord_now_us() || '.' || nextval('concord_queue_seq'))
+$$;
+
+
+-- --- Running counts for stats() ------------------------------------------------------------------
+
+
+-- Record how one statement changed the number of messages in each stage. It inserts a row instead
+-- of updating a shared one, so that transactions neither wait for nor conflict with each other.
+-- Called by the triggers concord_queue_depth_insert, _update, _delete and _truncate, after each
+-- statement on concord_queue_message.
+CREATE OR REPLACE FUNCTION concord_queue_track_depth() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    CASE TG_OP
+    WHEN 'INSERT' THEN
+        INSERT INTO concord_queue_depth
+        SELECT queue_id, sum((stage = 0)::int), sum((stage = 1)::int),
+            sum((stage IN (2, 3))::int), sum((stage = 4)::int)
+        FROM new_rows GROUP BY queue_id;
+    WHEN 'DELETE' THEN
+        INSERT INTO concord_queue_depth
+        SELECT queue_id, -sum((stage = 0)::int), -sum((stage = 1)::int),
+            -sum((stage IN (2, 3))::int), -sum((stage = 4)::int)
+        FROM old_rows GROUP BY queue_id;
+    WHEN 'UPDATE' THEN
+        INSERT INTO concord_queue_depth
+        SELECT * FROM (
+            SELECT queue_id, sum(n * (stage = 0)::int) AS ready,
+                sum(n * (stage = 1)::int) AS delayed,
+                sum(n * (stage IN (2, 3))::int) AS grouped, sum(n * (stage = 4)::int) AS in_flight
+            FROM (SELECT queue_id, stage, 1 AS n FROM new_rows
+                UNION ALL SELECT queue_id, stage, -1 FROM old_rows) r
+            GROUP BY queue_id) c
+        WHERE (ready, delayed, grouped, in_flight) <> (0, 0, 0, 0);
+    WHEN 'TRUNCATE' THEN
+        -- The lock waits for a merge, whose new row the DELETE would miss.
+        LOCK TABLE concord_queue_depth IN EXCLUSIVE MODE;
+        DELETE FROM concord_queue_depth;
+    END CASE;
+    RETURN NULL;
+END $$;
+
+
+-- Replace the count rows of each recently changed queue by their sum, or by no row if it is zero.
+-- Called by concord_queue_tidy.
+CREATE OR REPLACE FUNCTION concord_queue_merge_depths() RETURNS void LANGUAGE plpgsql
+SET enable_seqscan = off SET enable_bitmapscan = off SET jit = off AS $$
+DECLARE
+    v_queues bigint[] := ARRAY(SELECT DISTINCT n.queue_id FROM (
+        SELECT d.queue_id FROM concord_queue_depth d WHERE NOT d.merged LIMIT 2000) n);
+BEGIN
+    WITH gone AS (
+        DELETE FROM concord_queue_depth a WHERE a.ctid = ANY (ARRAY(
+            SELECT b.ctid FROM concord_queue_depth b WHERE b.queue_id = ANY (v_queues)
+            LIMIT 4000 FOR UPDATE SKIP LOCKED))
+        RETURNING a.*)
+    INSERT INTO concord_queue_depth
+    SELECT queue_id, sum(ready), sum(delayed), sum(grouped), sum(in_flight), true
+    FROM gone GROUP BY queue_id
+    HAVING (sum(ready), sum(delayed), sum(grouped), sum(in_flight)) <> (0, 0, 0, 0);
+END $$;
+
+
+-- --- No longer called ----------------------------------------------------------------------------
+
+
+-- Advance one group, as concord_queue_free does. Returns 1 if a message became ready or delayed,
+-- and otherwise 0.
+-- Only the concord_queue_free of Concord 0.1.0 calls it, which may be running during an upgrade.
+CREATE OR REPLACE FUNCTION concord_queue_place(p_id bigint, p_group text, p_now bigint) RETURNS int
+LANGUAGE plpgsql AS $$
+DECLARE
+    v_seq bigint;
+BEGIN
+    IF EXISTS (SELECT FROM concord_queue_message m WHERE m.queue_id + 0 = p_id
+        AND m.grp = p_group AND m.grp > '' AND m.stage IN (0, 1, 4)) THEN RETURN 0; END IF;
+    SELECT min(n.seq) INTO v_seq FROM (VALUES (2), (3)) s (stage), LATERAL (
+        SELECT m.seq FROM concord_queue_message m
+        WHERE m.queue_id + 0 = p_id AND m.grp = p_group AND m.grp > '' AND m.stage = s.stage
+        ORDER BY m.seq LIMIT 1) n;
+    UPDATE concord_queue_message m SET
+        stage = CASE WHEN m.due_us > p_now THEN 1 ELSE 0 END,
+        sort = CASE WHEN m.due_us > p_now THEN m.due_us ELSE 9 - m.priority END
+    WHERE m.queue_id + 0 = p_id AND m.grp = p_group AND m.grp > '' AND m.stage IN (2, 3)
+        AND m.seq = v_seq;
+    RETURN CASE WHEN FOUND THEN 1 ELSE 0 END;
+END $$;

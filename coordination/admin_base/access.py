@@ -16,7 +16,6 @@ from coordination import conf
 from coordination.admin_base.actors import username
 from coordination.admin_base.reasons import REASON_LENGTH_MAX
 from coordination.audit.actions import Action
-from coordination.audit.api import origin, record_refusal
 from coordination.audit.permissions import ACTION_PERMISSIONS, NamedPermission, has_permission
 from coordination.translatable import Text
 
@@ -41,6 +40,8 @@ def request_origin(entry_point: str, request: HttpRequest) -> AbstractContextMan
     The address is `REMOTE_ADDR`. `X-Forwarded-For` is ignored, because any client can forge it.
     Behind a proxy, the web server must set `REMOTE_ADDR`.
     """
+    from coordination.audit.api import origin  # the admin imports this module at start-up
+
     return origin(entry_point, address=request.META.get("REMOTE_ADDR") or "unknown")
 
 
@@ -73,6 +74,8 @@ class RequestedAction:
 
         If `cause` is a lazily translated string, its untranslated text is recorded.
         """
+        from coordination.audit.api import record_refusal
+
         with translation.override(None):
             text = str(cause)
         # Users without any permission get here too, and entries are never deleted.

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from importlib import import_module
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from django.contrib import admin, messages
 from django.contrib.admin import helpers
+from django.contrib.admin.options import IS_POPUP_VAR
 from django.contrib.admin.utils import quote, unquote
 from django.core.exceptions import PermissionDenied
 from django.db.models import QuerySet
@@ -31,12 +33,19 @@ from coordination.admin_base.access import (
 )
 from coordination.admin_base.columns import EMPTY, time_element
 from coordination.admin_base.error_messages import describe_error
+from coordination.admin_base.operator_actions import (
+    ActionAttempt,
+    ActionInputError,
+    ActionResult,
+    AdminAction,
+    OperatorAction,
+)
 from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
 from coordination.admin_base.reveal import RevealMixin
 from coordination.audit.actions import Action
 from coordination.audit.permissions import VIEW_DASHBOARD, has_permission
 from coordination.connections.django_db import tenants
-from coordination.exceptions import CoordinationError
+from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.kernel.text_sanitizer import note_text
 from coordination.routers import vendor_supports
 from coordination.translatable import Text
@@ -52,87 +61,6 @@ if TYPE_CHECKING:
     ModelAdmin = admin.ModelAdmin[Any]
 else:  # Django's class is not generic at runtime
     ModelAdmin = admin.ModelAdmin
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ActionResult:
-    """The message that reports the result of an action on one row."""
-
-    text: Text
-    """The message, in whole sentences.
-
-    Use a lazy translation: the operator sees the message translated, but the admin's log stores it
-    untranslated.
-    """
-    level: int = messages.SUCCESS
-
-
-class ActionInputError(Exception):
-    """A field of the confirmation form is invalid, or the action does not apply to the row.
-
-    The exception's argument is the lazily translated message for the operator.
-    """
-
-
-PerformAction = Callable[[HttpRequest, Any, str], ActionResult]
-"""Performs an action, given the request, a row and the reason. Raises ActionInputError or
-CoordinationError.
-"""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AdminAction:
-    """A Django admin action that runs on each selected row after the operator confirms it."""
-
-    name: str
-    """The action's name in the page's forms."""
-    description: Text
-    """The text in the list of actions, and of the button on a row's page."""
-    button_label: Text
-    """The text of the confirmation button."""
-    audited_as: Action
-    """The action in the audit log, which also selects the permission."""
-    perform: PerformAction
-    applies: Callable[[Any], object] | None
-
-
-def confirmed_action(
-    action: str,
-    description: Text,
-    perform: PerformAction,
-    *,
-    audited_as: Action,
-    button_label: Text | None = None,
-    applies: Callable[[Any], object] | None = None,
-) -> Callable[[Any, HttpRequest, QuerySet[Any]], HttpResponse | None]:
-    """Return an entry for the `actions` of an `InterventionAdmin`.
-
-    Args:
-        action: the action's name in the page's forms.
-        description: the text in the list of actions.
-        perform: applies the action to one row.
-        audited_as: the action in the audit log. Only users with its permission may run it.
-        button_label: the text of the confirmation button. Defaults to `description`.
-        applies: if it returns a false value for a row, the row's page does not offer the action.
-    """
-    admin_action = AdminAction(
-        name=action,
-        description=description,
-        button_label=description if button_label is None else button_label,
-        audited_as=audited_as,
-        perform=perform,
-        applies=applies,
-    )
-
-    @admin.action(description=description)
-    def run(
-        model_admin: InterventionAdmin, request: HttpRequest, queryset: QuerySet[Any]
-    ) -> HttpResponse | None:
-        return model_admin.confirm_or_run(request, queryset, admin_action)
-
-    run.__name__ = action
-    vars(run)["admin_action"] = admin_action
-    return run
 
 
 class StatusFilter(admin.SimpleListFilter):
@@ -225,14 +153,24 @@ class InterventionAdmin(ReadOnlyAdmin):
 
     change_form_template = "admin/coordination/detail.html"
     change_list_template = "admin/coordination/list.html"
+    actions_module: str
+    """The module that declares the page's operator actions.
+
+    It imports the stores, so it is loaded by the first request and not listed in `actions`.
+    """
     audit_object: str
     """The type of the rows' objects in the audit log, such as "lock"."""
+    name_field = "pk"
+    """The field by which messages and the audit log name a row."""
     count_format: Text
     """The text for a row count, such as "3 locks". Create it with `ngettext_lazy(…, "count")`."""
     confirmation_template: str
     """The template of the confirmation page."""
-    confirmation_context: Mapping[str, Any] = MappingProxyType({})
-    """Extra context for the confirmation page."""
+    form_fields: Mapping[str, str] = MappingProxyType({})
+    """The name on the confirmation page of each field that the actions read.
+
+    `{row.key}` in a name makes the field belong to one row.
+    """
 
     def render_change_form(
         self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any
@@ -240,26 +178,31 @@ class InterventionAdmin(ReadOnlyAdmin):
         """Show a row's page, with a button for each action that applies and is permitted."""
         context["read_only"] = _read_only_notice()
         context["row_actions"] = [
-            action
-            for action in self._admin_actions()
+            entry
+            for action, entry in self._entries()
             if has_permission(request.user, action.audited_as)
-            and (action.applies is None or action.applies(context["original"]))
+            and entry.applies(context["original"])
         ]
         return super().render_change_form(request, context, *args, **kwargs)
 
     def get_actions(self, request: HttpRequest, *args: Any, **kwargs: Any) -> dict[str, Any]:
         """Return the actions that the user may run now. Django runs no others."""
-        user, actions = request.user, super().get_actions(request, *args, **kwargs)
-        refused = {it.name for it in self._admin_actions() if refusal_cause(user, it.audited_as)}
-        return {name: action for name, action in actions.items() if name not in refused}
+        offered = {
+            entry.name: self.get_action(_django_action(action, entry), *args, **kwargs)
+            for action, entry in self._entries()
+            if IS_POPUP_VAR not in request.GET
+            and not refusal_cause(request.user, action.audited_as)
+        }
+        actions = super().get_actions(request, *args, **kwargs) | offered
+        return {name: action for name, action in actions.items() if action}
 
     def changelist_view(
         self, request: HttpRequest, extra_context: dict[str, Any] | None = None
     ) -> HttpResponse:
         """Render the list or run the posted action. Record the refusal of a forbidden action."""
         with request_origin("admin", request):
-            for action in self._admin_actions():
-                if action.name not in request.POST.getlist("action"):
+            for action, entry in self._entries():
+                if entry.name not in request.POST.getlist("action"):
                     continue
                 cause = refusal_cause(request.user, action.audited_as)
                 if not cause and not self.has_view_permission(request):
@@ -271,7 +214,11 @@ class InterventionAdmin(ReadOnlyAdmin):
             return super().changelist_view(request, context)
 
     def confirm_or_run(
-        self, request: HttpRequest, queryset: QuerySet[Any], action: AdminAction
+        self,
+        request: HttpRequest,
+        queryset: QuerySet[Any],
+        action: OperatorAction,
+        entry: AdminAction,
     ) -> HttpResponse | None:
         """Show the confirmation page or, once it is submitted, apply the action to each row."""
         rows = list(queryset.order_by("pk")[: SELECTED_MAX + 1])
@@ -282,71 +229,99 @@ class InterventionAdmin(ReadOnlyAdmin):
             self.message_user(request, message, messages.ERROR)
             return None
         if "confirmed" not in request.POST:
-            return self._confirmation_page(request, rows, action)
-        reason = request.POST.get("reason", "").strip()
-        if len(reason) < REASON_LENGTH_MIN:
+            return self._confirmation_page(request, rows, action, entry)
+        if len(request.POST.get("reason", "").strip()) < REASON_LENGTH_MIN:
             too_short = gettext_lazy("Enter a reason of at least {count} characters.")
             message = format_lazy(too_short, count=REASON_LENGTH_MIN)
             self._refuse_selection(request, action, message)
             self.message_user(request, message, messages.ERROR)
-            return self._confirmation_page(request, rows, action)
+            return self._confirmation_page(request, rows, action, entry)
         for row in rows:
-            self._act_on(request, row, action, reason)
+            self._act_on(self._attempt(request, action, row), action, entry)
         return HttpResponseRedirect(self._return_url(request, rows))
 
-    def confirmation_rows(self, rows: list[Any]) -> Iterable[Any]:
-        """Return the rows in the form that the confirmation template expects."""
-        return rows
+    def confirmation_row(self, row: Any) -> dict[str, Any]:
+        """Return what the confirmation template shows of a row, besides its record and preview."""
+        return {}
 
-    def row_name(self, row: Any) -> str:
-        """Return the name under which messages refer to a row."""
-        return str(row.pk)
+    def posted_form(self, request: HttpRequest, row: Any) -> dict[str, str]:
+        """Return the fields that were posted for a row. May raise ActionInputError."""
+        names = {name: posted.format(row=row) for name, posted in self.form_fields.items()}
+        posted = request.POST.dict()
+        return {name: posted[each] for name, each in names.items() if each in posted}
 
     def audit_target(self, row: Any) -> tuple[str, dict[str, str]]:
         """Return the name and details (store, kind) of a row's object, for the audit log."""
         details = {key: getattr(row, key) for key in ("store", "kind") if hasattr(row, key)}
-        return self.row_name(row), details
+        return getattr(row, self.name_field), details
 
-    def _admin_actions(self) -> list[AdminAction]:
-        found = (getattr(each, "admin_action", None) for each in self.actions or ())
-        return [each for each in found if each is not None]
+    def _entries(self) -> list[tuple[OperatorAction, AdminAction]]:
+        declared = vars(import_module(self.actions_module)).values()
+        actions = (each for each in declared if isinstance(each, OperatorAction))
+        return [(action, entry) for action in actions for entry in action.admin]
 
-    def _refuse_selection(self, request: HttpRequest, action: AdminAction, cause: Text) -> None:
-        """Record in one audit log entry that the action was refused for all selected rows."""
+    def _attempt(self, request: HttpRequest, action: OperatorAction, row: Any) -> ActionAttempt:
+        """Return an attempt on `row` or, if that is None, on all selected rows."""
         keys = request.POST.getlist(helpers.ACTION_CHECKBOX_NAME)
-        is_single = len(keys) == 1 and keys[0].isprintable()
-        row = self.get_object(request, keys[0]) if is_single else None
-        target = (", ".join(keys), {}) if row is None else self.audit_target(row)
-        self._refuse(request, action, target, cause)
-
-    def _refuse(
-        self,
-        request: HttpRequest,
-        action: AdminAction,
-        target: tuple[str, dict[str, str]],
-        cause: Text,
-    ) -> None:
-        name, details = target
-        RequestedAction(
+        name, details = (", ".join(keys), {}) if row is None else self.audit_target(row)
+        return ActionAttempt(
             request=request,
             action=action.audited_as,
             object=self.audit_object,
             name=name,
             details=details,
-        ).record_refusal(cause)
+            record=row,
+            in_admin=True,
+        )
 
-    def _act_on(self, request: HttpRequest, row: Any, action: AdminAction, reason: str) -> None:
+    def _refuse_selection(self, request: HttpRequest, action: OperatorAction, cause: Text) -> None:
+        """Record in one audit log entry that the action was refused for all selected rows."""
+        keys = request.POST.getlist(helpers.ACTION_CHECKBOX_NAME)
+        is_single = len(keys) == 1 and keys[0].isprintable()
+        row = self.get_object(request, keys[0]) if is_single else None
+        self._attempt(request, action, row).record_refusal(cause)
+
+    def _act_on(self, attempt: ActionAttempt, action: OperatorAction, entry: AdminAction) -> None:
+        request, row = attempt.request, attempt.record
         try:
-            result = action.perform(request, row, reason)
+            result = action.run(
+                replace(attempt, form={**self.posted_form(request, row), **entry.fields})
+            )
         except ActionInputError as error:
-            self._refuse(request, action, self.audit_target(row), error.args[0])
-            result = ActionResult(text=error.args[0], level=messages.ERROR)
+            attempt.record_refusal(error.args[0])
+            result = ActionResult(error.args[0], level=messages.ERROR)
         except CoordinationError as error:
-            result = ActionResult(text=lazy(describe_error, str)(error), level=messages.ERROR)
-        self.message_user(request, _message(action, self.row_name(row), result), result.level)
+            result = ActionResult(lazy(describe_error, str)(error), level=messages.ERROR)
+        self.message_user(
+            request, _message(entry, getattr(row, self.name_field), result), result.level
+        )
         with translation.override(None):
-            entry = f"{action.description}: {result.text} Reason: {reason}"
-        self.log_change(request, row, note_text(entry, what="reason"))
+            text = f"{entry.description}: {result.text} Reason: {attempt.reason}"
+        self.log_change(request, row, note_text(text, what="reason"))
+
+    def _previews(
+        self, request: HttpRequest, rows: list[Any], action: OperatorAction, entry: AdminAction
+    ) -> Iterator[dict[str, Any]]:
+        """Yield each row of the confirmation page, with the action's `preview` or an `error`.
+
+        Once a store has failed to respond, its other rows get the same error without another
+        request, so that the page waits for only one timeout per store.
+        """
+        unreachable: dict[str, str] = {}
+        for row in rows:
+            attempt = replace(self._attempt(request, action, row), form=entry.fields)
+            store = attempt.details.get("store", attempt.name)
+            shown = {"record": row, "preview": None, "error": unreachable.get(store, "")}
+            try:
+                if action.preview and store not in unreachable:
+                    shown["preview"] = action.preview(attempt)
+            except ActionInputError:
+                pass  # the action does not apply to this row
+            except CoordinationError as error:
+                shown["error"] = str(error)
+                if isinstance(error, StoreUnavailable | OutcomeUnknown):
+                    unreachable[store] = str(error)
+            yield shown | self.confirmation_row(row)
 
     def _return_url(self, request: HttpRequest, rows: list[Any]) -> str:
         if FROM_DETAIL_FIELD not in request.POST:
@@ -358,10 +333,10 @@ class InterventionAdmin(ReadOnlyAdmin):
         )
 
     def _confirmation_page(
-        self, request: HttpRequest, rows: list[Any], action: AdminAction
+        self, request: HttpRequest, rows: list[Any], action: OperatorAction, entry: AdminAction
     ) -> HttpResponse:
         title = gettext("{action}: {rows}").format(
-            action=action.button_label, rows=self.count_format.format(count=len(rows))
+            action=entry.button_label, rows=self.count_format.format(count=len(rows))
         )
         request.current_app = self.admin_site.name
         context = {
@@ -369,18 +344,27 @@ class InterventionAdmin(ReadOnlyAdmin):
             "title": title,
             "opts": self.opts,
             "media": self.media,
-            "rows": self.confirmation_rows(rows),
-            "action": action.name,
-            "button_label": action.button_label,
+            "rows": list(self._previews(request, rows, action, entry)),
+            "action": entry.name,
+            "button_label": entry.button_label,
             "checkbox": helpers.ACTION_CHECKBOX_NAME,
             "from_detail": FROM_DETAIL_FIELD in request.POST,
             "return_url": self._return_url(request, rows),
             "reason": request.POST.get("reason", ""),
             "reason_length_min": REASON_LENGTH_MIN,
             "reason_length_max": REASON_LENGTH_MAX,
-            **self.confirmation_context,
+            **entry.context,
         }
         return TemplateResponse(request, self.confirmation_template, context)
+
+
+def _django_action(action: OperatorAction, entry: AdminAction) -> Any:
+    @admin.action(description=entry.description)
+    def run(page: InterventionAdmin, request: HttpRequest, rows: QuerySet[Any]) -> Any:
+        return page.confirm_or_run(request, rows, action, entry)
+
+    run.__name__ = entry.name
+    return run
 
 
 def _read_only_notice() -> Text:

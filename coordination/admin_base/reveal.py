@@ -18,7 +18,6 @@ from coordination.admin_base.access import RequestedAction, refusal_cause, reque
 from coordination.admin_base.columns import unmasked_value
 from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
 from coordination.audit.actions import Action
-from coordination.audit.api import intervention
 from coordination.exceptions import CoordinationError, InvalidArgument
 from coordination.translatable import Text
 
@@ -47,6 +46,8 @@ def audited_reveal(
         PermissionDenied: the user lacks the permission. The refusal is recorded.
         CoordinationError: the posted reason is invalid, or the audit log is unavailable.
     """
+    from coordination.audit.api import intervention  # the admin imports this module at start-up
+
     asked = RequestedAction(request=request, action=Action.VIEW_PAYLOAD, object=kind, name=name)
     reason = asked.reason or default_reason
     with request_origin(entry_point, request):

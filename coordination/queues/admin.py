@@ -1,54 +1,22 @@
-"""Django admin for queues. Records are read-only, and every action goes through `operations`."""
+"""Django admin pages for queues, messages and bulk operations."""
 
 import hashlib
-from collections.abc import Iterable
-from dataclasses import dataclass, replace
-from types import MappingProxyType
 from typing import Any
 
-from django.contrib import admin, messages
-from django.db.models import F, QuerySet
-from django.http import HttpRequest, HttpResponse
-from django.template.response import TemplateResponse
-from django.utils.text import format_lazy
+from django.contrib import admin
+from django.db.models import F
+from django.http import HttpRequest
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
-from coordination.admin_base.actors import username
 from coordination.admin_base.columns import AdminColumns
 from coordination.admin_base.model_admins import (
-    ActionInputError,
-    ActionResult,
-    AdminAction,
     InterventionAdmin,
     ReadOnlyAdmin,
     StatusFilter,
-    confirmed_action,
 )
-from coordination.audit.actions import Action
-from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
-from coordination.queues import operations
-from coordination.queues.bulk.steps import STEP_SIZE
-from coordination.queues.bulk.tables import BulkAction, BulkState, QueueSweep
+from coordination.queues.bulk.tables import QueueSweep
 from coordination.queues.observe.records import MessageRecord, QueueRecord
-from coordination.queues.operations import QueueRef
-from coordination.queues.selection import Selection, SelectionPreview, apply, preview
-from coordination.translatable import Text
-
-BULK_ACTIONS = MappingProxyType(
-    {
-        "purge": BulkAction.PURGE,
-        "purge_dead_letters": BulkAction.PURGE,
-        "redrive": BulkAction.REDRIVE,
-    }
-)
-"""The admin actions that affect messages, and what each does to them."""
-CONFIRMATION_FIELD = "asked"
-"""The name of the hidden form field that holds a unique id of the confirmation page.
-
-The action's idempotency key derives from this id, so submitting the page twice acts only once.
-"""
-_NUMBER_DIGITS_MAX = 18
 
 QUEUE = AdminColumns(
     {
@@ -174,191 +142,18 @@ class MessageFilter(StatusFilter):
     }
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class QueueToConfirm:
-    """One queue on the confirmation page of an admin action."""
-
-    record: QueueRecord
-    preview: SelectionPreview | None = None
-    """The messages that the action would affect.
-
-    The form submits their count and last sequence number, so that later messages are not affected.
-    """
-    error: str = ""
-    """Why the messages could not be counted."""
-
-
-def _queue_ref(row: QueueRecord) -> QueueRef:
-    return QueueRef(store=row.store, name=row.name)
-
-
-def _selection(row: QueueRecord, action: str) -> Selection | None:
-    """Return the messages that the admin's purge or redrive action covers for the queue `row`.
-
-    Return None for a redrive if the queue has no dead-letter queue.
-    """
-    if action == "purge":
-        return Selection(queue=_queue_ref(row))
-    if not row.dead_letter:
-        return None
-    holder = QueueRef(store=row.store, name=row.dead_letter)
-    return Selection(queue=holder, dead_letters=True, source=row.name)
-
-
-def _preview_rows(rows: list[QueueToConfirm], action: str) -> Iterable[QueueToConfirm]:
-    """Yield each row of the confirmation page with the count of messages that `action` affects.
-
-    Once a store has failed to respond, its other queues get the same error without another request,
-    so that the page waits for only one timeout per store.
-    """
-    unreachable: dict[str, str] = {}
-    for row in rows:
-        store, selection = row.record.store, _selection(row.record, action)
-        if selection is None or store in unreachable:
-            yield replace(row, error=unreachable.get(store, ""))
-            continue
-        try:
-            yield replace(row, preview=preview(selection, BULK_ACTIONS[action]))
-        except CoordinationError as error:
-            if isinstance(error, StoreUnavailable | OutcomeUnknown):
-                unreachable[store] = str(error)
-            yield replace(row, error=str(error))
-
-
-def _pause(request: HttpRequest, row: QueueRecord, reason: str) -> ActionResult:
-    done = operations.pause(
-        _queue_ref(row),
-        publishing=False,
-        consuming=True,
-        actor=username(request.user),
-        reason=reason,
-    )
-    return ActionResult(
-        text=_("Consuming is paused.") if done else _("Consuming was already paused.")
-    )
-
-
-def _resume(request: HttpRequest, row: QueueRecord, reason: str) -> ActionResult:
-    done = operations.resume(_queue_ref(row), actor=username(request.user), reason=reason)
-    return ActionResult(
-        text=_("The queue was resumed.") if done else _("The queue was not paused.")
-    )
-
-
-def _redrive(request: HttpRequest, row: QueueRecord, reason: str) -> ActionResult:
-    done = ngettext_lazy(
-        "{count:,} dead letter was redriven.", "{count:,} dead letters were redriven.", "count"
-    )
-    return _run_bulk(request, row, reason, "redrive", done=done)
-
-
-def _purge(request: HttpRequest, row: QueueRecord, reason: str) -> ActionResult:
-    done = ngettext_lazy(
-        "{count:,} ready or delayed message was deleted.",
-        "{count:,} ready or delayed messages were deleted.",
-        "count",
-    )
-    return _run_bulk(request, row, reason, "purge", done=done)
-
-
-def _purge_dead_letters(request: HttpRequest, row: QueueRecord, reason: str) -> ActionResult:
-    done = ngettext_lazy(
-        "{count:,} dead letter was deleted.", "{count:,} dead letters were deleted.", "count"
-    )
-    return _run_bulk(request, row, reason, "purge_dead_letters", done=done)
-
-
-def _run_bulk(
-    request: HttpRequest, row: QueueRecord, reason: str, action: str, *, done: Text
-) -> ActionResult:
-    """Purge or redrive the messages that the confirmation page showed for the queue `row`.
-
-    `done` is the success text for the operator, with the placeholder `count`.
-    """
-    selection = _selection(row, action)
-    if selection is None:
-        raise ActionInputError(_("The queue has no dead-letter queue, so nothing was done."))
-    at_most = _posted_number(request, f"shown_count:{row.key}")
-    if not at_most:
-        raise ActionInputError(
-            _("The page showed no messages for this action, so nothing was done.")
-        )
-    selection = replace(
-        selection,
-        last_seq=_posted_number(request, f"last_seq:{row.key}"),
-        previewed=request.POST.get(f"previewed:{row.key}", ""),
-    )
-    identity = f"{request.POST.get(CONFIRMATION_FIELD, '')} {action} {row.key}"
-    result = apply(
-        selection,
-        BULK_ACTIONS[action],
-        op=hashlib.blake2b(identity.encode(), digest_size=12).hexdigest(),
-        at_most=at_most,
-        actor=username(request.user),
-        reason=reason,
-    )
-    if result.error is not None:
-        return _stopped_result(result.done, at_most, str(result.error))
-    for operation in result.bulk:
-        if operation.state != BulkState.DONE:
-            return _unfinished_result(operation)
-    return ActionResult(text=format_lazy(done, count=result.done))
-
-
-def _posted_number(request: HttpRequest, field: str) -> int | None:
-    """Return a posted whole number: None if the field is missing, and 0 if it is invalid."""
-    text = request.POST.get(field)
-    if text is None:
-        return None
-    return int(text) if text.isdecimal() and len(text) <= _NUMBER_DIGITS_MAX else 0
-
-
-def _unfinished_result(row: QueueSweep) -> ActionResult:
-    if row.state != BulkState.RUNNING:
-        return _stopped_result(row.done, row.at_most, row.error)
-    counts = {"count": f"{row.done:,}", "limit": f"{row.at_most:,}"}
-    text = _("Processed so far: {count} of at most {limit}. `concord sweep` does the rest.")
-    return ActionResult(text=format_lazy(text, **counts), level=messages.WARNING)
-
-
-def _stopped_result(done: int, at_most: int, error: str) -> ActionResult:
-    counts = {"count": f"{done:,}", "limit": f"{at_most:,}"}
-    text = _("The operation stopped after {count} of at most {limit}. {error}")
-    return ActionResult(text=format_lazy(text, error=error, **counts), level=messages.ERROR)
-
-
-def _requeue(request: HttpRequest, row: MessageRecord, reason: str) -> ActionResult:
-    if not row.source:
-        raise ActionInputError(_("The message is not a dead letter, so nothing was done."))
-    store, name = row.key.split(" ", 1)
-    ref = QueueRef(store=store, name=row.source)
-    if operations.requeue(ref, row.message, actor=username(request.user), reason=reason):
-        text = _("The dead letter is back in {queue}.")
-        return ActionResult(text=format_lazy(text, queue=row.source))
-    return _message_gone(name)
-
-
-def _discard(request: HttpRequest, row: MessageRecord, reason: str) -> ActionResult:
-    store, name = row.key.split(" ", 1)
-    ref = QueueRef(store=store, name=name)
-    if operations.discard(ref, row.message, actor=username(request.user), reason=reason):
-        return ActionResult(
-            text=format_lazy(_("The message was deleted from {queue}."), queue=name)
-        )
-    return _message_gone(name)
-
-
-def _message_gone(queue: str) -> ActionResult:
-    text = _("The message is no longer in {queue}, or is reserved, so nothing was done.")
-    return ActionResult(text=format_lazy(text, queue=queue), level=messages.WARNING)
-
-
 @admin.register(QueueRecord)
 class QueueRecordAdmin(InterventionAdmin):
+    actions_module = "coordination.queues.actions"
+    form_fields = {
+        "shown": "shown_count:{row.key}",
+        "last_seq": "last_seq:{row.key}",
+        "previewed": "previewed:{row.key}",
+    }
+    name_field = "name"
     audit_object = "queue"
     count_format = ngettext_lazy("{count} queue", "{count} queues", "count")
     confirmation_template = "admin/coordination/confirm_queues.html"
-    confirmation_context = MappingProxyType({"step": STEP_SIZE})
     list_display = QUEUE.pick(
         *("name", "store", "ready", "in_flight", "delayed", "dead", "oldest_at"),
         *("publishing_paused", "consuming_paused", "acked", "disputed", "seen_at"),
@@ -378,62 +173,21 @@ class QueueRecordAdmin(InterventionAdmin):
     )
     search_fields = ("name",)
     ordering = ("-dead", "key")
-    actions = (
-        confirmed_action(
-            "pause",
-            _("Pause consuming"),
-            _pause,
-            audited_as=Action.PAUSE_QUEUE,
-            applies=lambda row: not row.consuming_paused,
-        ),
-        confirmed_action(
-            "resume",
-            _("Resume"),
-            _resume,
-            audited_as=Action.RESUME_QUEUE,
-            applies=lambda row: row.consuming_paused or row.publishing_paused,
-        ),
-        confirmed_action(
-            "redrive",
-            _("Redrive dead letters"),
-            _redrive,
-            audited_as=Action.REDRIVE_QUEUE,
-            applies=lambda row: row.dead,
-        ),
-        confirmed_action(
-            "purge_dead_letters",
-            _("Purge dead letters"),
-            _purge_dead_letters,
-            audited_as=Action.PURGE_QUEUE,
-            applies=lambda row: row.dead,
-        ),
-        confirmed_action(
-            "purge",
-            _("Purge ready and delayed messages"),
-            _purge,
-            audited_as=Action.PURGE_QUEUE,
-            applies=lambda row: row.ready or row.delayed,
-        ),
-    )
 
-    def row_name(self, row: Any) -> str:
-        return str(row.name)
+    def posted_form(self, request: HttpRequest, row: Any) -> dict[str, str]:
+        """Add an idempotency key, so that submitting the page twice acts only once.
 
-    def confirmation_rows(self, rows: list[Any]) -> Iterable[Any]:
-        return [QueueToConfirm(record=row) for row in rows]
-
-    def confirm_or_run(
-        self, request: HttpRequest, queryset: QuerySet[Any], action: AdminAction
-    ) -> HttpResponse | None:
-        """Add a preview of each queue to the confirmation page of a bulk action."""
-        page = super().confirm_or_run(request, queryset, action)
-        if action.name in BULK_ACTIONS and isinstance(page, TemplateResponse) and page.context_data:
-            page.context_data["rows"] = list(_preview_rows(page.context_data["rows"], action.name))
-        return page
+        It derives from the field `asked`, which is unique to each confirmation page.
+        """
+        identity = f"{request.POST.get('asked', '')} {request.POST.get('action')} {row.key}"
+        op = hashlib.blake2b(identity.encode(), digest_size=12).hexdigest()
+        return super().posted_form(request, row) | {"op": op}
 
 
 @admin.register(MessageRecord)
 class MessageRecordAdmin(InterventionAdmin):
+    actions_module = "coordination.queues.message_actions"
+    name_field = "message"
     audit_object = "queue"
     count_format = ngettext_lazy("{count} message", "{count} messages", "count")
     confirmation_template = "admin/coordination/confirm_messages.html"
@@ -450,39 +204,13 @@ class MessageRecordAdmin(InterventionAdmin):
     )
     search_fields = ("message", "key")
     ordering = ("-id",)
-    actions = (
-        confirmed_action(
-            "requeue",
-            _("Redrive dead letters"),
-            _requeue,
-            audited_as=Action.REQUEUE_MESSAGE,
-            applies=lambda row: row.source and row.state == "waiting",
-        ),
-        confirmed_action(
-            "discard",
-            _("Delete messages"),
-            _discard,
-            audited_as=Action.DISCARD_MESSAGE,
-            applies=lambda row: row.state == "waiting",
-        ),
-    )
-
-    def row_name(self, row: Any) -> str:
-        return str(row.message)
 
     def audit_target(self, row: Any) -> tuple[str, dict[str, str]]:
         store, _space, name = row.key.partition(" ")
         return name, {"store": store, "message_id": row.message}
 
-    def confirmation_rows(self, rows: list[Any]) -> Iterable[Any]:
-        return [
-            {
-                "record": row,
-                "state": MESSAGE.text(row, "state"),
-                "error": MESSAGE.text(row, "error"),
-            }
-            for row in rows
-        ]
+    def confirmation_row(self, row: Any) -> dict[str, Any]:
+        return {name: MESSAGE.text(row, name) for name in ("state", "error")}
 
 
 @admin.register(QueueSweep)

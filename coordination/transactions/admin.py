@@ -1,38 +1,40 @@
-"""Django admin pages for distributed transactions.
-
-Rows are read-only. Every admin action changes them through the `operations` module.
-"""
+"""Django admin pages for distributed transactions."""
 
 from typing import TYPE_CHECKING, Any
 
-from django.contrib import admin, messages
+from django.contrib import admin
 from django.db.models import QuerySet
 from django.http import HttpRequest
-from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext_lazy
 
-from coordination.admin_base.actors import username
+from coordination import conf
 from coordination.admin_base.columns import AdminColumns
 from coordination.admin_base.model_admins import (
-    ActionResult,
     InterventionAdmin,
     ReadOnlyAdmin,
     StatusFilter,
-    confirmed_action,
 )
-from coordination.audit.actions import Action
 from coordination.audit.permissions import VIEW_DASHBOARD
-from coordination.transactions import operations
-from coordination.transactions.core.types import Outcome
-from coordination.transactions.stores.backends import store
-from coordination.transactions.stores.encrypted_values import display_arguments, display_then
 from coordination.transactions.stores.tables import Branch, Transaction
 
 if TYPE_CHECKING:
     BranchTable = admin.TabularInline[Branch, Transaction]
 else:  # Django's class is not generic at runtime
     BranchTable = admin.TabularInline
+
+
+def _callback(row: Transaction) -> object:
+    from coordination.transactions.stores.encrypted_values import display_then
+
+    return display_then(row.gid, row.then_signature)
+
+
+def _arguments(row: Branch) -> object:
+    from coordination.transactions.stores.encrypted_values import display_arguments
+
+    return display_arguments(row.transaction_id, row.participant, row.args)
+
 
 TRANSACTION = AdminColumns(
     {
@@ -70,7 +72,7 @@ TRANSACTION = AdminColumns(
             "hazard": _("heuristic hazard"),
         },
     },
-    readers={"then_signature": lambda row: display_then(row.gid, row.then_signature)},
+    readers={"then_signature": _callback},
 )
 BRANCH = AdminColumns(
     {
@@ -116,7 +118,7 @@ BRANCH = AdminColumns(
             "heuristic_hazard": _("heuristic hazard"),
         },
     },
-    readers={"args": lambda row: display_arguments(row.transaction_id, row.participant, row.args)},
+    readers={"args": _arguments},
 )
 
 
@@ -133,7 +135,7 @@ class BranchInline(BranchTable):
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Branch]:
         """Read from the coordinator's database, because a router might choose a replica."""
-        return super().get_queryset(request).using(store().using)
+        return super().get_queryset(request).using(conf.current().transactions.using)
 
     def has_view_permission(self, request: HttpRequest, obj: Any = None) -> bool:
         is_granted = request.user.has_perm(str(VIEW_DASHBOARD))
@@ -161,45 +163,9 @@ class OutcomeFilter(StatusFilter):
     }
 
 
-def _retry(request: HttpRequest, row: Transaction, reason: str) -> ActionResult:
-    count = operations.retry_now([row.gid], actor=username(request.user), reason=reason)
-    if count:
-        return ActionResult(text=_("The pending messages were sent again."))
-    return ActionResult(text=_("The transaction has already finished, so nothing was sent."))
-
-
-def _acknowledge(request: HttpRequest, row: Transaction, reason: str) -> ActionResult:
-    count = operations.acknowledge(row.gid, actor=username(request.user), reason=reason)
-    text = ngettext_lazy(
-        "{count} violation was acknowledged.", "{count} violations were acknowledged.", count
-    )
-    return ActionResult(text=format_lazy(text, count=count))
-
-
-def _abort(request: HttpRequest, row: Transaction, reason: str) -> ActionResult:
-    return _resolve(request, row, Outcome.ABORTED, reason)
-
-
-def _commit(request: HttpRequest, row: Transaction, reason: str) -> ActionResult:
-    return _resolve(request, row, Outcome.COMMITTED, reason)
-
-
-def _resolve(request: HttpRequest, row: Transaction, outcome: Outcome, reason: str) -> ActionResult:
-    resolution = operations.resolve(
-        row.gid, outcome=outcome, actor=username(request.user), reason=reason
-    )
-    text = {
-        (Outcome.COMMITTED, True): _("The transaction is now committed."),
-        (Outcome.COMMITTED, False): _("The transaction was already committed."),
-        (Outcome.ABORTED, True): _("The transaction is now aborted."),
-        (Outcome.ABORTED, False): _("The transaction was already aborted."),
-    }[resolution.outcome, resolution.changed]
-    level = messages.SUCCESS if resolution.outcome is outcome else messages.WARNING
-    return ActionResult(text=text, level=level)
-
-
 @admin.register(Transaction)
 class TransactionAdmin(InterventionAdmin):
+    actions_module = "coordination.transactions.actions"
     audit_object = "transaction"
     count_format = ngettext_lazy("{count} transaction", "{count} transactions", "count")
     confirmation_template = "admin/coordination/confirm_transactions.html"
@@ -229,42 +195,9 @@ class TransactionAdmin(InterventionAdmin):
     ordering = ("-created_at",)
     date_hierarchy = "created_at"
     inlines = (BranchInline,)
-    actions = (
-        confirmed_action(
-            "retry_now",
-            _("Retry now"),
-            _retry,
-            audited_as=Action.RETRY_TRANSACTION,
-            applies=lambda row: row.ended_at is None,
-        ),
-        confirmed_action(
-            "abort_in_doubt",
-            _("Resolve in doubt: abort"),
-            _abort,
-            audited_as=Action.RESOLVE_TRANSACTION,
-            button_label=_("Abort"),
-            applies=lambda row: row.outcome is None,
-        ),
-        confirmed_action(
-            "commit_in_doubt",
-            _("Resolve in doubt: commit"),
-            _commit,
-            audited_as=Action.RESOLVE_TRANSACTION,
-            button_label=_("Commit"),
-            applies=lambda row: row.outcome is None and not row.pending,
-        ),
-        confirmed_action(
-            "acknowledge",
-            _("Acknowledge a heuristic outcome"),
-            _acknowledge,
-            audited_as=Action.ACKNOWLEDGE_TRANSACTION,
-            button_label=_("Acknowledge"),
-            applies=lambda row: row.heuristic and row.ended_at,
-        ),
-    )
 
-    def confirmation_rows(self, rows: list[Any]) -> list[dict[str, Any]]:
-        return [{"record": row, "outcome": TRANSACTION.text(row, "outcome")} for row in rows]
+    def confirmation_row(self, row: Any) -> dict[str, Any]:
+        return {"outcome": TRANSACTION.text(row, "outcome")}
 
 
 @admin.register(Branch)

@@ -6,28 +6,21 @@ from typing import Any, Final
 
 from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
-from django.utils.translation import ngettext
 from django.views.decorators.http import require_safe
 
 from coordination.audit.actions import Action
 from coordination.caches import operations
-from coordination.caches.operations import InvalidationResult, KeyLocations
+from coordination.caches.operations import KeyLocations
 from coordination.exceptions import CoordinationError
 
 from ..database import QueryTimeoutError
 from ..event_log.freshness import read_freshness
 from ..format.guarantee_descriptions import STALENESS
-from ..format.humanize import number
 from ..format.links import cache_url
 from ..format.timestamps import now_ms
 from ..package import reverse_page
 from ..verdicts.queries import get_verdict, list_violations
-from ..web.actions import (
-    ActionAttempt,
-    action_view,
-    disabled_reason,
-    named,
-)
+from ..web.actions import ActionPage, disabled_reason, named
 from ..web.page import render_page
 from ..web.permissions import viewer_required
 from ..web.timeouts import render_timeout
@@ -128,78 +121,4 @@ def _tier_rows(lookup: KeyLocations) -> list[dict[str, Any]]:
     return rows
 
 
-@action_view(Action.FLUSH_CACHE, named("cache", "alias"))
-def flush(request: HttpRequest, attempt: ActionAttempt, alias: str) -> HttpResponse:
-    """Write the cache's pending changes to the database."""
-    url = cache_url(alias)
-
-    def run() -> str:
-        if operations.flush(alias, actor=attempt.actor, reason=attempt.reason):
-            return _("All pending writes were flushed to the database.")
-        return _("The flush is taking too long to wait for. The flushers will complete it.")
-
-    return attempt.run(url, run)
-
-
-@action_view(Action.MIGRATE_CACHE_KEY, named("cache", "alias"))
-def migrate(request: HttpRequest, attempt: ActionAttempt, alias: str) -> HttpResponse:
-    """Transfer ownership of the posted key of a write-migrate cache to the node named by `to`."""
-    url = cache_url(alias)
-    key, to = request.POST.get("key", ""), request.POST.get("to", "")
-
-    def run() -> str:
-        if operations.migrate(alias, key, to=to, actor=attempt.actor, reason=attempt.reason):
-            return _("{node} now owns {key}.").format(node=to, key=key)
-        return _("The key {key} has no value, so nothing was migrated.").format(key=key)
-
-    return attempt.run(url, run)
-
-
-@action_view(Action.DRAIN_CACHE_NODE, named("cache", "alias"))
-def drain(request: HttpRequest, attempt: ActionAttempt, alias: str) -> HttpResponse:
-    """Drain the write-migrate cache's node that the form names.
-
-    The node releases all keys that it owns, and takes no new ones.
-    """
-    url = cache_url(alias)
-    node = request.POST.get("node", "")
-
-    def run() -> str:
-        operations.drain(alias, node, actor=attempt.actor, reason=attempt.reason)
-        return _("{node} no longer owns any keys.").format(node=node)
-
-    return attempt.run(url, run)
-
-
-@action_view(Action.INVALIDATE_CACHE, named("cache", "alias"))
-def invalidate(request: HttpRequest, attempt: ActionAttempt, alias: str) -> HttpResponse:
-    """Remove one key, or all keys with a prefix, from Redis and from every process's local
-    copies.
-    """
-    url = cache_url(alias)
-    key, all_below = request.POST.get("key", ""), request.POST.get("all_below") == "1"
-
-    def run() -> str:
-        result = operations.invalidate(
-            alias, key, all_below=all_below, actor=attempt.actor, reason=attempt.reason
-        )
-        return _describe_invalidation(result)
-
-    return attempt.run(url, run)
-
-
-def _describe_invalidation(result: InvalidationResult) -> str:
-    n = result.values
-    if not result.is_complete:
-        text = ngettext(
-            "{count} value removed so far. Invalidate the prefix again to remove the rest.",
-            "{count} values removed so far. Invalidate the prefix again to remove the rest.",
-            n,
-        )
-    elif n:
-        text = ngettext(
-            "{count} value removed from every tier.", "{count} values removed from every tier.", n
-        )
-    else:
-        text = _("Redis had no such value. Any local copies were removed.")
-    return text.format(count=number(n))
+ACTIONS: Final = ActionPage(named("cache", "alias"), lambda attempt: cache_url(attempt.name))

@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import secrets
 from dataclasses import dataclass, replace
-from typing import Any, Final
+from typing import Final
 
 from django.http import Http404, HttpRequest, HttpResponse
-from django.utils.text import format_lazy
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_safe
 
+from coordination.admin_base.operator_actions import ActionAttempt, ActionResult, confirmation_text
 from coordination.audit.actions import Action
-from coordination.counters import operations
+from coordination.counters import actions
 from coordination.counters.core.events import counter_key
-from coordination.counters.operations import DisplayedCounter
-from coordination.kernel.json_values import INTEGER_MAX
 
 from ..event_log.freshness import read_freshness
 from ..format import labels
@@ -27,12 +25,7 @@ from ..lists.quick_filters import Facets, by_state
 from ..lists.views import ListPage
 from ..package import reverse_page
 from ..verdicts.queries import get_verdict, list_violations
-from ..web.actions import (
-    ActionAttempt,
-    action_view,
-    disabled_reason,
-    named,
-)
+from ..web.actions import ActionPage, disabled_reason, named
 from ..web.page import render_page
 from ..web.permissions import may, viewer_required
 from ..web.recent_actions import recent_result, remember_result
@@ -40,9 +33,6 @@ from . import queries
 from .queries import LIST
 from .rows import COUNTER_GRAMMAR, CounterDisplayRow, CounterState
 from .table import TABLE
-
-_CONFIRM_DIGITS = 6
-_OP_ID_CHARS = 64
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -119,7 +109,7 @@ def counter_detail(request: HttpRequest, store: str, name: str = "") -> HttpResp
         verdict_state=verdict_state,
         violations=list_violations(COUNTING, gid=row.key),
         op_id=f"by-hand-{secrets.token_hex(8)}",
-        confirm=str(shown.value)[-_CONFIRM_DIGITS:],
+        confirm=confirmation_text(shown.value),
         disabled_reasons={
             "adjust": disabled_reason(request, Action.ADJUST_COUNTER),
             "reset": disabled_reason(request, Action.RESET_COUNTER),
@@ -133,60 +123,6 @@ def counter_detail(request: HttpRequest, store: str, name: str = "") -> HttpResp
     )
 
 
-@action_view(Action.ADJUST_COUNTER, named("counter"))
-def adjust(
-    request: HttpRequest, attempt: ActionAttempt, store: str, name: str = ""
-) -> HttpResponse:
-    """Add the posted amount to a counter."""
-    row = _get_row_or_404(request, store, name)
-    url = counter_url(row.store, row.name)
-    text = request.POST.get("amount", "").strip()
-    amount = _parse_int(text)
-    if amount is None or not -INTEGER_MAX <= amount <= INTEGER_MAX:
-        message = gettext_lazy("The amount must be a whole number, not “{text}”.")
-        return attempt.refuse(url, format_lazy(message, text=text[:40]))
-
-    def run() -> str:
-        value = operations.adjust(
-            _expected_state(row),
-            amount,
-            actor=attempt.actor,
-            reason=attempt.reason,
-            op_id=_op_id(request),
-        )
-        remember_result(request, "counter", row.key, version=row.version, value=value)
-        message = _("Adjusted by {amount}. The value is now {value}.")
-        return message.format(amount=f"{amount:+,}", value=f"{value:,}")
-
-    return attempt.run(url, run)
-
-
-@action_view(Action.RESET_COUNTER, named("counter"))
-def reset(request: HttpRequest, attempt: ActionAttempt, store: str, name: str = "") -> HttpResponse:
-    """Reset a counter to its initial value, if it still has the value that the page displayed."""
-    row = _get_row_or_404(request, store, name)
-    url = counter_url(row.store, row.name)
-    value = _parse_int(request.POST.get("value", ""))
-    if value is None:
-        return attempt.refuse(
-            url,
-            gettext_lazy(
-                "The form did not include the displayed value. Reload the page and try again."
-            ),
-        )
-
-    def run() -> str:
-        expected = _expected_state(row, value=value)
-        new_value = operations.reset(
-            expected, actor=attempt.actor, reason=attempt.reason, op_id=_op_id(request)
-        )
-        remember_result(request, "counter", row.key, version=row.version, value=new_value)
-        message = _("Reset from {before}. The value is now {value}.")
-        return message.format(before=f"{value:,}", value=f"{new_value:,}")
-
-    return attempt.run(url, run, confirm=str(value)[-_CONFIRM_DIGITS:])
-
-
 def _get_row_or_404(request: HttpRequest, store: str, name: str) -> CounterDisplayRow:
     name = name or request.GET.get("name", "")
     key = counter_key(store, name)
@@ -197,27 +133,16 @@ def _get_row_or_404(request: HttpRequest, store: str, name: str) -> CounterDispl
     return row
 
 
-def _parse_int(text: str) -> int | None:
-    try:
-        return int(text) if len(text) <= 20 else None
-    except ValueError:
-        return None
+def _remember_value(attempt: ActionAttempt, result: ActionResult) -> None:
+    row = attempt.record
+    remember_result(attempt.request, "counter", row.key, version=row.version, value=result.value)
 
 
-def _op_id(request: HttpRequest) -> str:
-    """Return the form's op id (idempotency key), so that a resubmitted form applies only once."""
-    text: str = request.POST.get("op_id", "")[:_OP_ID_CHARS]
-    return text or f"by-hand-{secrets.token_hex(8)}"
-
-
-def _expected_state(row: CounterDisplayRow, **fields: Any) -> DisplayedCounter:
-    values: dict[str, Any] = {
-        "name": row.name,
-        "store": row.store,
-        "value": row.value,
-        "initial": row.initial,
-        "minimum": row.minimum,
-        "maximum": row.maximum,
-        "shards": row.shards,
-    }
-    return DisplayedCounter(**values | fields)
+_ACTIONS: Final = ActionPage(
+    named("counter"),
+    lambda attempt: counter_url(attempt.store, attempt.name),
+    after=_remember_value,
+    record=lambda attempt: _get_row_or_404(attempt.request, attempt.store, attempt.name),
+)
+adjust = _ACTIONS.view(actions.adjust)
+reset = _ACTIONS.view(actions.reset)

@@ -10,6 +10,7 @@ from django.http import HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
 
 from coordination.admin_base.error_messages import describe_error
+from coordination.admin_base.operator_actions import ActionResult
 from coordination.exceptions import CoordinationError
 from coordination.runtime.clock import monotonic
 from coordination.translatable import Text
@@ -28,11 +29,8 @@ class RowAction:
     name: str
     url: str
     """The row's page, or an empty string if it has none."""
-    run: Callable[[], tuple[bool, str]]
-    """Runs the action, and returns (whether anything changed, a message for the operator).
-
-    May raise CoordinationError.
-    """
+    run: Callable[[], ActionResult]
+    """May raise CoordinationError."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +40,7 @@ class RowResult:
     action: RowAction
     status: str
     """`done`, `skipped` or `failed`."""
-    message: str
+    message: Text
 
 
 def run_each(actions: Sequence[RowAction]) -> list[RowResult]:
@@ -55,11 +53,11 @@ def run_each(actions: Sequence[RowAction]) -> list[RowResult]:
             results.append(RowResult(action, "failed", late.format(seconds=TIME_LIMIT_S)))
             continue
         try:
-            changed, message = action.run()
+            result = action.run()
         except CoordinationError as error:
             results.append(RowResult(action, "failed", describe_error(error)))
         else:
-            results.append(RowResult(action, "done" if changed else "skipped", message))
+            results.append(RowResult(action, "done" if result.changed else "skipped", result.text))
     return results
 
 

@@ -10,12 +10,13 @@ from typing import Any, Final
 
 from django.http import Http404, HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
-from django.utils.translation import gettext_lazy, ngettext
+from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_safe
 
+from coordination.admin_base.operator_actions import ActionAttempt, ActionInputError, ActionResult
 from coordination.audit.actions import Action
-from coordination.locks import operations
-from coordination.locks.operations import GRACE_S, ExpectedLockState
+from coordination.locks import actions
+from coordination.locks.operations import GRACE_S
 
 from ..event_log.freshness import read_freshness
 from ..format import labels
@@ -31,10 +32,12 @@ from ..lists.views import ListPage
 from ..package import reverse_page
 from ..verdicts.queries import get_verdict, list_violations
 from ..web.actions import (
-    ActionAttempt,
+    ActionPage,
     action_view,
+    check_form,
     disabled_reason,
     named,
+    refuse,
     selected,
 )
 from ..web.page import render_page
@@ -45,9 +48,6 @@ from .queries import LIST, WITH_WAITERS
 from .rows import LOCK_GRAMMAR, LockDisplayRow, LockState
 from .table import TABLE
 
-_TOKENS_MAX = 10_000
-_TOKEN_DIGITS = 20
-_CONFIRM_DIGITS = 6
 _KEY = re.compile(r"([^\s/]+) ([a-z]+) (.+)")
 
 
@@ -168,97 +168,47 @@ def lock_detail(request: HttpRequest, store: str, kind: str, name: str = "") -> 
     )
 
 
-@action_view(Action.REVOKE_LOCK, named("lock"))
-def request_release(
-    request: HttpRequest, attempt: ActionAttempt, store: str, kind: str, name: str = ""
-) -> HttpResponse:
-    """Ask the holders of a lock to release it."""
-    expected = _expected_state(request, store, kind, name)
-
-    def run() -> str:
-        count = operations.request_revoke(expected, actor=attempt.actor, reason=attempt.reason)
-        return _describe_request(count)
-
-    return attempt.run(_lock_page_url(expected), run)
+def _page_url(attempt: ActionAttempt) -> str:
+    return lock_url(attempt.store, attempt.details["kind"], attempt.name)
 
 
-@action_view(Action.REVOKE_LOCK, selected("lock"))
+def _remember_release(attempt: ActionAttempt, result: ActionResult) -> None:
+    if result.value:
+        key = f"{attempt.store} {attempt.details['kind']} {attempt.name}"
+        remember_result(attempt.request, "lock", key, tokens=result.value)
+
+
+_ACTIONS: Final = ActionPage(named("lock"), _page_url, after=_remember_release)
+request_release = _ACTIONS.view(actions.request_release)
+force_release = _ACTIONS.view(actions.force_release)
+
+
+@action_view(actions.request_release.audited_as, selected("lock"))
 def request_release_of_selected(request: HttpRequest, attempt: ActionAttempt) -> HttpResponse:
     """Ask the holders of the selected locks to release them, and show the result for each lock.
 
     Only the holders that the operator saw on the list page are asked.
     """
-    list_url = reverse_page("locks")
     try:
-        locks = _selected_locks(request)
-    except SelectionError as error:
-        return attempt.refuse(list_url, error)
-    if message := attempt.form_error():
-        return attempt.refuse(list_url, message)
+        locks = _selected_locks(attempt)
+        check_form(actions.request_release, locks[0])
+    except (SelectionError, ActionInputError) as error:
+        return refuse(attempt, reverse_page("locks"), error)
 
-    def run(expected: ExpectedLockState) -> tuple[bool, str]:
-        if not expected.tokens:
-            return False, _("The list showed no holder, so no request was sent.")
-        count = operations.request_revoke(expected, actor=attempt.actor, reason=attempt.reason)
-        return count > 0, _describe_request(count)
+    def run(lock: ActionAttempt) -> ActionResult:
+        if actions.request_release.expected(lock).tokens:
+            return actions.request_release.run(lock)
+        return ActionResult(_("The list showed no holder, so no request was sent."), changed=False)
 
-    actions = [
-        RowAction(name=each.name, url=_lock_page_url(each), run=partial(run, each))
-        for each in locks
+    rows = [
+        RowAction(name=each.name, url=_page_url(each), run=partial(run, each)) for each in locks
     ]
     title = _("Release requests for the selected locks")
-    return render_results(request, run_each(actions), title=title, origin=(PAGE.title, PAGE.name))
+    return render_results(request, run_each(rows), title=title, origin=(PAGE.title, PAGE.name))
 
 
-@action_view(Action.FORCE_RELEASE_LOCK, named("lock"))
-def force_release(
-    request: HttpRequest, attempt: ActionAttempt, store: str, kind: str, name: str = ""
-) -> HttpResponse:
-    """Force the release of a lock."""
-    expected = _expected_state(request, store, kind, name)
-
-    def run() -> str:
-        tokens = operations.force_release(expected, actor=attempt.actor, reason=attempt.reason)
-        if not tokens:
-            return _("The lock is no longer held, so nothing was released.")
-        texts = [str(token) for token in tokens]
-        key = f"{expected.store} {expected.kind} {expected.name}"
-        remember_result(request, "lock", key, tokens=texts)
-        return ngettext(
-            "Force-released token {tokens}. The next grant will have a higher token.",
-            "Force-released tokens {tokens}. The next grant will have a higher token.",
-            len(tokens),
-        ).format(tokens=", ".join(texts))
-
-    confirm_text = str(max(expected.tokens, default=0))[-_CONFIRM_DIGITS:]
-    return attempt.run(_lock_page_url(expected), run, confirm=confirm_text)
-
-
-def _describe_request(count: int) -> str:
-    if not count:
-        return _("The lock is no longer held, so no request was sent.")
-    if count == 1:
-        message = _("The holder was asked to release the lock. Lease renewal stops in {seconds} s.")
-    else:
-        message = _(
-            "{count} holders were asked to release the lock. Lease renewal stops in {seconds} s."
-        )
-    return message.format(count=count, seconds=GRACE_S)
-
-
-def _lock_page_url(expected: ExpectedLockState) -> str:
-    return lock_url(expected.store, expected.kind, expected.name)
-
-
-def _expected_state(request: HttpRequest, store: str, kind: str, name: str) -> ExpectedLockState:
-    """Return the lock named in the URL, with the holders' fencing tokens that the operator saw."""
-    name = name or request.GET.get("name", "")
-    tokens = _parse_tokens(request.POST.get("tokens", ""))
-    return ExpectedLockState(kind=kind, name=name, store=store, tokens=tokens)
-
-
-def _selected_locks(request: HttpRequest) -> list[ExpectedLockState]:
-    """Return the selected locks, with the holders' fencing tokens that the operator saw.
+def _selected_locks(attempt: ActionAttempt) -> list[ActionAttempt]:
+    """Return an attempt for each selected lock, with the fencing tokens that the operator saw.
 
     The POST field `holders` is a JSON object that maps each lock's key to its holders' tokens,
     separated by commas.
@@ -266,9 +216,9 @@ def _selected_locks(request: HttpRequest) -> list[ExpectedLockState]:
     Raises:
         SelectionError: The selection is empty, too large or malformed.
     """
-    keys = posted_ids(request)
+    keys = posted_ids(attempt.request)
     try:
-        holders = json.loads(request.POST.get("holders", ""))
+        holders = json.loads(attempt.form.get("holders", ""))
     except (ValueError, RecursionError):
         holders = None
     locks = []
@@ -282,15 +232,9 @@ def _selected_locks(request: HttpRequest) -> list[ExpectedLockState]:
                 )
             )
         store, kind, name = match.groups()
-        locks.append(
-            ExpectedLockState(kind=kind, name=name, store=store, tokens=_parse_tokens(tokens))
-        )
+        details = {"store": store, "kind": kind}
+        locks.append(replace(attempt, name=name, details=details, form={"tokens": tokens}))
     return locks
-
-
-def _parse_tokens(text: str) -> frozenset[int]:
-    texts = text.split(",")[:_TOKENS_MAX]
-    return frozenset(int(each) for each in texts if each.isdecimal() and len(each) <= _TOKEN_DIGITS)
 
 
 def _actions_context(request: HttpRequest, row: LockDisplayRow) -> dict[str, Any]:

@@ -10,13 +10,14 @@ from django.http import HttpRequest, HttpResponse
 from django.urls import NoReverseMatch
 from django.utils.translation import gettext as _
 
+from coordination.admin_base.operator_actions import ActionAttempt
 from coordination.admin_base.reveal import audited_reveal
 from coordination.audit.actions import Action
 from coordination.exceptions import CoordinationError
 from coordination.security.redaction import redact
 
 from ..package import reverse_page
-from ..web.actions import ActionAttempt, action_view, redirect_with_message
+from ..web.actions import action_view, redirect_with_message
 from ..web.page import render_page
 from .sources import SOURCES, PayloadSource
 

@@ -1,4 +1,4 @@
-"""The titles and result texts of actions on queue messages, such as "Purge 5 dead letters"."""
+"""The titles and result badges of actions on queue messages, such as "Purge 5 dead letters"."""
 
 from __future__ import annotations
 
@@ -64,21 +64,5 @@ def action_label(verb: BulkAction, preview: SelectionPreview) -> str:
         text = {
             "move": ngettext("Move {count} ready message", "Move {count} ready messages", n),
             "purge": ngettext("Purge {count} ready message", "Purge {count} ready messages", n),
-        }
-    return text[verb].format(count=number(n))
-
-
-def result_label(verb: BulkAction, n: int, *, dead_letters: bool) -> str:
-    """Return the sentence that reports an action, such as "Purged 5 dead letters."."""
-    if dead_letters:
-        text = {
-            "redrive": ngettext("Redrove {count} dead letter.", "Redrove {count} dead letters.", n),
-            "move": ngettext("Moved {count} dead letter.", "Moved {count} dead letters.", n),
-            "purge": ngettext("Purged {count} dead letter.", "Purged {count} dead letters.", n),
-        }
-    else:
-        text = {
-            "move": ngettext("Moved {count} message.", "Moved {count} messages.", n),
-            "purge": ngettext("Purged {count} message.", "Purged {count} messages.", n),
         }
     return text[verb].format(count=number(n))

@@ -1,185 +1,152 @@
-"""POST views that pause and resume a queue, and that control its bulk operations."""
+"""POST views for the actions on a queue, and on a selection of its messages."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Final
+import secrets
+from typing import Any, Final
 
+from django.core.exceptions import BadRequest
 from django.http import HttpRequest, HttpResponse
 from django.utils.translation import gettext as _
+from django.views.decorators.http import require_POST
 
+from coordination.admin_base.operator_actions import (
+    ActionAttempt,
+    ActionResult,
+    confirmation_text,
+)
+from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
 from coordination.audit.actions import Action
-from coordination.queues import operations
-from coordination.queues.bulk.tables import BulkAction, BulkState, QueueSweep
+from coordination.exceptions import CoordinationError
+from coordination.queues import actions
+from coordination.queues.bulk.tables import BulkAction
+from coordination.queues.core.events import queue_key
 from coordination.queues.observe import sampler
-from coordination.queues.operations import BulkRequest, QueueRef
+from coordination.queues.operations import QueueRef
+from coordination.queues.selection import (
+    SCAN_MAX,
+    PickOutcome,
+)
 
 from ..database import records_alias
-from ..format.humanize import number
 from ..format.links import queue_url
-from ..web.actions import (
-    ActionAttempt,
-    action_view,
-    named,
+from ..format.timestamps import now_ms
+from ..web.actions import ActionPage, action_view, named, redirect_with_message, run_action
+from ..web.permissions import viewer_required
+from ..web.rendering import render_template
+from .action_labels import DONE_LABELS, OUTCOMES, action_label
+from .message_export import export_response
+
+_OUTCOMES_KEY: Final = "concord_message_outcomes"
+_SELECTION_ACTIONS: Final = {
+    BulkAction.REDRIVE: actions.redrive,
+    BulkAction.MOVE: actions.move,
+    BulkAction.PURGE: actions.purge,
+}
+
+
+def resample(attempt: ActionAttempt, _result: ActionResult, *others: str) -> None:
+    """Refresh the recorded statistics of the queues that an action changed."""
+    names = (attempt.name, attempt.form.get("to", "").strip(), *others)
+    sampler.resample(records_alias(), attempt.store, [name for name in names if name.isprintable()])
+
+
+ACTIONS: Final = ActionPage(
+    named("queue"), lambda attempt: queue_url(attempt.store, attempt.name), after=resample
 )
-from ..web.permissions import ViewFunction
-
-CONFIRM_DIGITS: Final = 6
-_NUMBER_DIGITS: Final = 15
 
 
-def pause(attempt: ActionAttempt, queue: QueueRef) -> str:
-    """Pause publishing, consuming or both."""
-    publishing, consuming = (
-        attempt.request.POST.get(field) == "1" for field in ("publishing", "consuming")
-    )
-    if not operations.pause(
-        queue,
-        publishing=publishing,
-        consuming=consuming,
-        actor=attempt.actor,
-        reason=attempt.reason,
-    ):
-        return _("Nothing was changed: the queue is already paused in this way.")
-    if not publishing:
-        return _("Paused consuming. Consumers can still settle messages in flight.")
-    if not consuming:
-        return _("Paused publishing. Queued messages are still delivered.")
-    return _("Paused publishing and consuming. Consumers can still settle messages in flight.")
+def _posted_action(request: HttpRequest) -> Action:
+    return _SELECTION_ACTIONS[_posted_verb(request)].audited_as
 
 
-def resume(attempt: ActionAttempt, queue: QueueRef) -> str:
-    """Resume publishing and consuming."""
-    if operations.resume(queue, actor=attempt.actor, reason=attempt.reason):
-        return _("Resumed publishing and consuming.")
-    return _("Nothing was changed: the queue is no longer paused.")
+@action_view(_posted_action, named("queue"))
+def confirm_view(
+    request: HttpRequest, attempt: ActionAttempt, store: str, name: str = ""
+) -> HttpResponse:
+    """Render an action's confirmation dialog, with the messages that it would affect now."""
+    queue, verb = actions.queue_ref(attempt), _posted_verb(request)
+    action = _SELECTION_ACTIONS[verb]
+    assert action.preview is not None
+    try:
+        found = action.preview(attempt)
+        has_dead_letter_queue = queue.queue.declared.dead_letter is not None
+    except CoordinationError as error:
+        return render_template(request, "actions/queue_notice.html", {"text": str(error)})
+    if not found.count:
+        text = _("The store holds no such messages now, so there is nothing to do.")
+        return render_template(request, "actions/queue_notice.html", {"text": text})
+    context = {
+        "id": "bulk",
+        "address": queue_url(store, queue.name, route="queue-apply"),
+        "verb": action_label(verb, found),
+        "action": verb.value,
+        "scope": request.POST["scope"],
+        "queue": queue,
+        "has_dead_letter_queue": has_dead_letter_queue,
+        "preview": found,
+        "selection": found.selection,
+        "confirm": confirmation_text(found.count) if action.confirm else "",
+        "op": secrets.token_hex(12),
+        "scan_max": SCAN_MAX,
+        "reason_min": REASON_LENGTH_MIN,
+        "reason_max": REASON_LENGTH_MAX,
+    }
+    return render_template(request, "actions/queue_messages.html", context)
 
 
-def start_bulk_operation(verb: BulkAction) -> Callable[[ActionAttempt, QueueRef], str]:
-    """Return a function that starts to redrive, purge or move a queue's messages.
+@require_POST
+@viewer_required
+def export_view(request: HttpRequest, store: str, name: str = "") -> HttpResponse:
+    """Download the selected messages with their bodies and headers."""
+    queue = QueueRef(store=store, name=name or request.GET.get("name", ""))
+    try:
+        return export_response(actions.posted_selection(queue, request.POST.dict()), request)
+    except CoordinationError as error:
+        text = _("Nothing was exported: {error}").format(error=error)
+        return redirect_with_message(request, queue_url(store, queue.name), text, failed=True)
 
-    It affects at most as many messages as the confirmation dialog displayed.
+
+@action_view(_posted_action, named("queue"))
+def apply_view(
+    request: HttpRequest, attempt: ActionAttempt, store: str, name: str = ""
+) -> HttpResponse:
+    """Redrive, move or purge the selected messages, after the operator has confirmed it."""
+    verb, url, started_ms = _posted_verb(request), ACTIONS.url(attempt), now_ms()
+
+    def after(attempt: ActionAttempt, applied: ActionResult) -> None:
+        selection, result = applied.value
+        resample(attempt, applied, *(each.queue for each in result.bulk))
+        if selection.ids:
+            request.session[_OUTCOMES_KEY] = {
+                "url": url,
+                "verb": verb.value,
+                "key": queue_key(store, selection.queue.name),
+                "started_ms": started_ms,
+                "outcomes": result.outcomes,
+            }
+
+    return run_action(_SELECTION_ACTIONS[verb], attempt, url, after)
+
+
+def pop_outcomes(request: HttpRequest, url: str) -> tuple[list[dict[str, Any]], dict[str, Any]]:
+    """Remove from the session, and return, the results of the user's last action on page `url`.
+
+    Return `(rows, removed)`. `rows` has a table row with the result for each message. `removed` has
+    the `ids` of the messages that the action removed, their queue's `key`, and the action's start
+    time `before_ms`.
     """
-
-    def action(attempt: ActionAttempt, queue: QueueRef) -> str:
-        order = BulkRequest(
-            op=attempt.request.POST.get("op", ""),
-            verb=verb,
-            place=queue,
-            at_most=posted_number(attempt.request, "shown") or 0,
-            to=attempt.request.POST.get("to", "").strip(),
-        )
-        return describe_progress(
-            operations.start_bulk(order, actor=attempt.actor, reason=attempt.reason)
-        )
-
-    return action
+    if request.session.get(_OUTCOMES_KEY, {}).get("url") != url:
+        return [], {"ids": []}
+    saved = request.session.pop(_OUTCOMES_KEY)
+    badges = OUTCOMES | {PickOutcome.DONE: (DONE_LABELS[saved["verb"]], "ok", "ok")}
+    rows = [{"id": id_, "badge": badges[outcome]} for id_, outcome in saved["outcomes"]]
+    removed = [id_ for id_, outcome in saved["outcomes"] if outcome == PickOutcome.DONE]
+    return rows, {"ids": removed, "key": saved["key"], "before_ms": saved["started_ms"]}
 
 
-def resume_bulk_operation(attempt: ActionAttempt, queue: QueueRef) -> str:
-    """Resume a bulk operation that has stopped or stalled."""
-    return describe_progress(
-        operations.resume_bulk(attempt.request.POST.get("op", ""), actor=attempt.actor)
-    )
-
-
-def stop_bulk_operation(attempt: ActionAttempt, queue: QueueRef) -> str:
-    """Stop a bulk operation."""
-    return describe_progress(
-        operations.stop_bulk(attempt.request.POST.get("op", ""), actor=attempt.actor)
-    )
-
-
-def describe_progress(row: QueueSweep) -> str:
-    """Describe the progress of a bulk operation."""
-    counts = {"done": number(row.done), "total": number(row.at_most)}
-    if row.state == BulkState.DONE:
-        return {
-            "redrive": _("{done} redriven. Newer messages were not affected."),
-            "purge": _("{done} purged. Newer messages were not affected."),
-            "move": _("{done} moved. Newer messages were not affected."),
-        }[row.verb].format(**counts)
-    progress = {
-        "redrive": _("{done} of at most {total} redriven"),
-        "purge": _("{done} of at most {total} purged"),
-        "move": _("{done} of at most {total} moved"),
-    }[row.verb].format(**counts)
-    if row.state == BulkState.RUNNING:
-        text = _("In progress: {progress}. The operation continues in the background.")
-    elif row.state == BulkState.STOPPED:
-        text = _("Stopped: {progress}. Completed steps are not undone.")
-    else:
-        text = _("Failed: {progress}. {error}")
-    return text.format(progress=progress, error=row.error)
-
-
-def resample(store: str, *names: str) -> None:
-    """Refresh the named queues' recorded statistics, so that pages show an action's effect."""
-    sampler.resample(records_alias(), store, [name for name in names if name.isprintable()])
-
-
-def confirmation_text(count: int) -> str:
-    """Return the digits that the operator types to confirm an action on `count` messages."""
-    return str(count)[-CONFIRM_DIGITS:]
-
-
-def posted_number(request: HttpRequest, field: str) -> int | None:
-    """Return a posted whole number: None if the field is missing, and 0 if it is invalid."""
-    if field not in request.POST:
-        return None
-    text = request.POST[field][:_NUMBER_DIGITS]
-    return int(text) if text.isdecimal() else 0
-
-
-def _action_view(
-    action: Action,
-    perform: Callable[[ActionAttempt, QueueRef], str],
-    *,
-    needs_reason: bool,
-    confirm_count: bool = False,
-) -> ViewFunction[...]:
-    """Build a POST view that runs an action on a queue and redirects to the queue's page.
-
-    Args:
-        perform: Runs the action, and returns the message to display.
-        needs_reason: Whether the operator must give a reason.
-        confirm_count: Whether the operator must type the number of affected messages.
-    """
-
-    @action_view(action, named("queue"))
-    def view(
-        request: HttpRequest, attempt: ActionAttempt, store: str, name: str = ""
-    ) -> HttpResponse:
-        queue = QueueRef(store=store, name=attempt.name)
-        url = queue_url(queue.store, queue.name)
-        shown = posted_number(request, "shown") or 0
-        confirm = confirmation_text(shown) if confirm_count else None
-
-        def run() -> str:
-            text = perform(attempt, queue)
-            resample(store, queue.name, request.POST.get("to", "").strip())
-            return text
-
-        return attempt.run(url, run, needs_reason=needs_reason, confirm=confirm)
-
-    return view
-
-
-pause_view: Final = _action_view(Action.PAUSE_QUEUE, pause, needs_reason=True)
-resume_view: Final = _action_view(Action.RESUME_QUEUE, resume, needs_reason=True)
-redrive_view: Final = _action_view(
-    Action.REDRIVE_QUEUE, start_bulk_operation(BulkAction.REDRIVE), needs_reason=True
-)
-move_view: Final = _action_view(
-    Action.MOVE_QUEUE, start_bulk_operation(BulkAction.MOVE), needs_reason=True, confirm_count=True
-)
-purge_view: Final = _action_view(
-    Action.PURGE_QUEUE,
-    start_bulk_operation(BulkAction.PURGE),
-    needs_reason=True,
-    confirm_count=True,
-)
-resume_operation_view: Final = _action_view(
-    Action.RESUME_BULK, resume_bulk_operation, needs_reason=False
-)
-stop_operation_view: Final = _action_view(Action.STOP_BULK, stop_bulk_operation, needs_reason=False)
+def _posted_verb(request: HttpRequest) -> BulkAction:
+    try:
+        return BulkAction(request.POST.get("verb", ""))
+    except ValueError:
+        raise BadRequest("The POST field 'verb' must be 'redrive', 'move' or 'purge'.") from None

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -12,6 +11,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 from django.views.decorators.http import require_safe
 
+from coordination.admin_base.operator_actions import ActionAttempt
 from coordination.audit.actions import Action
 from coordination.exceptions import CoordinationError
 from coordination.queues import operations
@@ -23,13 +23,9 @@ from ..format.links import message_url, queue_url
 from ..format.timestamps import epoch_ms
 from ..limits import BODY_CHARS
 from ..package import reverse_page
-from ..web.actions import (
-    ActionAttempt,
-    action_view,
-    disabled_reason,
-)
+from ..web.actions import ActionPage, disabled_reason
 from ..web.page import render_page
-from ..web.permissions import ViewFunction, may, viewer_required
+from ..web.permissions import may, viewer_required
 from . import detail_queries
 from .action_views import resample
 from .message_content import masked_message
@@ -42,9 +38,6 @@ _STATE_LABELS: Final = {
 }
 _HAS_LEFT: Final = gettext_lazy(
     "The message has left the queue, so its body is no longer available."
-)
-_NOT_AVAILABLE: Final = gettext_lazy(
-    "Nothing was changed: the message is no longer in the queue, or a consumer has reserved it."
 )
 
 
@@ -172,68 +165,18 @@ def _actions_context(request: HttpRequest, row: MessageRow, *, has_left: bool) -
     }
 
 
-# Actions
+def _displayed_row(attempt: ActionAttempt) -> MessageRow:
+    """Return the message's row in the queue that the form names, since a message can move."""
+    message_id = attempt.details["message_id"]
+    for row in detail_queries.message_rows(attempt.store, message_id):
+        if row.queue == attempt.name:
+            return row
+    raise _not_found(attempt.store, message_id)
 
 
-def requeue(attempt: ActionAttempt, row: MessageRow) -> str:
-    """Move a dead letter back to its source queue."""
-    queue = QueueRef(store=row.store, name=row.source)
-    if not operations.requeue(queue, row.message, actor=attempt.actor, reason=attempt.reason):
-        return str(_NOT_AVAILABLE)
-    return _("Requeued to {queue}. The attempt count was reset.").format(queue=row.source)
-
-
-def transfer(attempt: ActionAttempt, row: MessageRow) -> str:
-    """Move a message to another queue in the same store."""
-    queue, to = (
-        QueueRef(store=row.store, name=row.queue),
-        attempt.request.POST.get("to", "").strip(),
-    )
-    if not operations.move(queue, row.message, to=to, actor=attempt.actor, reason=attempt.reason):
-        return str(_NOT_AVAILABLE)
-    return _("Moved to {queue}. The attempt count was reset.").format(queue=to)
-
-
-def discard(attempt: ActionAttempt, row: MessageRow) -> str:
-    """Delete a message."""
-    queue = QueueRef(store=row.store, name=row.queue)
-    if not operations.discard(queue, row.message, actor=attempt.actor, reason=attempt.reason):
-        return str(_NOT_AVAILABLE)
-    return _("Discarded the message.")
-
-
-def _action_view(
-    action: Action, perform: Callable[[ActionAttempt, MessageRow], str]
-) -> ViewFunction[...]:
-    """Build a POST view that runs an action on one message.
-
-    A message can move between queues, so the form names the queue in which the operator saw it.
-    """
-
-    @action_view(action, lambda request, **_route: ("queue", request.POST.get("queue", "")))
-    def view(
-        request: HttpRequest, attempt: ActionAttempt, store: str, message_id: str
-    ) -> HttpResponse:
-        url = message_url(store, message_id)
-        displayed = [
-            row
-            for row in detail_queries.message_rows(store, message_id)
-            if row.queue == attempt.name
-        ]
-        if not displayed:
-            raise _not_found(store, message_id)
-        row = displayed[0]
-
-        def run() -> str:
-            text = perform(attempt, row)
-            resample(store, row.queue, request.POST.get("to", "").strip())
-            return text
-
-        return attempt.run(url, run)
-
-    return view
-
-
-requeue_view: Final = _action_view(Action.REQUEUE_MESSAGE, requeue)
-transfer_view: Final = _action_view(Action.MOVE_MESSAGE, transfer)
-discard_view: Final = _action_view(Action.DISCARD_MESSAGE, discard)
+ACTIONS: Final = ActionPage(
+    lambda request, **_route: ("queue", request.POST.get("queue", "")),
+    lambda attempt: message_url(attempt.store, attempt.details["message_id"]),
+    after=resample,
+    record=_displayed_row,
+)

@@ -2,27 +2,32 @@
 
 from django.urls import path
 
-from . import action_views, message_views, selection_views, views
+from coordination.queues import actions, message_actions
+from coordination.queues.bulk.tables import BulkAction
+
+from . import action_views, message_views, views
+
+_on_queue, _on_message = action_views.ACTIONS.view, message_views.ACTIONS.view
 
 # A queue's name may contain slashes, so the action comes before the name in the path.
 _QUEUE_ROUTES = {
     "queue": ("queues", views.queue_detail),
-    "queue-pause": ("queue-paused", action_views.pause_view),
-    "queue-resume": ("queue-resumed", action_views.resume_view),
-    "queue-redrive": ("queue-redriven", action_views.redrive_view),
-    "queue-move": ("queue-moved", action_views.move_view),
-    "queue-purge": ("queue-purged", action_views.purge_view),
-    "queue-confirm": ("queue-confirmation", selection_views.confirm_view),
-    "queue-export": ("queue-export", selection_views.export_view),
-    "queue-apply": ("queue-messages-changed", selection_views.apply_view),
-    "queue-go-on": ("queue-sweep-resumed", action_views.resume_operation_view),
-    "queue-stop": ("queue-sweep-stopped", action_views.stop_operation_view),
+    "queue-pause": ("queue-paused", _on_queue(actions.pause)),
+    "queue-resume": ("queue-resumed", _on_queue(actions.resume)),
+    "queue-redrive": ("queue-redriven", _on_queue(actions.on_whole_queue(BulkAction.REDRIVE))),
+    "queue-move": ("queue-moved", _on_queue(actions.on_whole_queue(BulkAction.MOVE))),
+    "queue-purge": ("queue-purged", _on_queue(actions.on_whole_queue(BulkAction.PURGE))),
+    "queue-confirm": ("queue-confirmation", action_views.confirm_view),
+    "queue-export": ("queue-export", action_views.export_view),
+    "queue-apply": ("queue-messages-changed", action_views.apply_view),
+    "queue-go-on": ("queue-sweep-resumed", _on_queue(actions.resume_bulk)),
+    "queue-stop": ("queue-sweep-stopped", _on_queue(actions.stop_bulk)),
 }
 _MESSAGE_ROUTES = {
     "message": ("message", message_views.message_detail),
-    "message-requeue": ("message-requeued", message_views.requeue_view),
-    "message-transfer": ("message-moved", message_views.transfer_view),
-    "message-discard": ("message-discarded", message_views.discard_view),
+    "message-requeue": ("message-requeued", _on_message(message_actions.requeue)),
+    "message-transfer": ("message-moved", _on_message(message_actions.move)),
+    "message-discard": ("message-discarded", _on_message(message_actions.discard)),
 }
 
 urlpatterns = [

@@ -33,6 +33,7 @@ from ..web.page import render_page
 from ..web.permissions import may, viewer_required
 from ..web.timeouts import render_timeout
 from . import detail_queries
+from .action_views import pop_outcomes
 from .list_queries import LIST, TABLE
 from .rows import (
     BUCKET_MS,
@@ -42,7 +43,6 @@ from .rows import (
     QueueDisplayRow,
     QueueState,
 )
-from .selection_views import pop_outcomes
 
 ACTIONS: Final = ("pause", "resume", "confirm", "export", "go-on", "stop")
 # The label of each total in the table that compares incoming and outgoing messages.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
@@ -11,11 +11,11 @@ from django.utils.translation import get_language, gettext_lazy, ngettext
 from django.utils.translation import gettext as _
 from django.views.decorators.http import require_safe
 
-from coordination.admin_base.error_messages import describe_error
+from coordination.admin_base.operator_actions import ActionAttempt, confirmation_text
 from coordination.audit.actions import Action
 from coordination.connections.django_db.database import StatementError
 from coordination.exceptions import CoordinationError
-from coordination.transactions import operations
+from coordination.transactions import actions
 from coordination.transactions.diagnostics import stuck_transactions
 from coordination.transactions.diagnostics.explanation import Explanation, TransactionProgress
 
@@ -32,11 +32,12 @@ from ..lists.views import ListPage
 from ..package import reverse_page
 from ..verdicts.queries import list_violations
 from ..web.actions import (
-    ActionAttempt,
+    ActionPage,
     action_view,
     disabled_reason,
     named,
-    redirect_with_message,
+    refuse,
+    run_action,
     selected,
 )
 from ..web.page import render_page
@@ -50,9 +51,6 @@ from .rows import (
 )
 from .summaries import no_voter
 from .table import TABLE
-
-_CONFIRM_CHARS = 6
-_OUTCOMES = frozenset({"committed", "aborted"})
 
 
 @require_safe
@@ -69,7 +67,7 @@ def transaction_detail(request: HttpRequest, gid: str) -> HttpResponse:
     return render_page(
         request,
         "transaction.html",
-        title=gid[-_CONFIRM_CHARS:],
+        title=confirmation_text(gid),
         current="transactions",
         crumbs=[(_("Transactions"), reverse_page("transactions"))],
         data={
@@ -116,95 +114,38 @@ def download_events(request: HttpRequest, gid: str) -> HttpResponse:
     return response
 
 
-@action_view(Action.RETRY_TRANSACTION, named("transaction", "gid"))
-def retry(request: HttpRequest, attempt: ActionAttempt, gid: str) -> HttpResponse:
-    """Resend a transaction's pending requests immediately. This action is idempotent."""
+_ACTIONS: Final = ActionPage(
+    named("transaction", "gid"), lambda attempt: _transaction_url(attempt.name)
+)
+retry = _ACTIONS.view(actions.retry)
+resolve = _ACTIONS.view(actions.resolve)
+acknowledge = _ACTIONS.view(actions.acknowledge)
 
-    return attempt.run(_transaction_url(gid), lambda: _retry(gid, attempt)[1], needs_reason=False)
+
+@action_view(actions.retry_all.audited_as, lambda request, gid: ("transaction", ""))
+def retry_all(request: HttpRequest, attempt: ActionAttempt, gid: str) -> HttpResponse:
+    """Resend the pending requests of all transactions, then redirect to the page of `gid`."""
+    return run_action(actions.retry_all, attempt, _transaction_url(gid))
 
 
-@action_view(Action.RETRY_TRANSACTION, selected("transaction"))
+@action_view(actions.retry.audited_as, selected("transaction"))
 def retry_selected(request: HttpRequest, attempt: ActionAttempt) -> HttpResponse:
     """Resend the pending requests of the selected transactions, and show the result of each."""
     try:
         gids = posted_ids(request)
     except SelectionError as error:
-        return attempt.refuse(reverse_page("transactions"), error)
+        return refuse(attempt, reverse_page("transactions"), error)
     known = get_rows(gids)
-    actions = [
+    rows = [
         RowAction(
             name=gid,
             url=_transaction_url(gid) if gid in known else "",
-            run=partial(_retry, gid, attempt),
+            run=partial(actions.retry.run, replace(attempt, name=gid)),
         )
         for gid in gids
     ]
     title = _("Retry of the selected transactions")
-    return render_results(request, run_each(actions), title=title, origin=(PAGE.title, PAGE.name))
-
-
-def _retry(gid: str, attempt: ActionAttempt) -> tuple[bool, str]:
-    if operations.retry_now([gid], actor=attempt.actor, reason="retried from the dashboard"):
-        return True, _("Retried the pending requests.")
-    return False, _("The transaction has already finished, so there is nothing to retry.")
-
-
-@action_view(Action.RESOLVE_TRANSACTION, named("transaction", "gid"))
-def resolve(request: HttpRequest, attempt: ActionAttempt, gid: str) -> HttpResponse:
-    """Try to commit or abort an in-doubt transaction, as the operator chose.
-
-    The outcome can be written only once, so an earlier decision wins.
-    """
-    outcome = request.POST.get("outcome", "")
-    error_text = gettext_lazy("Choose commit or abort.") if outcome not in _OUTCOMES else ""
-    error_text = error_text or attempt.form_error(confirm=gid[-_CONFIRM_CHARS:])
-    if error_text:
-        return attempt.refuse(_transaction_url(gid), error_text)
-    try:
-        result = operations.resolve(
-            gid, outcome=outcome, actor=attempt.actor, reason=attempt.reason
-        )
-    except CoordinationError as error:
-        return redirect_with_message(
-            request, _transaction_url(gid), describe_error(error), failed=True
-        )
-    if result.outcome != outcome:
-        message = (
-            _("Nothing was changed: the transaction was already committed.")
-            if result.outcome == "committed"
-            else _("Nothing was changed: the transaction was already aborted.")
-        )
-        return redirect_with_message(request, _transaction_url(gid), message, failed=True)
-    message = _("Resolved: committed.") if outcome == "committed" else _("Resolved: aborted.")
-    return redirect_with_message(request, _transaction_url(gid), message)
-
-
-@action_view(Action.RETRY_ALL_TRANSACTIONS, lambda request, gid: ("transaction", ""))
-def retry_all(request: HttpRequest, attempt: ActionAttempt, gid: str) -> HttpResponse:
-    """Resend the pending requests of all transactions, then redirect to the page of `gid`."""
-
-    def run() -> str:
-        count = operations.retry_all_now(
-            actor=attempt.actor, reason="retried all from the dashboard"
-        )
-        if not count:
-            return _("No transaction has pending requests.")
-        return _("Transactions retried: {count}.").format(count=count)
-
-    return attempt.run(_transaction_url(gid), run, needs_reason=False)
-
-
-@action_view(Action.ACKNOWLEDGE_TRANSACTION, named("transaction", "gid"))
-def acknowledge(request: HttpRequest, attempt: ActionAttempt, gid: str) -> HttpResponse:
-    """Record that the operator has dealt with a heuristic outcome, in which a branch's result
-    contradicts the transaction's commit or abort decision.
-    """
-
-    def run() -> str:
-        count = operations.acknowledge(gid, actor=attempt.actor, reason=attempt.reason)
-        return _("Acknowledged: {count}.").format(count=count)
-
-    return attempt.run(_transaction_url(gid), run)
+    return render_results(request, run_each(rows), title=title, origin=(PAGE.title, PAGE.name))
 
 
 def _progress(row: TransactionDisplayRow) -> TransactionProgress | None:

@@ -12,6 +12,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import ngettext
 from django.views.decorators.http import require_safe
 
+from coordination.admin_base.operator_actions import ActionAttempt, ActionResult, operator_action
 from coordination.audit.actions import Action
 from coordination.observing.operations import acknowledge as acknowledge_violations
 from coordination.observing.verdict_state import VerdictState
@@ -24,12 +25,7 @@ from ..format.labels import VERDICTS
 from ..format.timestamps import now_ms
 from ..limits import VIOLATION_ROWS
 from ..package import reverse_page
-from ..web.actions import (
-    ActionAttempt,
-    action_view,
-    disabled_reason,
-    named,
-)
+from ..web.actions import ActionPage, disabled_reason, named
 from ..web.page import render_page
 from ..web.permissions import viewer_required
 from .queries import VerdictRow, all_verdicts, get_verdict, list_violations
@@ -74,21 +70,18 @@ def verdict_detail(request: HttpRequest, name: str) -> HttpResponse:
     )
 
 
-@action_view(Action.ACKNOWLEDGE_VIOLATION, named("violation"))
-def acknowledge(request: HttpRequest, attempt: ActionAttempt, name: str) -> HttpResponse:
+def _displayed_ids(attempt: ActionAttempt) -> list[int]:
+    texts = attempt.form.get("violations", "").split(",")
+    return [int(text) for text in texts if text.isdecimal()][:VIOLATION_ROWS]
+
+
+@ActionPage(named("violation"), lambda attempt: reverse_page("verdict", attempt.name)).view
+@operator_action(Action.ACKNOWLEDGE_VIOLATION, _displayed_ids)
+def acknowledge(attempt: ActionAttempt, ids: list[int]) -> ActionResult:
     """Acknowledge the violations that the page displayed. Newer violations stay open."""
-    url = reverse_page("verdict", name)
-    displayed_ids = request.POST.get("violations", "")
-    ids = [int(text) for text in displayed_ids.split(",") if text.isdecimal()][:VIOLATION_ROWS]
-
-    def run() -> str:
-        count = acknowledge_violations(ids, actor=attempt.actor, reason=attempt.reason)
-        text = ngettext(
-            "Acknowledged {count} violation.", "Acknowledged {count} violations.", count
-        )
-        return text.format(count=count)
-
-    return attempt.run(url, run)
+    count = acknowledge_violations(ids, **attempt.audit)
+    text = ngettext("Acknowledged {count} violation.", "Acknowledged {count} violations.", count)
+    return ActionResult(text.format(count=count))
 
 
 def summarize(record: VerdictRow, now: int, *, is_data_stale: bool) -> Text:

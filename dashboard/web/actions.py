@@ -5,6 +5,7 @@ redirect with a message.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass, replace
 from functools import wraps
 from http import HTTPStatus
 from typing import Any
@@ -16,8 +17,15 @@ from django.utils.text import format_lazy
 from django.utils.translation import gettext_lazy as _
 from django.views.decorators.http import require_POST
 
-from coordination.admin_base.access import RequestedAction, refusal_cause, request_origin
+from coordination.admin_base.access import refusal_cause, request_origin
 from coordination.admin_base.error_messages import describe_error
+from coordination.admin_base.operator_actions import (
+    ActionAttempt,
+    ActionInputError,
+    ActionResult,
+    OperatorAction,
+    confirmation_text,
+)
 from coordination.admin_base.reasons import REASON_LENGTH_MAX, REASON_LENGTH_MIN
 from coordination.audit.actions import Action
 from coordination.exceptions import CoordinationError
@@ -27,55 +35,67 @@ from .permissions import ViewFunction, sign_in_required, viewing_refusal
 
 ActionTarget = Callable[..., tuple[str, str]]
 """Returns the audit log's `object` and `name`, given the request and the route's arguments."""
+AfterAction = Callable[[ActionAttempt, ActionResult], None]
+"""Makes the next page show an action's effect, which the observer may not have recorded yet."""
 
 
-class ActionAttempt(RequestedAction):
-    """An operator's request to perform a dashboard action, such as purging a queue.
-
-    A view receives it after the permission check, but before the posted form is validated.
-    """
-
-    def form_error(self, *, confirm: str | None = None) -> Text:
-        """Return the validation error of the posted form, or an empty string if it is valid.
-
-        Args:
-            confirm: The text that the operator must type to confirm, if any.
-        """
-        if confirm is not None and self.request.POST.get("confirm", "").strip() != confirm:
-            return format_lazy(_("Type {text} to confirm."), text=confirm)
-        if REASON_LENGTH_MIN <= len(self.reason) <= REASON_LENGTH_MAX:
-            return ""
+def check_form(action: OperatorAction, attempt: ActionAttempt) -> None:
+    """Raise ActionInputError unless the action's input, confirmation and reason are valid."""
+    expected = action.expected(attempt)
+    if action.confirm is not None:
+        text = confirmation_text(action.confirm(attempt, expected))
+        if attempt.form.get("confirm", "").strip() != text:
+            raise ActionInputError(format_lazy(_("Type {text} to confirm."), text=text))
+    if action.needs_reason and not REASON_LENGTH_MIN <= len(attempt.reason) <= REASON_LENGTH_MAX:
         message = _("Enter a reason of {minimum} to {maximum} characters.")
-        return format_lazy(message, minimum=REASON_LENGTH_MIN, maximum=REASON_LENGTH_MAX)
+        raise ActionInputError(
+            format_lazy(message, minimum=REASON_LENGTH_MIN, maximum=REASON_LENGTH_MAX)
+        )
 
-    def refuse(self, url: str, cause: Text | Exception) -> HttpResponse:
-        """Record the action as rejected in the audit log, and redirect to `url`.
 
-        That page shows `cause` as an error message.
-        """
-        self.record_refusal(cause)
-        return redirect_with_message(self.request, url, str(cause), failed=True)
+def refuse(attempt: ActionAttempt, url: str, cause: Text | Exception) -> HttpResponse:
+    """Record the action as rejected in the audit log, and show `cause` on the page at `url`."""
+    attempt.record_refusal(cause)
+    return redirect_with_message(attempt.request, url, str(cause), failed=True)
 
-    def run(
-        self,
-        url: str,
-        perform: Callable[[], str],
-        *,
-        needs_reason: bool = True,
-        confirm: str | None = None,
-    ) -> HttpResponse:
-        """Validate the form, run the action, and redirect to `url` with the result or the error.
 
-        Args:
-            needs_reason: Whether the operator must give a reason.
-            confirm: The text that the operator must type to confirm, if any.
-        """
-        if needs_reason and (message := self.form_error(confirm=confirm)):
-            return self.refuse(url, message)
-        try:
-            return redirect_with_message(self.request, url, perform())
-        except CoordinationError as error:
-            return redirect_with_message(self.request, url, describe_error(error), failed=True)
+def run_action(
+    action: OperatorAction, attempt: ActionAttempt, url: str, after: AfterAction | None = None
+) -> HttpResponse:
+    """Validate the form, run the action, and redirect to `url` with the result or the error."""
+    try:
+        check_form(action, attempt)
+        result = action.run(attempt)
+        if after is not None:
+            after(attempt, result)
+    except ActionInputError as error:
+        return refuse(attempt, url, error.args[0])
+    except CoordinationError as error:
+        result = ActionResult(describe_error(error), level=messages.ERROR)
+    failed = result.level == messages.ERROR
+    return redirect_with_message(attempt.request, url, str(result.text), failed=failed)
+
+
+@dataclass(frozen=True, slots=True)
+class ActionPage:
+    """The page of one kind of object, to which the actions on such an object return."""
+
+    target: ActionTarget
+    url: Callable[[ActionAttempt], str]
+    after: AfterAction | None = None
+    record: Callable[[ActionAttempt], object] | None = None
+    """Returns the object's record, if the actions need it. Raises Http404."""
+
+    def view(self, action: OperatorAction) -> ViewFunction[...]:
+        """Return the POST view of an action."""
+
+        @action_view(action.audited_as, self.target)
+        def view(request: HttpRequest, attempt: ActionAttempt, **route: str) -> HttpResponse:
+            if self.record is not None:
+                attempt = replace(attempt, record=self.record(attempt))
+            return run_action(action, attempt, self.url(attempt), self.after)
+
+        return view
 
 
 def action_view(
@@ -100,6 +120,7 @@ def action_view(
                 details={
                     key: route[key] for key in ("store", "kind", "message_id") if key in route
                 },
+                form=request.POST.dict(),
             )
             user = request.user
             with request_origin("dashboard", request):

@@ -1,0 +1,108 @@
+"""The actions on transactions that the admin and the dashboard offer."""
+
+from operator import attrgetter
+
+from django.contrib import messages
+from django.utils.translation import gettext_lazy as _
+from django.utils.translation import ngettext_lazy
+
+from coordination.admin_base.operator_actions import (
+    ActionAttempt,
+    ActionInputError,
+    ActionResult,
+    AdminAction,
+    operator_action,
+)
+from coordination.audit.actions import Action
+from coordination.transactions import operations
+
+_gid = attrgetter("name")
+
+
+@operator_action(
+    Action.RETRY_TRANSACTION,
+    _gid,
+    AdminAction("retry_now", _("Retry now"), applies=lambda row: row.ended_at is None),
+    needs_reason=False,
+)
+def retry(attempt: ActionAttempt, gid: str) -> ActionResult:
+    """Resend a transaction's pending requests immediately. This action is idempotent."""
+    reason = attempt.reason if attempt.in_admin else "retried from the dashboard"
+    if operations.retry_now([gid], actor=attempt.actor, reason=reason):
+        admin = _("The pending messages were sent again.")
+        return ActionResult(attempt.text(_("Retried the pending requests."), admin=admin))
+    text = _("The transaction has already finished, so there is nothing to retry.")
+    admin = _("The transaction has already finished, so nothing was sent.")
+    return ActionResult(attempt.text(text, admin=admin), changed=False)
+
+
+@operator_action(Action.RETRY_ALL_TRANSACTIONS, _gid, needs_reason=False)
+def retry_all(attempt: ActionAttempt, _gid: str) -> ActionResult:
+    """Resend the pending requests of all transactions."""
+    count = operations.retry_all_now(actor=attempt.actor, reason="retried all from the dashboard")
+    if not count:
+        return ActionResult(_("No transaction has pending requests."))
+    return ActionResult(attempt.text(_("Transactions retried: {count}."), count=count))
+
+
+def _chosen_outcome(attempt: ActionAttempt) -> str:
+    outcome = attempt.form.get("outcome", "")
+    if outcome not in {"committed", "aborted"}:
+        raise ActionInputError(_("Choose commit or abort."))
+    return outcome
+
+
+@operator_action(
+    Action.RESOLVE_TRANSACTION,
+    _chosen_outcome,
+    AdminAction(
+        "abort_in_doubt",
+        _("Resolve in doubt: abort"),
+        _("Abort"),
+        applies=lambda row: row.outcome is None,
+        fields={"outcome": "aborted"},
+    ),
+    AdminAction(
+        "commit_in_doubt",
+        _("Resolve in doubt: commit"),
+        _("Commit"),
+        applies=lambda row: row.outcome is None and not row.pending,
+        fields={"outcome": "committed"},
+    ),
+    confirm=lambda attempt, _outcome: attempt.name,
+)
+def resolve(attempt: ActionAttempt, outcome: str) -> ActionResult:
+    """Commit or abort an in-doubt transaction. An earlier decision wins."""
+    result = operations.resolve(attempt.name, outcome=outcome, **attempt.audit)
+    if result.outcome == "committed":
+        done, now = _("Resolved: committed."), _("The transaction is now committed.")
+        lost = _("Nothing was changed: the transaction was already committed.")
+        already = _("The transaction was already committed.")
+    else:
+        done, now = _("Resolved: aborted."), _("The transaction is now aborted.")
+        lost = _("Nothing was changed: the transaction was already aborted.")
+        already = _("The transaction was already aborted.")
+    admin = now if result.changed else already
+    if result.outcome == outcome:
+        return ActionResult(attempt.text(done, admin=admin))
+    level = messages.WARNING if attempt.in_admin else messages.ERROR
+    return ActionResult(attempt.text(lost, admin=admin), level=level)
+
+
+@operator_action(
+    Action.ACKNOWLEDGE_TRANSACTION,
+    _gid,
+    AdminAction(
+        "acknowledge",
+        _("Acknowledge a heuristic outcome"),
+        _("Acknowledge"),
+        applies=lambda row: row.heuristic and row.ended_at,
+    ),
+)
+def acknowledge(attempt: ActionAttempt, gid: str) -> ActionResult:
+    """Record that the operator has dealt with a branch that contradicted the outcome."""
+    count = operations.acknowledge(gid, **attempt.audit)
+    admin = ngettext_lazy(
+        "{count} violation was acknowledged.", "{count} violations were acknowledged.", count
+    )
+    return ActionResult(attempt.text(_("Acknowledged: {count}."), admin=admin, count=count))

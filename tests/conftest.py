@@ -17,10 +17,11 @@ from coordination.health.api import reset_health
 from coordination.transactions.participants import breakers
 from tests.support.connections.redis_cluster import clustered, redis_cluster
 from tests.support.databases import _django_db_helper
+from tests.support.deadlines import _allow_time_limits_if_alone
 from tests.support.environment import database_urls, missing
 from tests.support.servers import servers as run_servers
 
-__all__ = ["_django_db_helper", "clustered", "redis_cluster"]
+__all__ = ["_allow_time_limits_if_alone", "_django_db_helper", "clustered", "redis_cluster"]
 
 
 # Test users do not need a slow password hash.

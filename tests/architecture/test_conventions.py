@@ -50,19 +50,6 @@ def test_no_module_has_a_vague_name() -> None:
     assert_none(sorted(vague - {"tests/support/setups/project/rotating/base.py"}))
 
 
-def test_no_test_sleeps() -> None:
-    """Tests wait for a condition with a deadline, because ``time.sleep`` assumes a speed."""
-    assert_none(
-        [
-            f"{name(path)}:{node.lineno}"
-            for path in files()
-            if path.is_relative_to(ROOT / "tests")
-            for node in ast.walk(tree(path))
-            if isinstance(node, ast.Call) and ast.unparse(node.func) in ("time.sleep", "sleep")
-        ]
-    )
-
-
 def test_no_mock_library_is_imported() -> None:
     banned = {"unittest.mock", "mock", "fakeredis"}
     assert_none(

@@ -1,13 +1,40 @@
-"""An assertion that a call meets its deadline."""
+"""Upper limits on elapsed time, and short deadlines for the calls that must time out."""
 
 import time
-from collections.abc import Iterator
 from contextlib import contextmanager
+from types import SimpleNamespace
+
+import pytest
+
+#: A store's deadline while calls must succeed, even on a busy machine.
+GENEROUS_S = 10
+#: A store's deadline while calls must time out.
+SHORT_S = 0.3
+
+_running_test = SimpleNamespace(is_alone=False)
+
+
+@pytest.fixture(autouse=True)
+def _allow_time_limits_if_alone(request):
+    _running_test.is_alone = request.node.get_closest_marker("alone") is not None
 
 
 @contextmanager
-def within(deadline_s: float) -> Iterator[None]:
-    """Assert that the block finishes at most half a second after the deadline."""
-    begun = time.monotonic()
+def within(limit_s, *, slack_s=0.5):
+    """Assert that the block finishes within the limit plus the slack."""
+    __tracebackhide__ = True
+    if not _running_test.is_alone:
+        pytest.fail("A time limit needs a quiet machine: mark the test `alone`, or count instead.")
+    started = time.monotonic()
     yield
-    assert time.monotonic() - begun < deadline_s + 0.5
+    took_s = time.monotonic() - started
+    assert took_s < limit_s + slack_s, f"took {took_s:.2f} s, with a limit of {limit_s:g} s"
+
+
+@contextmanager
+def short_deadline(*stores):
+    """Give the stores a deadline of `SHORT_S` during the block."""
+    with pytest.MonkeyPatch.context() as patch:
+        for store in stores:
+            patch.setattr(store, "deadline_ms", round(SHORT_S * 1000))
+        yield

@@ -6,6 +6,8 @@ import time
 
 #: Long enough for a busy machine. Only a failing test waits this long.
 DEADLINE_S = 60
+#: For a condition that the expiry of a default lease, after 30 seconds, would also make true.
+BEFORE_EXPIRY_S = 20
 
 
 def until(condition, what="", *, within_s=DEADLINE_S, retry_on=()):
@@ -15,6 +17,7 @@ def until(condition, what="", *, within_s=DEADLINE_S, retry_on=()):
     An exception of the classes `retry_on` counts as a falsy value.
     """
     __tracebackhide__ = True
+    assert within_s >= BEFORE_EXPIRY_S, "a tighter limit needs `within()`"
     started = time.monotonic()
     while True:
         # Measured first, so that a stall of this process is followed by one more attempt.

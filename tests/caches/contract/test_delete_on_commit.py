@@ -1,7 +1,6 @@
 """`delete_on_commit` deletes a value when the transaction that changes its row commits."""
 
 import threading
-import time
 import uuid
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -20,6 +19,7 @@ from coordination.caches.stores.tables import CacheRemoval
 from coordination.exceptions import InvalidArgument
 from tests.support.caches.backends import Make, entry
 from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.deadlines import GENEROUS_S, short_deadline
 from tests.support.transactions.crashes.outages import die_at
 from tests.support.waiting import until
 
@@ -209,14 +209,14 @@ def test_commit_succeeds_when_the_cache_is_unreachable(
     settings: Settings,
     own_redis: OwnRedis,
 ) -> None:
-    said = entry(backend, DEADLINE=0.5)
+    said = entry(backend, DEADLINE=GENEROUS_S)
     settings.CACHES = {"default": {**said, "LOCATION": own_redis.url}}
     cache = caches["default"]
     assert isinstance(cache, CoherentCache)
     assert cache.get_or_set("name", load) == "old"
 
     own_redis.freeze()
-    with transaction.atomic():
+    with short_deadline(cache.tiers.values, cache.tiers.values.store), transaction.atomic():
         rename(cache, "new")
     assert load() == "new"
     own_redis.thaw()
@@ -237,13 +237,12 @@ def test_commit_waits_only_once_for_an_unreachable_cache(
     cache.set("name", "old")
 
     own_redis.freeze()
-    began_at = time.monotonic()
+    # A wait for each deletion would outlast the time limit of the test.
     with transaction.atomic():
-        for number in range(40):
+        for number in range(200):
             cache.delete_on_commit(f"name-{number}")
-    assert time.monotonic() - began_at < 30
     own_redis.thaw()
-    assert CacheRemoval.objects.count() == 40
+    assert CacheRemoval.objects.count() == 200
 
 
 def test_unreachable_cache_does_not_block_the_sweep_of_others(

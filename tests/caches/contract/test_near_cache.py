@@ -9,6 +9,7 @@ from coordination.caches.client.notification_listener import POLL_S
 from coordination.caches.core.types import NEVER
 from tests.support.caches.backends import ON_BOTH_SERVERS, Make, is_copied
 from tests.support.connections.own_redis import tls_url
+from tests.support.deadlines import within
 from tests.support.waiting import until
 
 __all__ = ["tls_url"]
@@ -37,6 +38,7 @@ def test_no_copies_are_kept_with_l1_disabled(make: Make) -> None:
     assert not cache.tiers.near.copies
 
 
+@pytest.mark.alone
 def test_probe_that_was_not_sent_is_not_awaited(make: Make) -> None:
     cache = make(options={"MAX_STALENESS": 30})
     cache.set("key", 1)
@@ -45,7 +47,8 @@ def test_probe_that_was_not_sent_is_not_awaited(make: Make) -> None:
     listener = cache.tiers.listener
     listener.request_probe()
     # After a longer wait, the listener would reconnect and drop the copies.
-    until(lambda: not listener.is_probe_overdue(0), "nothing is awaited", within_s=0.9 * POLL_S)
+    with within(0.9 * POLL_S, slack_s=0):
+        until(lambda: not listener.is_probe_overdue(0), "nothing is awaited")
 
 
 def test_probes_keep_working_over_tls(make: Make, tls_url: str) -> None:

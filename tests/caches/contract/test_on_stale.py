@@ -1,23 +1,24 @@
 """`ON_STALE` decides what a read does when no copy is fresh."""
 
-import time
-
 import pytest
 
 from coordination.caches.backends.coherent import CoherentCache
 from coordination.caches.core.types import NEVER
-from coordination.exceptions import StoreUnavailable
+from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from tests.support.caches.backends import Make, is_copied
 from tests.support.connections.own_redis import OwnRedis, own_redis
-from tests.support.waiting import until
+from tests.support.waiting import BEFORE_EXPIRY_S, pass_time, until
 
 __all__ = ["own_redis"]
 
 
 def copied(cache: CoherentCache) -> None:
     """Write a value and wait for a fresh local copy of it."""
-    cache.set("key", 1)
-    until(lambda: is_copied(cache, "key"), "there is a copy")
+    # On a busy machine, even a running server can miss the short deadline of these tests.
+    until(
+        lambda: cache.set("key", 1) or until(lambda: is_copied(cache, "key"), "there is a copy"),
+        retry_on=(StoreUnavailable, OutcomeUnknown),
+    )
 
 
 @pytest.mark.parametrize("end", ["freeze", "kill"])
@@ -44,8 +45,7 @@ def test_raise_fails_fast_during_an_outage_but_not_after_idling(
     cache = make(at=own_redis.url, options={"ON_STALE": "raise", "DEADLINE": 0.3})
     for _ in range(2):
         copied(cache)
-        quiet_at = time.monotonic()
-        until(lambda since=quiet_at: time.monotonic() - since > 0.3, "copies are old")
+        pass_time(0.3)  # until the copies are old
         assert cache.get("key") == 1
 
     own_redis.freeze()
@@ -83,4 +83,4 @@ def test_outage_is_detected_when_readers_find_no_idle_connection(
         assert cache.get("key") == 1
         return cache.tiers.near.fresh_at == NEVER
 
-    until(is_detected, "the outage is detected", within_s=10)
+    until(is_detected, "the outage is detected", within_s=BEFORE_EXPIRY_S)

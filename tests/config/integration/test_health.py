@@ -4,7 +4,6 @@ import os
 import signal
 import socket
 from collections.abc import Iterator
-from time import monotonic
 
 import pytest
 from django.conf import settings
@@ -14,6 +13,7 @@ from django.test import AsyncClient, Client
 from config import health
 from config.servers import Servers
 from config.servers.ports import free_port
+from tests.support.deadlines import within
 
 pytestmark = pytest.mark.django_db(databases=["default", "bank_a", "bank_b"], transaction=True)
 
@@ -45,11 +45,11 @@ async def test_readyz_is_200_when_all_is_there() -> None:
     assert await ready() == (200, {})
 
 
+@pytest.mark.alone
 async def test_readyz_answers_in_time_while_a_server_is_frozen(frozen_redis: None) -> None:
-    asked_at = monotonic()
-    status, problems = await ready()
-    assert (status, set(problems)) == (503, {"redis"})
-    assert monotonic() - asked_at < health.PROBE_TIMEOUT_S + 1
+    with within(health.PROBE_TIMEOUT_S, slack_s=1):
+        status, problems = await ready()
+        assert (status, set(problems)) == (503, {"redis"})
 
 
 async def test_readyz_names_each_database_that_is_down(monkeypatch: pytest.MonkeyPatch) -> None:

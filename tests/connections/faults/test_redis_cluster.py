@@ -1,6 +1,5 @@
 """Locks and counters survive failed and frozen cluster servers, and slot migrations."""
 
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
@@ -15,6 +14,7 @@ from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.locks.stores.redis import store as locks
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.connections.redis_cluster import RedisCluster
+from tests.support.deadlines import within
 from tests.support.waiting import until
 
 DEADLINE_S = 1.0
@@ -101,6 +101,7 @@ def test_replica_takes_over_locks_and_counters(
     assert later.token > grant.token
 
 
+@pytest.mark.alone
 def test_frozen_server_does_not_block_the_others(
     replicated: RedisCluster, victim: OwnRedis
 ) -> None:
@@ -115,10 +116,8 @@ def test_frozen_server_does_not_block_the_others(
     assert set(adding.many(calls)) == {1}
 
     victim.freeze()
-    began = time.monotonic()
-    replies = adding.many(calls)
-
-    assert time.monotonic() - began < 2 * DEADLINE_S
+    with within(DEADLINE_S, slack_s=DEADLINE_S):
+        replies = adding.many(calls)
     assert [isinstance(reply, OutcomeUnknown) for reply in replies] == there
     assert {reply for reply, hung in zip(replies, there, strict=True) if not hung} == {2}
     until(lambda: succeeds(stock.get), "the replica serves")

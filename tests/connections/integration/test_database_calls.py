@@ -3,7 +3,6 @@
 import itertools
 import os
 import signal
-import time
 import tracemalloc
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -19,13 +18,14 @@ from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from dashboard.format.timestamps import epoch_ms
 from tests.support.databases import WITH_LEDGERS
+from tests.support.deadlines import within
 from tests.support.runtime.interrupting import is_interrupted
 from tests.support.threads import at_once
 from tests.support.transactions import ledger
 
 pytestmark = WITH_LEDGERS
 
-DEADLINE_MS, SLACK_S = 300, 2.0
+DEADLINE_MS = 300
 """A time margin that allows for a busy machine, but is less than the slow statement's 3 s."""
 ONE = Statement("SELECT 1")
 
@@ -48,30 +48,26 @@ def stopped_processes(*pids: int) -> Iterator[None]:
             os.kill(pid, signal.SIGCONT)
 
 
-@contextmanager
-def within_the_deadline() -> Iterator[None]:
-    started = time.monotonic()
-    yield
-    assert time.monotonic() - started < DEADLINE_MS / 1000 + SLACK_S
-
-
+@pytest.mark.alone
 @pytest.mark.parametrize("statements", [1, 5])
 def test_frozen_server_times_out_at_the_deadline(statements: int) -> None:
-    with stopped("bank_a"), within_the_deadline():
+    with stopped("bank_a"), within(DEADLINE_MS / 1000):
         with pytest.raises(ConnectionLost, match="deadline") as lost:
             database.run("bank_a", *[ONE] * statements, deadline_ms=DEADLINE_MS)
     assert lost.value.applied is None
     assert database.run("bank_a", ONE)[0].rows == [(1,)]
 
 
+@pytest.mark.alone
 def test_slow_statement_times_out_at_the_deadline() -> None:
-    with within_the_deadline(), pytest.raises(ConnectionLost):
+    with within(DEADLINE_MS / 1000), pytest.raises(ConnectionLost):
         database.run("bank_a", Statement("SELECT pg_sleep(3)"), deadline_ms=DEADLINE_MS)
     assert database.run("bank_a", ONE)[0].rows == [(1,)]
 
 
+@pytest.mark.alone
 def test_one_frozen_server_does_not_hold_up_the_others() -> None:
-    with stopped("bank_a"), within_the_deadline():
+    with stopped("bank_a"), within(DEADLINE_MS / 1000):
         batches = [
             database.start(using, ONE, deadline_ms=DEADLINE_MS) for using in ("bank_a", "bank_b")
         ]
@@ -81,8 +77,9 @@ def test_one_frozen_server_does_not_hold_up_the_others() -> None:
             batches[0].replies()
 
 
+@pytest.mark.alone
 def test_a_server_that_freezes_inside_a_block_leaves_a_usable_connection() -> None:
-    with within_the_deadline(), pytest.raises(ConnectionLost):
+    with within(DEADLINE_MS / 1000), pytest.raises(ConnectionLost):
         with transaction.atomic(using="bank_a"), stopped("bank_a"):
             database.run("bank_a", ONE, deadline_ms=DEADLINE_MS)
 

@@ -169,10 +169,15 @@ def test_unresponsive_host_is_skipped(both: Pair) -> None:
         ports = f"{silent.getsockname()[1]},{both.primary.port}"
         with alias(both, ports):
             pool = PostgreSQLPool(OURS, store=OURS)
-            assert pool.run("SELECT 1", (), deadline_ms=2_000) == [("1",)]
+            assert pool.run("SELECT 1", (), deadline_ms=4_000) == [("1",)]
             pool.drop()
+            silent.accept()[0].close()
+
             # The next connection tries the server that responded first.
-            assert pool.run("SELECT 1", (), deadline_ms=500) == [("1",)]
+            assert pool.run("SELECT 1", (), deadline_ms=10_000) == [("1",)]
+            silent.setblocking(False)
+            with pytest.raises(BlockingIOError):
+                silent.accept()
 
 
 def test_pool_moves_from_a_standby_to_the_next_host(both: Pair) -> None:

@@ -164,7 +164,7 @@ def test_removed_server_is_ignored_and_disconnected(
 
         assert cluster.exchange([("SET", key, 1) for key in KEYS], ends_at) == [b"OK"] * len(KEYS)
         with removed.client() as client:
-            until(lambda: len(client.client_list()) == 1, "we have left it", within_s=5)
+            until(lambda: len(client.client_list()) == 1, "we have left it")
     finally:
         removed.kill()
 

@@ -6,7 +6,8 @@ import select
 import socket
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -21,12 +22,10 @@ from coordination.exceptions import (
     StoreUnavailable,
 )
 from tests.support.connections.own_redis import CuttingProxy, OwnRedis, own_redis, tls_url
+from tests.support.deadlines import within
 from tests.support.runtime.forked_child import fork, succeeded
 
 __all__ = ["own_redis", "tls_url"]
-
-LATE_S = 1.9
-"""Allows for a busy machine, but still fails a call that uses the default deadline of 2 s."""
 
 
 @pytest.fixture
@@ -36,11 +35,13 @@ def store(own_redis: OwnRedis) -> Iterator[RedisStore]:
     store.close()
 
 
-def _took(call: Callable[[], object], error: type[Exception]) -> float:
+@contextmanager
+def times_out(error: type[Exception], *, after_s: float) -> Iterator[None]:
+    """Assert that the block raises `error` at its deadline, neither sooner nor much later."""
     started = time.monotonic()
-    with pytest.raises(error):
-        call()
-    return time.monotonic() - started
+    with within(after_s), pytest.raises(error):
+        yield
+    assert time.monotonic() - started > after_s - 0.05
 
 
 def test_replies_come_as_redis_sent_them(store: RedisStore) -> None:
@@ -127,30 +128,30 @@ def test_refused_connection_raises_store_unavailable() -> None:
     assert "secret" not in str(caught.value)
 
 
+@pytest.mark.alone
 def test_a_frozen_server_gives_an_error_within_the_deadline(
     store: RedisStore, own_redis: OwnRedis
 ) -> None:
     store.call("PING")
     own_redis.freeze()
 
-    known = _took(lambda: store.call("INCR", "n", deadline_ms=300), OutcomeUnknown)
-    fresh = _took(lambda: store.call("INCR", "n", deadline_ms=300), OutcomeUnknown)
-
-    assert 0.25 < known < LATE_S
-    assert 0.25 < fresh < LATE_S
+    for _connection in ("known", "fresh"):
+        with times_out(OutcomeUnknown, after_s=0.3):
+            store.call("INCR", "n", deadline_ms=300)
 
 
+@pytest.mark.alone
 def test_a_frozen_server_behind_a_login_gives_an_error_within_the_deadline(
     own_redis: OwnRedis,
 ) -> None:
     store = RedisStore("redis", f"redis://:word@127.0.0.1:{own_redis.port}/1")
     own_redis.freeze()
 
-    took = _took(lambda: store.call("INCR", "n", deadline_ms=300), StoreUnavailable)
+    with times_out(StoreUnavailable, after_s=0.3):
+        store.call("INCR", "n", deadline_ms=300)
 
-    assert 0.25 < took < LATE_S
 
-
+@pytest.mark.alone
 def test_a_request_that_does_not_fit_the_socket_keeps_the_deadline(
     store: RedisStore, own_redis: OwnRedis
 ) -> None:
@@ -158,13 +159,14 @@ def test_a_request_that_does_not_fit_the_socket_keeps_the_deadline(
     own_redis.freeze()
     large = "x" * 50_000_000
 
-    took = _took(lambda: store.call("SET", "n", large, deadline_ms=300), StoreUnavailable)
+    with times_out(StoreUnavailable, after_s=0.3):
+        store.call("SET", "n", large, deadline_ms=300)
 
-    assert took < LATE_S
     own_redis.thaw()
     assert store.call("GET", "n") is None
 
 
+@pytest.mark.alone
 def test_a_reply_that_trickles_in_keeps_the_deadline() -> None:
     stop = threading.Event()
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -180,31 +182,27 @@ def test_a_reply_that_trickles_in_keeps_the_deadline() -> None:
         thread.start()
         store = RedisStore("redis", f"redis://127.0.0.1:{listener.getsockname()[1]}/0")
 
-        took = _took(lambda: store.call("GET", "x", deadline_ms=400), OutcomeUnknown)
+        with times_out(OutcomeUnknown, after_s=0.4):
+            store.call("GET", "x", deadline_ms=400)
         stop.set()
         thread.join(timeout=20)
 
-    assert 0.35 < took < LATE_S
-
 
 def test_a_blocking_command_may_wait_longer_than_the_deadline(store: RedisStore) -> None:
-    reply = store.blocking("BLPOP", "empty", 0.5, block_ms=500, deadline_ms=300)
+    reply = store.blocking("BLPOP", "empty", 1.6, block_ms=1_600, deadline_ms=1_500)
 
     assert reply is None
 
 
+@pytest.mark.alone
 def test_a_frozen_server_ends_a_blocking_command_too(
     store: RedisStore, own_redis: OwnRedis
 ) -> None:
     store.call("PING")
     own_redis.freeze()
 
-    took = _took(
-        lambda: store.blocking("BLPOP", "empty", 0.2, block_ms=200, deadline_ms=300),
-        OutcomeUnknown,
-    )
-
-    assert 0.45 < took < LATE_S
+    with times_out(OutcomeUnknown, after_s=0.5):
+        store.blocking("BLPOP", "empty", 0.2, block_ms=200, deadline_ms=300)
 
 
 def test_lost_reply_raises_outcome_unknown_and_the_command_runs_once(own_redis: OwnRedis) -> None:
@@ -346,6 +344,7 @@ def test_invalid_url_is_rejected_before_connecting(location: str) -> None:
         RedisStore("redis", location)
 
 
+@pytest.mark.alone
 async def test_the_asyncio_connection_waits_for_a_stream_and_keeps_its_deadline(
     own_redis: OwnRedis,
 ) -> None:
@@ -358,10 +357,9 @@ async def test_the_asyncio_connection_waits_for_a_stream_and_keeps_its_deadline(
 
     assert (await waiting)[0][0] == b"feed"
     own_redis.freeze()
-    started = time.monotonic()
-    with pytest.raises(OutcomeUnknown):
-        await writer.call("PING", deadline_ms=200)
-    assert time.monotonic() - started < LATE_S
+    with within(0.2):
+        with pytest.raises(OutcomeUnknown):
+            await writer.call("PING", deadline_ms=200)
     own_redis.thaw()
     assert await writer.call("PING") == b"PONG"
     await reader.aclose()

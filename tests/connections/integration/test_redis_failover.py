@@ -13,6 +13,7 @@ from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from tests.support.connections.losing_proxy import LosingProxy
 from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.deadlines import GENEROUS_S, short_deadline
 
 __all__ = ["own_redis"]
 
@@ -68,13 +69,13 @@ def test_replica_rejects_a_write_without_applying_it(
 def test_one_timeout_drops_all_idle_connections(
     address: LosingProxy, own_redis: OwnRedis, other_redis: OwnRedis
 ) -> None:
-    store = RedisStore("redis", address.url, options={"deadline_ms": 300})
+    store = RedisStore("redis", address.url, options={"deadline_ms": GENEROUS_S * 1000})
     wait = ("BLPOP", "nothing", 0.1)
     with ThreadPoolExecutor(4) as threads:  # each leaves an idle connection in the pool
         list(threads.map(lambda _: store.blocking(*wait, block_ms=100), range(4)))
     own_redis.freeze()
     address.lead_to(other_redis.port)
-    with pytest.raises(OutcomeUnknown):
+    with short_deadline(store), pytest.raises(OutcomeUnknown):
         store.call("INCR", "n")
     assert [store.call("INCR", "n") for _ in range(4)] == [1, 2, 3, 4]
     own_redis.thaw()

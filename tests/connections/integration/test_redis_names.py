@@ -1,26 +1,19 @@
 """Optimistic values in Redis: server failures and the event history."""
 
-import time
+from contextlib import ExitStack
 
 import pytest
-from pytest_django import Settings
 
 from coordination import optimistic
 from coordination.connections.redis.store import RedisStore
 from coordination.exceptions import ConflictError, OutcomeUnknown, StoreUnavailable
 from coordination.versions.core.types import ABSENT
 from coordination.versions.stores.redis.store import RedisVersions
-from tests.support.connections.own_redis import CuttingProxy, OwnRedis, as_only_store, own_redis
+from tests.support.connections.own_redis import CuttingProxy, OwnRedis, own, own_redis, unresponsive
+from tests.support.deadlines import SHORT_S, within
 from tests.support.runtime.forked_child import fork, succeeded
 
-__all__ = ["own_redis"]
-
-DEADLINE_S = 0.3
-
-
-@pytest.fixture
-def own(own_redis: OwnRedis, settings: Settings) -> OwnRedis:
-    return as_only_store(own_redis, settings, deadline_s=DEADLINE_S)
+__all__ = ["own", "own_redis"]
 
 
 def write(name: str, value: object) -> None:
@@ -59,22 +52,22 @@ def test_a_server_that_freezes_and_thaws_within_the_deadline_applies_once(own: O
     assert read("a") == (1, 1)
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize("moment", ["read", "write", "verify"])
 def test_a_frozen_server_is_an_error_within_the_deadline(own: OwnRedis, moment: str) -> None:
-    started = time.monotonic()
-    try:
-        with pytest.raises((OutcomeUnknown, StoreUnavailable)):
-            if moment == "read":
-                own.freeze()
-            for attempt in optimistic("a"):
-                with attempt as a:
-                    if moment == "write":
-                        a.set(1)
-                    own.freeze()
-                    started = time.monotonic()
-        assert time.monotonic() - started < DEADLINE_S + 0.5
-    finally:
-        own.thaw()
+    with ExitStack() as outage, pytest.raises((OutcomeUnknown, StoreUnavailable)):
+
+        def freeze() -> None:
+            outage.enter_context(unresponsive(own))
+            outage.enter_context(within(SHORT_S))
+
+        if moment == "read":
+            freeze()
+        for attempt in optimistic("a"):
+            with attempt as a:
+                if moment == "write":
+                    a.set(1)
+                freeze()
 
 
 def test_version_reused_after_data_loss_is_a_conflict(own: OwnRedis) -> None:

@@ -13,15 +13,14 @@ from coordination import lock
 from coordination.locks.stores.backends import lock_store
 from coordination.locks.stores.redis.store import RedisLocks
 from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.locks.notifications import LONG_WAIT_S, without_polling
 from tests.support.locks.redis_locks import own
 from tests.support.locks.store_requests import held
-from tests.support.waiting import until
+from tests.support.waiting import BEFORE_EXPIRY_S, until
 
-__all__ = ["own", "own_redis"]
+__all__ = ["own", "own_redis", "without_polling"]
 
 SECONDS = 4
-WOKEN_WITHIN_S = 0.7
-"""Shorter than a waiter's polling interval, so only a notification is this fast."""
 
 
 def output_of(module: str, argument: int) -> str:
@@ -51,9 +50,10 @@ def test_waiters_are_still_notified_after_interrupted_waits() -> None:
 
     assert counts["interrupted"] > 20
     assert counts["granted"] > 20
-    assert counts["slowest_s"] < WOKEN_WITHIN_S
+    assert counts["woken"] == 5
 
 
+@pytest.mark.usefixtures("without_polling")
 def test_next_waiter_takes_over_an_abandoned_reader_role(own: OwnRedis) -> None:
     store = lock_store("redis")
     assert isinstance(store, RedisLocks)
@@ -64,7 +64,7 @@ def test_next_waiter_takes_over_an_abandoned_reader_role(own: OwnRedis) -> None:
     heard = threading.Event()
 
     def second() -> None:
-        lock("a", renew=False).acquire(wait=10)
+        lock("a", renew=False).acquire(wait=LONG_WAIT_S)
         heard.set()
 
     with ThreadPoolExecutor() as pool:
@@ -72,4 +72,4 @@ def test_next_waiter_takes_over_an_abandoned_reader_role(own: OwnRedis) -> None:
         until(lambda: len(lock("a").info().waiters) == 1)
         until(lambda: bells._reader.get(None) not in (None, gone))
         first.release()
-        assert heard.wait(WOKEN_WITHIN_S)
+        assert heard.wait(BEFORE_EXPIRY_S)

@@ -1,7 +1,6 @@
 """Concord uses the session timeout that the server granted, not the requested one."""
 
 import contextlib
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -11,6 +10,7 @@ from coordination.doctor import zookeeper_rabbitmq
 from coordination.exceptions import CoordinationError
 from coordination.membership.stores.backends import member_store
 from tests.support.connections.own_zookeeper import OwnZooKeeper
+from tests.support.deadlines import within
 from tests.support.locks.zookeeper_store import frozen, root, use
 from tests.support.waiting import pass_time, until
 
@@ -32,6 +32,7 @@ def long_session(server, use, root):
     use(f"{server.hosts}{root}", deadline_s=30, session_s=60)
 
 
+@pytest.mark.alone
 def test_holder_learns_of_a_silent_server_before_the_granted_session_ends(server):
     """Steady requests stop kazoo's pings, and none times out, so neither reveals the frozen
     server.
@@ -43,11 +44,10 @@ def test_holder_learns_of_a_silent_server_before_the_granted_session_ends(server
             counter("stock").get()
 
     with ThreadPoolExecutor(32) as threads, frozen(server):
-        started = time.monotonic()
-        while grant.lost is None and time.monotonic() - started < GRANTED_S:
-            threads.submit(read)
-            pass_time(0.25)
-        assert grant.lost is not None
+        with within(GRANTED_S, slack_s=0):
+            while grant.lost is None:
+                threads.submit(read)
+                pass_time(0.25)
 
 
 def test_member_lease_and_doctor_use_the_latest_granted_session_timeout(server):

@@ -39,13 +39,11 @@ def test_sliding_limit_holds_in_every_interval(name: str) -> None:
     per, most = 0.3, 5
     limit = counter.rate_limit(name, limit=most, per=per, sliding=True)
     passed: list[tuple[float, float]] = []
-    ends_at = time.monotonic() + 1.2
-    while time.monotonic() < ends_at:
+    while len(passed) < 4 * most:
         began = time.monotonic()
         if limit.hit():
             passed.append((began, time.monotonic()))
 
-    assert len(passed) >= 2 * most
     for first, last in zip(passed, passed[most:], strict=False):
         # More than one window passed between the start of the first hit and the end of the last.
         assert last[1] - first[0] > per

@@ -22,7 +22,7 @@ from coordination.observing.polling_loop import drain
 from coordination.observing.rebuild import rebuild
 from coordination.observing.records import Verdict, Violation
 from coordination.observing.tables import Cursor
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis, own_redis, unresponsive
 from tests.support.counters.counter_observing import (
     an_auditor,
     an_importer,
@@ -305,9 +305,8 @@ def test_unreachable_store_is_reported_without_a_violation(
     count("a", 1)
     judged()
     asking = comparing()
-    own.freeze()
-    verdict = audit(asking)
-    own.thaw()
+    with unresponsive(own):
+        verdict = audit(asking)
 
     assert verdict.evidence["not_compared"] == "redis"
     assert not Violation.objects.exists()

@@ -11,7 +11,7 @@ from coordination.counters.observe.records import CounterRecord
 from coordination.counters.stores.redis.store import shard_of, shard_prefix
 from coordination.observing.polling_loop import drain
 from coordination.observing.tables import Cursor, Event
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis, own_redis, unresponsive
 from tests.support.counters.counter_observing import (
     an_importer,
     an_observer,
@@ -150,9 +150,8 @@ def test_import_catches_up_after_an_outage(own: OwnRedis) -> None:
     count("a", 1)
     observe()
     importer = an_importer()
-    own.freeze()
-    frozen = importer.step()
-    own.thaw()
+    with unresponsive(own):
+        frozen = importer.step()
     count("a", 1)
     observe()
 

@@ -2,7 +2,6 @@
 
 import secrets
 import threading
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -27,6 +26,7 @@ from coordination.exceptions import BoundExceeded, InvalidArgument, OutcomeUnkno
 from tests.support.connections.postgresql_proxy import PostgresProxy, proxied
 from tests.support.counters.counter_operations import VERBS
 from tests.support.counters.counter_stores import _django_db_helper
+from tests.support.deadlines import SHORT_S, short_deadline, within
 from tests.support.locks.postgresql_locks import frozen
 from tests.support.table_statistics import rows_read
 from tests.support.threads import at_once, disconnected
@@ -35,7 +35,6 @@ from tests.support.waiting import until
 
 __all__ = ["_django_db_helper"]
 
-DEADLINE_S = 0.4
 STORE = "counters"
 
 pytestmark = pytest.mark.django_db(transaction=True)
@@ -56,7 +55,7 @@ def store(settings: Settings) -> None:
 
 @pytest.fixture
 def hasty(store: None, settings: Settings) -> None:
-    configured(settings, deadline_s=DEADLINE_S)
+    configured(settings, deadline_s=SHORT_S)
 
 
 @pytest.fixture
@@ -116,26 +115,25 @@ def written_by_another(c: Counter, op_id: str | None = None) -> Iterator[None]:
             writing.result(20)
 
 
+@pytest.mark.alone
 @pytest.mark.usefixtures("hasty")
 def test_change_that_timed_out_on_the_row_lock_is_never_applied() -> None:
     c = counter("a")
     c.add(1)
     with written_by_another(c):
-        begun = time.monotonic()
-        with pytest.raises(StoreUnavailable):
-            c.add(100)
-        assert time.monotonic() - begun < DEADLINE_S + 0.5
+        with within(SHORT_S):
+            with pytest.raises(StoreUnavailable):
+                c.add(100)
 
     assert c.read() == (11, 2)
 
 
-@pytest.mark.usefixtures("hasty")
 def test_lock_timeout_marks_the_transaction_for_rollback() -> None:
     c = counter("a")
     c.add(1)
     with written_by_another(c), transaction.atomic():
         counter("b").add(1)
-        with pytest.raises(StoreUnavailable):
+        with short_deadline(counter_store(STORE)), pytest.raises(StoreUnavailable):
             c.add(100)
         with pytest.raises(transaction.TransactionManagementError):
             counter("b").add(1)
@@ -143,16 +141,16 @@ def test_lock_timeout_marks_the_transaction_for_rollback() -> None:
     assert (c.get(), counter("b").get()) == (11, 0)
 
 
+@pytest.mark.alone
 @pytest.mark.usefixtures("hasty")
 def test_a_frozen_server_is_an_error_within_the_deadline(servers: Servers) -> None:
     c = counter("a")
     c.get()
     with frozen(servers):
         for call in (c.get, lambda: c.add(1), lambda: c.add_many([1]), lambda: c.set(1), c.history):
-            begun = time.monotonic()
-            with pytest.raises((OutcomeUnknown, StoreUnavailable)):
-                call()
-            assert time.monotonic() - begun < DEADLINE_S + 0.5
+            with within(SHORT_S):
+                with pytest.raises((OutcomeUnknown, StoreUnavailable)):
+                    call()
     until(lambda: _answers(c.get))
     # Each call that was sent may have been applied, at most once.
     assert c.get() in range(4)

@@ -1,6 +1,5 @@
 """Counters in Redis when the reply, the server or its memory fails."""
 
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -24,20 +23,19 @@ from coordination.exceptions import (
     OutcomeUnknown,
     StoreUnavailable,
 )
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis, own_redis, unresponsive
 from tests.support.connections.postgresql_proxy import PostgresProxy
 from tests.support.counters.counter_operations import VERBS
+from tests.support.deadlines import GENEROUS_S, SHORT_S, within
 
 __all__ = ["own_redis"]
-
-DEADLINE_S = 0.5
 
 
 @pytest.fixture
 def use(settings: Settings) -> Callable[..., None]:
     """Configure a Redis server as the counter store."""
 
-    def use(url: str, *, deadline_s: float = DEADLINE_S) -> None:
+    def use(url: str, *, deadline_s: float = GENEROUS_S) -> None:
         store = {"BACKEND": "redis", "LOCATION": url, "OPTIONS": {"DEADLINE": deadline_s}}
         settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}}
 
@@ -57,7 +55,7 @@ def own(own_redis: OwnRedis, use: Callable[..., None]) -> OwnRedis:
 def proxy(own: OwnRedis, use: Callable[..., None]) -> Iterator[PostgresProxy]:
     """Put a proxy in front of the server, to drop replies after the server has applied the call."""
     with PostgresProxy(own.port) as proxy:
-        use(f"redis://127.0.0.1:{proxy.port}/0", deadline_s=5)
+        use(f"redis://127.0.0.1:{proxy.port}/0")
         yield proxy
         use(own.url)
 
@@ -271,11 +269,11 @@ def test_values_and_results_survive_a_restart(tmp_path: Path, use: Callable[...,
         server.kill()
 
 
+@pytest.mark.alone
 def test_a_frozen_server_is_an_error_within_the_deadline(own: OwnRedis) -> None:
     c, limit = counter("a"), counter.rate_limit("a", limit=5, per=60)
     c.get()
-    own.freeze()
-    try:
+    with unresponsive(own):
         for call in (
             c.get,
             c.read,
@@ -286,25 +284,19 @@ def test_a_frozen_server_is_an_error_within_the_deadline(own: OwnRedis) -> None:
             c.history,
             limit.hit,
         ):
-            begun = time.monotonic()
-            with pytest.raises((OutcomeUnknown, StoreUnavailable)):
-                call()
-            assert time.monotonic() - begun < DEADLINE_S + 0.5
-    finally:
-        own.thaw()
+            with within(SHORT_S):
+                with pytest.raises((OutcomeUnknown, StoreUnavailable)):
+                    call()
 
 
+@pytest.mark.alone
 async def test_a_frozen_server_is_an_error_for_asyncio_too(own: OwnRedis) -> None:
     c = counter("a")
     c.get()
-    own.freeze()
-    try:
-        begun = time.monotonic()
-        with pytest.raises((OutcomeUnknown, StoreUnavailable)):
-            await c.aadd(1)
-        assert time.monotonic() - begun < DEADLINE_S + 0.5
-    finally:
-        own.thaw()
+    with unresponsive(own):
+        with within(SHORT_S):
+            with pytest.raises((OutcomeUnknown, StoreUnavailable)):
+                await c.aadd(1)
 
 
 def test_stream_ids_increase_after_the_clock_is_set_back(own: OwnRedis) -> None:

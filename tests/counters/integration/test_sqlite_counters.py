@@ -4,7 +4,6 @@ import signal
 import sqlite3
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext
@@ -19,11 +18,11 @@ from coordination.connections.sqlite.django_file import DjangoFile
 from coordination.counters.stores.sqlite import store
 from coordination.exceptions import StoreUnavailable
 from tests.support.counters.counter_stores import LITE, _django_db_helper, sqlite_counters
+from tests.support.deadlines import SHORT_S, within
 from tests.support.transactions.ledger import execute
 
 __all__ = ["_django_db_helper", "sqlite_counters"]
 
-DEADLINE_S = 0.4
 HOLDER = """
 import sqlite3, sys
 connection = sqlite3.connect(sys.argv[1], isolation_level=None)
@@ -45,7 +44,7 @@ def _stored(sqlite_counters: str, settings: Settings) -> None:
 @pytest.fixture
 def hasty(_stored: None, settings: Settings) -> None:
     stores = django_settings.COORDINATION["STORES"]
-    mine = stores[LITE] | {"OPTIONS": {"DEADLINE": DEADLINE_S}}
+    mine = stores[LITE] | {"OPTIONS": {"DEADLINE": SHORT_S}}
     settings.COORDINATION = django_settings.COORDINATION | {"STORES": stores | {LITE: mine}}
 
 
@@ -68,6 +67,7 @@ def held_by_another() -> Iterator[subprocess.Popen[str]]:
         holder.communicate()
 
 
+@pytest.mark.alone
 @pytest.mark.usefixtures("hasty")
 def test_a_process_stopped_in_the_middle_of_a_change_is_an_error_within_the_deadline() -> None:
     c = counter("a")
@@ -75,10 +75,9 @@ def test_a_process_stopped_in_the_middle_of_a_change_is_an_error_within_the_dead
     with held_by_another() as holder:
         holder.send_signal(signal.SIGSTOP)
         for call in (lambda: c.add(1), lambda: c.set(5), lambda: c.add_many([1, 2])):
-            begun = time.monotonic()
-            with pytest.raises(StoreUnavailable, match="locked"):
-                call()
-            assert time.monotonic() - begun < DEADLINE_S + 0.5
+            with within(SHORT_S):
+                with pytest.raises(StoreUnavailable, match="locked"):
+                    call()
         assert c.get() == 1
 
     # The process was killed mid-transaction, so its change is rolled back.

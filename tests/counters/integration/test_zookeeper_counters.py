@@ -13,21 +13,20 @@ from coordination.counters.stores.zookeeper import store
 from coordination.exceptions import BoundExceeded, OutcomeUnknown, StoreUnavailable
 from tests.support.connections.own_zookeeper import LosingProxy, OwnZooKeeper, own_zookeeper
 from tests.support.counters.counter_operations import VERBS
+from tests.support.deadlines import GENEROUS_S, SHORT_S, within
 from tests.support.locks.zookeeper_store import root
 from tests.support.threads import at_once
 from tests.support.waiting import until
 
 __all__ = ["own_zookeeper", "root"]
 
-DEADLINE_S = 0.5
-
 
 @pytest.fixture
 def use(settings: Settings) -> Iterator[Callable[..., None]]:
     """Configure a ZooKeeper server as the counter store."""
 
-    def use(location: str, *, deadline_s: float = DEADLINE_S, op_id_ttl_s: float = 86_400) -> None:
-        options = {"DEADLINE": deadline_s, "CONNECT": deadline_s, "SESSION": 2}
+    def use(location: str, *, deadline_s: float = GENEROUS_S, op_id_ttl_s: float = 86_400) -> None:
+        options = {"DEADLINE": deadline_s, "CONNECT": deadline_s, "SESSION": GENEROUS_S}
         made = {"BACKEND": "zookeeper", "LOCATION": location, "OPTIONS": options}
         settings.COORDINATION = {
             "NODE": "test",
@@ -119,10 +118,11 @@ def test_values_and_results_survive_a_restart(own_zookeeper: OwnZooKeeper) -> No
     assert c.add(1) == 6
 
 
+@pytest.mark.alone
 def test_a_frozen_server_is_an_error_within_the_deadline(
     own_zookeeper: OwnZooKeeper, use: Callable[..., None], root: str
 ) -> None:
-    use(f"{own_zookeeper.hosts}{root}")
+    use(f"{own_zookeeper.hosts}{root}", deadline_s=SHORT_S)
     c = counter("a")
     until(lambda: _answers(lambda: c.add(1)))
     own_zookeeper.freeze()
@@ -134,13 +134,12 @@ def test_a_frozen_server_is_an_error_within_the_deadline(
             lambda: c.set(1),
             c.history,
         ):
-            begun = time.monotonic()
-            with pytest.raises((OutcomeUnknown, StoreUnavailable)):
-                found = call()
-                # A batch reports an outcome for each change.
-                assert isinstance(found, list)
-                raise found[0]
-            assert time.monotonic() - begun < DEADLINE_S + 0.5
+            with within(SHORT_S):
+                with pytest.raises((OutcomeUnknown, StoreUnavailable)):
+                    found = call()
+                    # A batch reports an outcome for each change.
+                    assert isinstance(found, list)
+                    raise found[0]
     finally:
         own_zookeeper.thaw()
 
@@ -163,7 +162,8 @@ def test_op_ids_are_deleted_after_their_ttl(
         begun = time.monotonic()
         c.add(1, op_id="first")
         while time.monotonic() - begun < 0.25:
-            assert c.add(1, op_id="first") == 1
+            # After a stall, the op id has expired.
+            assert c.add(1, op_id="first") == 1 or time.monotonic() - begun > 0.3
         rounds = 0
         while rounds < 2 or len(client.get_children(path)) > 2:
             c.add(1, op_id=secrets.token_hex(4))

@@ -1,7 +1,6 @@
 """Live lists keep their order and the focus, and recover after an outage."""
 
 import re
-import time
 from collections.abc import Callable
 from dataclasses import dataclass
 
@@ -12,6 +11,7 @@ from tests.support.dashboard.browser.pages import MARKS, OpenTab, live
 from tests.support.dashboard.locks import Teller, again, held, queued, record
 from tests.support.dashboard.transactions import Story, observe
 from tests.support.dashboard.users import Web, viewer
+from tests.support.deadlines import within
 
 pytestmark = MARKS
 
@@ -138,11 +138,10 @@ def test_the_page_goes_stale_when_the_server_dies_and_recovers_without_reload(
         shown.comes()
         expect(page.locator("#live b")).to_have_text(re.compile(r"Stale ([5-9]|\d\d) s"))
         web.start()
-        back_at = time.monotonic()
-        live(page)
-        expect(page.locator(row(shown))).to_contain_text(shown.says)
-        expect(page.locator("#rows tr")).to_have_count(ROWS + 1)
-        assert time.monotonic() - back_at < BACK_WITHIN_S
+        with within(BACK_WITHIN_S, slack_s=0):
+            live(page)
+            expect(page.locator(row(shown))).to_contain_text(shown.says)
+            expect(page.locator("#rows tr")).to_have_count(ROWS + 1)
         live(fresh, shown.address)
         expect(fresh.locator("#rows tr")).to_have_count(ROWS + 1)
         assert static_cells(page) == static_cells(fresh)

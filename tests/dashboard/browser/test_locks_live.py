@@ -24,13 +24,14 @@ from tests.support.dashboard.locks import (
     save,
 )
 from tests.support.dashboard.users import Web
+from tests.support.deadlines import within
 from tests.support.waiting import until
 
 pytestmark = MARKS
 
 LOCKS = 5_000
 A_BATCH = 200
-SEEN_WITHIN_MS = 2_000
+SEEN_WITHIN_S = 2
 FRAME_MS_MAX = 1_000
 """Generous, because test machines are busy and a frozen page would be seconds late."""
 REASON = "the worker is gone, ticket 3390"
@@ -122,11 +123,9 @@ def test_five_thousand_locks_change_and_the_page_stays_quick(web: Web, open_tab:
                 )
                 # The background thread also publishes events. A lock in the fake observer
                 # serializes them.
-                told_at = page.evaluate("performance.now()")
-                teller.tell(watched)
-                page.wait_for_function("() => window.seenAt !== null", timeout=30_000)
-                took = page.evaluate("window.seenAt") - told_at
-                assert took < SEEN_WITHIN_MS, f"seen after {took:.0f} ms"
+                with within(SEEN_WITHIN_S, slack_s=0):
+                    teller.tell(watched)
+                    page.wait_for_function("() => window.seenAt !== null", timeout=30_000)
                 assert page.locator("#rows tr").count() <= PAGE_ROWS
             assert done[0] >= 5_000
         assert page.evaluate("document.getElementsByTagName('*').length") < 3_500

@@ -1,5 +1,7 @@
 """The demo's mail room delivers statements, produces dead letters, and stops on request."""
 
+import threading
+
 import pytest
 
 from coordination import queue
@@ -43,7 +45,11 @@ def test_the_post_room_outlives_an_outage_of_its_store(own: OwnRedis) -> None:
     assert statements().stats().in_flight == 0
 
 
-def test_rate_of_zero_starts_no_threads() -> None:
-    room = MailRoom(0)
+@pytest.mark.parametrize(("rate", "has_threads"), [(0, False), (1, True)])
+def test_rate_of_zero_starts_no_threads(own: OwnRedis, rate: int, has_threads: bool) -> None:
+    room, before = MailRoom(rate), set(threading.enumerate())
     room.start()
-    room.stop(within_s=0)
+    started = set(threading.enumerate()) - before
+    room.stop(within_s=15)
+
+    assert bool(started) == has_threads

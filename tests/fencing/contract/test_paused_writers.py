@@ -27,7 +27,7 @@ def test_a_holder_paused_past_its_lease_is_refused_by_the_row(using: str) -> Non
     name = f"account:{using}"
     account = Account()
     first = taken(name, ttl=0.2, renew=False)
-    account.save(token=first, using=using)
+    account.save(token=first.token, using=using)
     later = taken(name)  # the first holder's lease has expired
     twin = Account.objects.using(using).get(pk=account.pk)
     twin.balance = 2

@@ -2,7 +2,6 @@
 
 import os
 import signal
-import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -24,7 +23,8 @@ from coordination.exceptions import (
 from coordination.fencing.core.types import FencedReading, FencedWriteId
 from coordination.fencing.stores.redis.store import RedisFencedValueStore, _shard
 from coordination.models import UNFENCED
-from tests.support.connections.own_redis import CuttingProxy, OwnRedis, own_redis
+from tests.support.connections.own_redis import CuttingProxy, OwnRedis, own_redis, unresponsive
+from tests.support.deadlines import GENEROUS_S, SHORT_S, within
 from tests.support.guarded.installing import _django_db_helper
 from tests.support.locks.store_requests import held
 from tests.support.runtime.forked_child import fork, succeeded
@@ -35,7 +35,6 @@ __all__ = ["_django_db_helper", "own_redis"]
 # Rejected writes are recorded in the coordinator's database.
 pytestmark = pytest.mark.django_db(transaction=True)
 
-DEADLINE_S = 0.3
 HUGE = 2**53 - 1
 
 
@@ -45,7 +44,7 @@ def own(own_redis: OwnRedis, settings: Settings) -> OwnRedis:
     redis = {
         "BACKEND": "redis",
         "LOCATION": own_redis.url,
-        "OPTIONS": {"DEADLINE": DEADLINE_S},
+        "OPTIONS": {"DEADLINE": GENEROUS_S},
     }
     database = {"BACKEND": "database", "USING": "default"}
     settings.COORDINATION = {
@@ -93,7 +92,7 @@ def test_paused_lock_holder_cannot_write_after_it_resumes(
 
     def stopped() -> bool:
         grant = held(lock("a", ttl=0.5).acquire())
-        fenced_value("a").set("first", token=grant)
+        fenced_value("a").set("first", token=grant.token)
         os.write(held_now[1], b"x")
         os.read(go_on[0], 1)  # the process is paused here, including its lease renewal
         refused = 0
@@ -276,6 +275,7 @@ def test_concurrent_writers_never_lower_the_token(own: OwnRedis) -> None:
     assert order == sorted(order)
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize("verb", ["read", "set", "delete"])
 def test_a_frozen_server_is_an_error_within_the_deadline(own: OwnRedis, verb: str) -> None:
     value = fenced_value("a")
@@ -284,14 +284,10 @@ def test_a_frozen_server_is_an_error_within_the_deadline(own: OwnRedis, verb: st
         "set": lambda: value.set(1, token=1),
         "delete": lambda: value.delete(token=1),
     }
-    own.freeze()
-    try:
-        begun = time.monotonic()
-        with pytest.raises((OutcomeUnknown, StoreUnavailable)):
-            calls[verb]()
-        assert time.monotonic() - begun < DEADLINE_S + 0.5
-    finally:
-        own.thaw()
+    with unresponsive(own):
+        with within(SHORT_S):
+            with pytest.raises((OutcomeUnknown, StoreUnavailable)):
+                calls[verb]()
 
 
 @pytest.mark.parametrize(

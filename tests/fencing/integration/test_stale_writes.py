@@ -22,6 +22,7 @@ from coordination.locks.observe.writer import LockProjection
 from coordination.observing.event_log import EventLog
 from coordination.observing.rebuild import rebuild
 from tests.support.connections.own_redis import own_redis
+from tests.support.deadlines import within
 from tests.support.guarded.installing import app, on_postgresql
 from tests.support.guarded.models import Account
 from tests.support.guarded.triggers import fenced
@@ -189,6 +190,7 @@ def test_a_loop_of_refused_writes_does_not_flood_the_records() -> None:
     assert len(refused()) <= 1 + WRITES_PER_SECOND_MAX * (int(time.monotonic() - begun) + 2)
 
 
+@pytest.mark.alone
 def test_frozen_coordinator_delays_stale_token_once_but_never_hides_it(
     servers: Servers, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -196,16 +198,13 @@ def test_frozen_coordinator_delays_stale_token_once_but_never_hides_it(
     values = [fenced_value(name) for name in ("x", "y")]
     for value in values:
         value.set(1, token=later)
-    times = []
+    # Only the first write waits for the record.
+    limits_s = (DEADLINE_MS / 1000 + 0.3, DEADLINE_MS / 2_000)
     with frozen(servers), caplog.at_level(logging.WARNING):
-        for value in values:
-            begun = time.monotonic()
-            with pytest.raises(StaleToken):
+        for value, limit_s in zip(values, limits_s, strict=True):
+            with within(limit_s, slack_s=0), pytest.raises(StaleToken):
                 value.set(2, token=first)
-            times.append(time.monotonic() - begun)
 
-    assert times[0] < DEADLINE_MS / 1000 + 0.3
-    assert times[1] < DEADLINE_MS / 2_000
     assert "Could not record" in caplog.text
 
 

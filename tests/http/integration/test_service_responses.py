@@ -28,6 +28,7 @@ from coordination.transactions.core.types import (
     Vote,
 )
 from coordination.transactions.errors import RetryLater
+from tests.support.deadlines import within
 from tests.support.environment import missing
 from tests.support.http.example_service import called
 from tests.support.http.scripted_service import Answer, Scripted, scripted
@@ -195,16 +196,16 @@ def test_truncated_response_is_rejected(service: Scripted) -> None:
         prepare(WORK)
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize("remaining_ms", [300, 5_000])
 def test_slow_body_is_limited_by_the_call_timeout(service: Scripted, remaining_ms: int) -> None:
     service.answer = Answer(body=b" " * 10_000, write=trickle(1, service))
-    begun = time.monotonic()
-    with called(service.url, timeout=0.4), pytest.raises(RetryLater, match="in time"):
-        prepare(replace(WORK, remaining_ms=remaining_ms))
-
-    assert time.monotonic() - begun < 4
+    with within(0.4):
+        with called(service.url, timeout=0.4), pytest.raises(RetryLater, match="in time"):
+            prepare(replace(WORK, remaining_ms=remaining_ms))
 
 
+@pytest.mark.alone
 def test_slow_headers_are_limited_by_the_call_timeout() -> None:
     done = threading.Event()
     with socket.create_server(("127.0.0.1", 0)) as listener:
@@ -221,14 +222,11 @@ def test_slow_headers_are_limited_by_the_call_timeout() -> None:
 
         thread = threading.Thread(target=serve, daemon=True)
         thread.start()
-        begun = time.monotonic()
-        with pytest.raises(NoHttpReply, match="in time"):
+        with within(0.4), pytest.raises(NoHttpReply, match="in time"):
             url = f"http://127.0.0.1:{listener.getsockname()[1]}/"
-            http.post(url, b"{}", {}, until=begun + 0.4)
+            http.post(url, b"{}", {}, until=time.monotonic() + 0.4)
         done.set()
         thread.join(timeout=20)
-
-    assert time.monotonic() - begun < 4
 
 
 def test_refused_connection_is_retried() -> None:

@@ -69,12 +69,12 @@ def test_a_lock_is_not_free_while_the_commit_runs(
 
     def slow_commit() -> None:
         # Sleep through two renewals, neither of which may release the lock.
-        found.append(threads.submit(made().acquire, wait=0.7).result(20))
+        found.append(threads.submit(made().acquire, wait=1.3).result(20))
         commit()
 
     with transaction.atomic():
         monkeypatch.setattr(connection, "_commit", slow_commit)
-        with made(ttl=0.6):
+        with made(ttl=1.8):
             pass
 
     assert found == [None]
@@ -96,12 +96,12 @@ def test_lock_around_two_databases_is_released_after_the_last_commit(
 @pytest.mark.parametrize("renew", [True, False])
 def test_lock_is_released_after_a_rollback(made: Callable[..., Lock], renew: bool) -> None:
     with pytest.raises(ZeroDivisionError), transaction.atomic():
-        with made(ttl=30, renew=renew):
+        with made(ttl=600, renew=renew):
             pass
         _ = 1 / 0
 
     with transaction.atomic():  # the same connection again
-        assert held(made().acquire(wait=20)).waited < 2
+        held(made().acquire(wait=20))  # long before a renewal or the expiry
 
 
 @pytest.mark.django_db(transaction=True)

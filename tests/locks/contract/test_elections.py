@@ -10,7 +10,7 @@ from coordination import election, lock
 from coordination.exceptions import InvalidArgument
 from coordination.locks.client.grant import Grant
 from coordination.locks.elections import Election
-from tests.support.waiting import until
+from tests.support.waiting import BEFORE_EXPIRY_S, until
 
 
 @pytest.fixture
@@ -59,7 +59,7 @@ def test_deposed_leader_is_notified_and_runs_again(
             term.ensure_held()
         return "second term"
 
-    running = threads.submit(candidate(ttl=0.6).run, work, on_deposed=on_deposed)
+    running = threads.submit(candidate(ttl=2).run, work, on_deposed=on_deposed)
     until(lambda: len(terms) == 1)
     lock.force_release(name, kind="election", reason="test", actor="me", using=using)
 
@@ -69,11 +69,14 @@ def test_deposed_leader_is_notified_and_runs_again(
 
 
 def test_a_dead_leader_is_replaced_when_its_lease_ends(
-    candidate: Callable[..., Election],
+    candidate: Callable[..., Election], threads: ThreadPoolExecutor
 ) -> None:
     assert candidate(ttl=0.3)._acquire(0) is not None  # then dropped, as if the leader had died
 
-    assert candidate().run(lambda term: term.waited < 2.3) is True
+    assert (
+        threads.submit(candidate().run, lambda _term: "elected").result(BEFORE_EXPIRY_S)
+        == "elected"
+    )
 
 
 def test_stop_event_withdraws_the_candidate(

@@ -47,9 +47,9 @@ def test_client_stops_trusting_a_lease_before_it_expires(made: Callable[..., Loc
 
 
 def test_a_lease_is_renewed_while_it_is_held(made: Callable[..., Lock]) -> None:
-    one = made(ttl=0.6)
+    one = made(ttl=2)
     with one as grant:
-        pass_time(1.5)
+        pass_time(2.2)
         grant.ensure_held()
         assert one.info().token == grant.token
         assert made().acquire(wait=0) is None
@@ -70,10 +70,10 @@ def test_garbage_collected_grant_expires(made: Callable[..., Lock]) -> None:
 
 
 def test_holder_notices_a_force_release(made: Callable[..., Lock], name: str, using: str) -> None:
-    one = made(ttl=0.6)
+    one = made(ttl=3)
     with pytest.raises(LockLost), one as grant:
         lock.force_release(name, reason="stuck", actor="operator", using=using)
-        until(lambda: grant.lost is not None, within_s=0.6)
+        until(lambda: grant.lost is not None)
         with pytest.raises(LockLost, match="no longer has"):
             grant.ensure_held()
 
@@ -89,8 +89,8 @@ def test_lost_lock_does_not_hide_an_exception_from_the_body(
 def test_revoked_lease_is_renewed_until_the_grace_period_ends(
     made: Callable[..., Lock], name: str, using: str
 ) -> None:
-    grant = held(made(ttl=0.3).acquire())
-    lock.request_revoke(name, reason="deploy", actor="operator", grace=0.6, using=using)
+    grant = held(made(ttl=1.5).acquire())
+    lock.request_revoke(name, reason="deploy", actor="operator", grace=1.5, using=using)
 
     until(lambda: grant.revoked_at is not None)
     assert grant.lost is None

@@ -13,7 +13,7 @@ from coordination.exceptions import InvalidArgument, InvalidName, LockTimeout
 from coordination.kernel.callables import require_eager_result
 from coordination.transactions.participants import registry
 from tests.support.locks.lock_stores import redis_locks
-from tests.support.waiting import until
+from tests.support.waiting import BEFORE_EXPIRY_S, until
 
 __all__ = ["redis_locks"]
 
@@ -204,7 +204,9 @@ async def test_async_streaming_response_holds_the_lock(decorate, held, aheld):
 
     assert [chunk async for chunk in await view()] == [b"True"]
     assert list(await view_of_sync_chunks()) == [b"True"]
-    await asyncio.to_thread(until, lambda: not held(), "the lock is released")
+    await asyncio.to_thread(
+        until, lambda: not held(), "the lock is released", within_s=BEFORE_EXPIRY_S
+    )
 
 
 def test_file_response_does_not_hold_the_lock_during_the_download(decorate, held, tmp_path):

@@ -8,6 +8,7 @@ import pytest
 from coordination import lock, semaphore
 from coordination.exceptions import InvalidArgument, NotOwner
 from coordination.locks.semaphores import Semaphore
+from tests.support.locks.notifications import acquire_when_woken
 from tests.support.locks.store_requests import held
 from tests.support.waiting import until
 
@@ -59,7 +60,7 @@ def test_the_permit_of_a_dead_holder_is_free_when_its_lease_ends(
 ) -> None:
     held(permit(1, ttl=0.2, renew=False).acquire())
 
-    assert held(permit(1, wait=5).acquire()).waited < 2.5
+    acquire_when_woken(permit(1))
 
 
 def test_concurrent_holders_never_exceed_the_permits(

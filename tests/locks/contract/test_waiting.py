@@ -1,6 +1,5 @@
 """Queue order, handovers and cancelled waits."""
 
-import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 
@@ -10,7 +9,9 @@ from coordination.exceptions import InvalidArgument
 from coordination.locks.api import Lock
 from coordination.locks.core.types import Blocked, LockMode, ReleaseResult, RequestFinished
 from coordination.locks.stores.protocol import LockStore
+from tests.support.deadlines import within
 from tests.support.locks.lock_stores import STORES, connected_store
+from tests.support.locks.notifications import LONG_WAIT_S, without_polling
 from tests.support.locks.store_requests import (
     WAITER_TTL_MS,
     expect_granted,
@@ -18,7 +19,9 @@ from tests.support.locks.store_requests import (
     lock_info,
     make_request,
 )
-from tests.support.waiting import pass_time, until
+from tests.support.waiting import BEFORE_EXPIRY_S, pass_time, until
+
+__all__ = ["without_polling"]
 
 
 @pytest.fixture(params=[*STORES, "redis_cluster"])
@@ -60,19 +63,18 @@ def test_late_request_cannot_jump_the_queue(store: LockStore, name: str) -> None
     assert expect_granted(store.acquire(waiter, waiter_ttl_ms=WAITER_TTL_MS)).token
 
 
+@pytest.mark.usefixtures("without_polling")
 def test_waiter_is_woken_without_polling(
     made: Callable[..., Lock], threads: ThreadPoolExecutor
 ) -> None:
-    first = made(ttl=30)
+    first = made(ttl=600)
     held(first.acquire())
-    waiter = threads.submit(lambda: held(made(wait=10).acquire()))
+    waiter = threads.submit(lambda: held(made(wait=LONG_WAIT_S).acquire()))
     until(lambda: len(first.info().waiters) == 1)
     pass_time(0.1)
     first.release()
 
-    begun = time.monotonic()
     grant = waiter.result(20)
-    assert time.monotonic() - begun < 1  # the next poll would be later
     assert grant.waited >= 0.1
     grant.release()
 
@@ -92,24 +94,25 @@ def test_a_dead_waiter_is_skipped(store: LockStore, name: str) -> None:
 def test_handover_to_a_dead_waiter_passes_to_the_next(
     made: Callable[..., Lock], store: LockStore, name: str, threads: ThreadPoolExecutor
 ) -> None:
-    holder, dead = make_request(name), make_request(name)
+    holder, dead = (make_request(name, ttl_ms=600_000) for _ in range(2))
     store.acquire(holder, waiter_ttl_ms=0)
     store.acquire(dead, waiter_ttl_ms=60_000)
-    waiter = threads.submit(lambda: held(made(wait=10).acquire()))
+    waiter = threads.submit(lambda: held(made(wait=LONG_WAIT_S).acquire()))
     until(lambda: len(lock_info(store, name).waiters) == 2)
     store.release(holder)
 
-    waiter.result(4).release()
+    waiter.result(BEFORE_EXPIRY_S).release()
 
 
+@pytest.mark.alone
 def test_dead_holder_blocks_only_until_its_lease_expires(
     made: Callable[..., Lock], store: LockStore, name: str
 ) -> None:
     store.acquire(make_request(name, ttl_ms=500), waiter_ttl_ms=0)
 
-    grant = held(made(wait=10).acquire())
+    with within(0.5, slack_s=2):
+        grant = held(made(wait=10).acquire())
 
-    assert grant.waited < 0.5 + 2
     grant.release()
 
 

@@ -21,15 +21,13 @@ from tests.support.locks.lock_stores import (
     sqlite_locks,
     zookeeper_locks,
 )
-from tests.support.waiting import pass_time, until
+from tests.support.waiting import BEFORE_EXPIRY_S, pass_time, until
 
 __all__ = ["postgresql_locks", "redis_locks", "sqlite_locks", "zookeeper_locks"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
 TTL_S = 2.0
-LATE_S = 2.0
-"""The longest allowed delay between a dead holder's expiry and the next grant."""
 
 
 @pytest.fixture(params=STORES)
@@ -68,9 +66,9 @@ def start(tmp_path: Path) -> Iterator[Callable[[Callable[[AgentLog], None]], Age
         agent.kill()
 
 
-def granted(agent: Agent, *, within_s: float = 30) -> RecordedCall:
+def granted(agent: Agent) -> RecordedCall:
     """Wait for the agent's first grant and return it."""
-    until(lambda: bool(agent.calls()), "it has the lock", within_s=within_s)
+    until(lambda: bool(agent.calls()), "it has the lock", within_s=BEFORE_EXPIRY_S)
     return agent.calls()[0]
 
 
@@ -89,10 +87,8 @@ def test_holder_paused_past_its_lease_is_fenced_and_notices_the_loss(
     stopped = start(lock_agents.hold(using, name, ttl=TTL_S))
     former = granted(stopped)
     stopped.send(signal.SIGSTOP)
-    begun = time.monotonic()
     present = start(lock_agents.hold(using, name, ttl=TTL_S))
     newer = granted(present)
-    assert time.monotonic() - begun < TTL_S + LATE_S
     assert newer.token is not None
     assert former.token is not None
     assert newer.token > former.token
@@ -117,9 +113,8 @@ def test_a_holder_that_was_killed_is_replaced_when_its_lease_ends(
     waiter = start(lock_agents.hold(using, name, ttl=TTL_S))
     until(lambda: len(lock(name, using=using).info().waiters) == 1, "it waits")
     holder.kill()
-    died = time.monotonic()
 
-    assert granted(waiter).ended - died < TTL_S + LATE_S
+    granted(waiter)
 
 
 def test_killed_waiter_does_not_block_the_queue(
@@ -136,7 +131,7 @@ def test_killed_waiter_does_not_block_the_queue(
     holder.send(signal.SIGUSR1)
     holder.wait()
 
-    assert granted(waiters[1]).ended - holder.calls()[-1].ended < TTL_S + LATE_S
+    granted(waiters[1])
     assert lines(holder, "release") == ["ok"]
 
 

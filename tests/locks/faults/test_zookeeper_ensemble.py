@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import pytest
 
-from coordination import lock
+from coordination import lock, registry
 from coordination.exceptions import (
     CoordinationError,
     LockLost,
@@ -19,6 +19,7 @@ from coordination.exceptions import (
 from coordination.locks.client.grant import Grant
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
 from tests.support.connections.own_zookeeper import OwnZooKeeper
+from tests.support.deadlines import SHORT_S, short_deadline, within
 from tests.support.locks.store_requests import held, lock_info
 from tests.support.locks.zookeeper_ensemble import (
     Ensemble,
@@ -27,8 +28,6 @@ from tests.support.locks.zookeeper_ensemble import (
     highest_token_with_retries,
 )
 from tests.support.locks.zookeeper_store import (
-    DEADLINE_S,
-    SESSION_S,
     claims,
     client_of,
     end_session,
@@ -37,10 +36,11 @@ from tests.support.locks.zookeeper_store import (
     threads,
     use,
 )
-from tests.support.waiting import pass_time, until
+from tests.support.waiting import BEFORE_EXPIRY_S, pass_time, until
 
 __all__ = ["_servers", "ensemble", "root", "threads", "use"]
 
+SESSION_S = 4.0
 ELECTION_S = 20.0
 """A generous upper bound for a leader election."""
 
@@ -48,24 +48,14 @@ ELECTION_S = 20.0
 @pytest.fixture
 def store(ensemble: Ensemble, use: Callable[..., ZooKeeperLocks], root: str) -> ZooKeeperLocks:
     """Return a lock store in the ensemble, under a root node for this test."""
-    made = use(f"{ensemble.hosts}{root}")
+    made = use(f"{ensemble.hosts}{root}", deadline_s=2, session_s=SESSION_S)
     highest_token_with_retries(made)
     return made
 
 
 def retry_until_reachable(call: Callable[[], object]) -> object:
     """Retry `call` until the ensemble responds."""
-    answers: list[object] = []
-
-    def answered() -> bool:
-        try:
-            answers.append(call())
-        except (StoreUnavailable, OutcomeUnknown):
-            return False
-        return True
-
-    until(answered)
-    return answers[0]
+    return until(lambda: [call()], retry_on=(StoreUnavailable, OutcomeUnknown))[0]
 
 
 def waiting(store: ZooKeeperLocks, threads: ThreadPoolExecutor) -> "Callable[[], Grant]":
@@ -88,7 +78,7 @@ def test_killing_the_leader_loses_the_lock_and_serves_the_waiter(
     served = waiting(store, threads)
     ensemble.leader.kill()
 
-    until(lambda: grant.lost is not None)
+    until(lambda: grant.lost is not None, within_s=BEFORE_EXPIRY_S)
     with pytest.raises(LockLost):
         grant.ensure_held()
     release_with_retries(grant)
@@ -174,24 +164,19 @@ def test_client_of_a_frozen_follower_loses_its_lock_and_fails_over(
 ) -> None:
     follower = ensemble.connect_to(store, *ensemble.followers)
     grant = held(lock("a", ttl=60).acquire())
+
+    def is_lost_while_calling() -> bool:
+        with short_deadline(store), suppress(StoreUnavailable, OutcomeUnknown):
+            store.highest_token()
+        return grant.lost is not None
+
     with ensemble.frozen(follower):
-        begun = time.monotonic()
-        until(lambda: call_ends_in_time(store) and grant.lost is not None, within_s=3 * SESSION_S)
+        until(is_lost_while_calling, within_s=BEFORE_EXPIRY_S)
         release_with_retries(grant)
         again = retry_until_reachable(lambda: lock("a").acquire(wait=5))
-        assert time.monotonic() - begun < 5 * SESSION_S
         assert isinstance(again, Grant)
         assert again.token > grant.token
         assert ensemble.connected() is not follower
-
-
-def call_ends_in_time(store: ZooKeeperLocks) -> bool:
-    """Make a call and assert that it returns or raises within the deadline."""
-    begun = time.monotonic()
-    with suppress(StoreUnavailable, OutcomeUnknown):
-        store.highest_token()
-    assert time.monotonic() - begun < DEADLINE_S + 0.5
-    return True
 
 
 def test_a_session_that_another_server_ended_is_lost_at_once(
@@ -202,7 +187,7 @@ def test_a_session_that_another_server_ended_is_lost_at_once(
     mine = ensemble.connected()
     end_session(next(each for each in ensemble.servers if each is not mine))
 
-    until(lambda: grant.lost is not None)
+    until(lambda: grant.lost is not None, within_s=BEFORE_EXPIRY_S)
     later = served()
     assert later.token > grant.token
     with pytest.raises(NotOwner):
@@ -219,6 +204,7 @@ CALLS: dict[str, Callable[[], object]] = {
 }
 
 
+@pytest.mark.alone
 def test_without_a_majority_calls_meet_their_deadline_and_grant_nothing(
     store: ZooKeeperLocks, ensemble: Ensemble, root: str
 ) -> None:
@@ -228,16 +214,15 @@ def test_without_a_majority_calls_meet_their_deadline_and_grant_nothing(
     errors: dict[str, CoordinationError] = {}
     with ensemble.frozen(*(each for each in ensemble.servers if each is not survivor)):
         for verb, call in {**CALLS, "release": grant.release}.items():
-            begun = time.monotonic()
-            try:
-                answer = call()
-            except (StoreUnavailable, OutcomeUnknown) as error:
-                errors[verb] = error
-            else:
-                # A single server may still serve reads until it notices that it has lost the
-                # quorum.
-                assert verb == "info", answer
-            assert time.monotonic() - begun < DEADLINE_S + 0.5, verb
+            with short_deadline(store, registry.zookeeper_store("zookeeper")), within(SHORT_S):
+                try:
+                    answer = call()
+                except (StoreUnavailable, OutcomeUnknown) as error:
+                    errors[verb] = error
+                else:
+                    # A single server may still serve reads until it notices that it has lost the
+                    # quorum.
+                    assert verb == "info", answer
 
     assert errors.keys() >= {*CALLS, "release"} - {"info"}
     for error in errors.values():
@@ -254,7 +239,7 @@ def test_without_a_majority_calls_meet_their_deadline_and_grant_nothing(
 def wait_for_cleanup(servers: list[OwnZooKeeper], root: str) -> None:
     """Wait until the nodes that the failed calls left in ZooKeeper are deleted."""
     for name in ("tried", "asked"):
-        until(lambda name=name: claims(servers[0], root, name) == [])
+        until(lambda name=name: claims(servers[0], root, name) == [], within_s=BEFORE_EXPIRY_S)
 
 
 def test_client_keeps_its_session_and_queue_position_after_failover(
@@ -269,7 +254,7 @@ def test_client_keeps_its_session_and_queue_position_after_failover(
     (place,) = [each.id for each in lock_info(store, "a").waiters]
     follower.kill()
 
-    until(lambda: grant.lost is not None)
+    until(lambda: grant.lost is not None, within_s=BEFORE_EXPIRY_S)
     until(lambda: bool(client_of().connected))
     assert client_of().client_id[0] == session
     assert ensemble.connected() is not follower

@@ -1,6 +1,7 @@
 """Membership when a process or its store is killed or frozen."""
 
 import ctypes
+import math
 import os
 import secrets
 import signal
@@ -22,7 +23,7 @@ from coordination.membership.stores.redis.store import RedisMemberStore
 from tests.support.connections.own_redis import OwnRedis, own_redis
 from tests.support.connections.own_zookeeper import OwnZooKeeper, own_zookeeper
 from tests.support.runtime.forked_child import fork, succeeded
-from tests.support.waiting import until
+from tests.support.waiting import pass_time, until
 
 __all__ = ["own_redis", "own_zookeeper"]
 
@@ -174,9 +175,9 @@ def test_frozen_store_does_not_affect_memberships_in_another(
     sound.join("me")
 
     own_redis.freeze()
-    ends_at = time.monotonic() + 2 * LEASE_S
-    until(lambda: not sound.still_member() or time.monotonic() > ends_at, "it is out")
-    assert sound.still_member()
+    for _ in range(2 * LEASE_S * 10):
+        pass_time(0.1)
+        assert sound.still_member()
     own_redis.thaw()
     sound.leave()
 
@@ -191,9 +192,8 @@ def test_lost_zookeeper_connection_ends_membership_at_once(
 
     own_zookeeper.kill()
     try:
+        member._lease = (member._lease[0], math.inf)  # so that the clock cannot end it
         until(lambda: not member.still_member(), "it hears of it")
-        by_the_clock = member._lease[1]
-        assert time.monotonic() < by_the_clock
     finally:
         own_zookeeper.start()
 

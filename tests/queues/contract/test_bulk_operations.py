@@ -197,8 +197,9 @@ def test_running_consume_loop_uses_new_declaration(q: Queue) -> None:
     loop = q.consume(wait=DEADLINE_S)
     next(loop).ack()
     q.redeclare(visibility=600)
+    asked_at = time.monotonic()
     message = next(loop)
-    assert message.trusted_until > time.monotonic() + 300
+    assert message.trusted_until > asked_at + 300
     message.ack()
     loop.close()
 

@@ -74,13 +74,12 @@ def test_running_handlers_finish_before_shutdown(q: Queue) -> None:
 
 @pytest.mark.needs(Capability.EXTEND)
 def test_lease_is_renewed_while_handler_runs(made: Callable[..., Queue]) -> None:
-    q = made(visibility=1)
+    q = made(visibility=2)
     seen: list[int] = []
-    over = threading.Event()
 
     def handler(message: Delivery) -> None:
         seen.append(message.attempts)
-        assert not over.wait(2.5)
+        pass_time(3)
 
     q.publish("long")
     with running(q, handler):

@@ -1,7 +1,6 @@
 """A receipt identifies one attempt, and a stale receipt cannot affect the message."""
 
 import dataclasses
-import time
 from collections.abc import Callable
 
 import pytest
@@ -83,16 +82,16 @@ def test_repeated_reserve_returns_same_messages(q: Queue, store: QueueStore) -> 
 
 @pytest.mark.needs(Capability.EXTEND, Capability.PORTABLE_RECEIPTS)
 def test_repeated_reserve_renews_its_leases(made: Callable[..., Queue]) -> None:
-    q = made(visibility=1.5)
+    q = made(visibility=3)
     q.publish_many(["kept", "lost"])
-    q.reserve(2, op_id="task-1")
-    pass_time(1)
+    first, _ = q.reserve(2, op_id="task-1")
+    pass_time(1.6)
     kept, lost = again = q.reserve(2, op_id="task-1")
     assert [each.body for each in again] == ["kept", "lost"]
     q.nack(lost.receipt, delay=0)
-    pass_time(0.7)
+    pass_time(1.5)
     # The first lease would have ended by now.
-    assert time.monotonic() < kept.trusted_until
+    assert kept.trusted_until > first.trusted_until + 1.5
     assert [each.body for each in q.reserve(2)] == ["lost"]
     kept.ack()
 

@@ -16,8 +16,10 @@ from tests.support.waiting import apass_time, pass_time, until
 
 ALSO_ON_CLUSTER = True
 
-SOON_S = 5.0
-"""Far shorter than any poll under `without_polling`, so only a notification can explain it."""
+SOON_S = 20
+"""Shorter than any poll under `without_polling`, so only a notification can explain it."""
+LONG_WAIT_S = 40
+"""A waiter polls when its wait ends, so the wait must be longer than `SOON_S`."""
 
 
 @pytest.fixture
@@ -34,13 +36,11 @@ def test_waiter_is_woken_by_publish(q: Queue, threads: ThreadPoolExecutor) -> No
     q.publish("warm")
     one(q).ack()
     for n in range(3):
-        waiting = threads.submit(q.reserve, wait=20)
+        waiting = threads.submit(q.reserve, wait=LONG_WAIT_S)
         until(waiting.running)
-        published_at = time.monotonic()
         q.publish(n)
-        (message,) = waiting.result(timeout=20)
+        (message,) = waiting.result(SOON_S)
         assert message.body == n
-        assert time.monotonic() - published_at < SOON_S
         message.ack()
 
 
@@ -53,10 +53,11 @@ def test_each_of_several_waiters_gets_a_message(q: Queue, threads: ThreadPoolExe
     balanced(q)
 
 
-def test_wait_times_out(q: Queue) -> None:
+@pytest.mark.usefixtures("without_polling")
+def test_wait_times_out(q: Queue, threads: ThreadPoolExecutor) -> None:
     begun = time.monotonic()
-    assert q.reserve(wait=0.2) == []
-    assert 0.2 <= time.monotonic() - begun < 10
+    assert threads.submit(q.reserve, wait=0.2).result(SOON_S) == []
+    assert time.monotonic() - begun >= 0.2
 
 
 def test_consume_releases_unyielded_messages_and_ends_when_idle(q: Queue) -> None:
@@ -117,18 +118,15 @@ async def test_cancelled_waiters_do_not_swallow_notifications(
         each.cancel()
     await asyncio.gather(*given_up, return_exceptions=True)
 
-    def waits() -> float:
-        (message,) = q.reserve(wait=20)
-        at = time.monotonic()
+    def waits() -> None:
+        (message,) = q.reserve(wait=LONG_WAIT_S)
         message.ack()
-        return at
 
     for n in range(3):
         waiting = threads.submit(waits)
         await apass_time(0.3)  # let it start waiting
-        published_at = time.monotonic()
         await q.apublish(n)
-        assert await asyncio.wrap_future(waiting) - published_at < SOON_S
+        await asyncio.wait_for(asyncio.wrap_future(waiting), SOON_S)
 
 
 @pytest.mark.usefixtures("without_polling")
@@ -140,12 +138,10 @@ async def test_cancelled_waiter_passes_its_notification_on(q: Queue) -> None:
     second = asyncio.create_task(q.areserve(wait=60))
     await apass_time(0.2)
     publishing = asyncio.create_task(q.apublish("x"))
-    published_at = time.monotonic()
     # Cancel at once: the first waiter may already have been notified.
     first.cancel()
     await publishing
-    (message,) = await second
-    assert time.monotonic() - published_at < SOON_S
+    (message,) = await asyncio.wait_for(second, SOON_S)
     await message.aack()
 
 

@@ -221,7 +221,7 @@ def test_session_outlives_an_attempt_to_connect_to_a_stalled_server(
         store._client.client.randomize_hosts = False
         store._client.client.hosts.insert(0, stalled.getsockname())
         drop_connection(store)
-        until(lambda: "connected" in states, "it has reconnected", within_s=15)
+        until(lambda: "connected" in states, "it has reconnected")
 
     assert store.session == session
 

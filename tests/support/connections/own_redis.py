@@ -6,6 +6,7 @@ import socket
 import subprocess
 import threading
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from types import TracebackType
 
@@ -15,6 +16,11 @@ from pytest_django import Settings
 
 from config.servers.ports import free_port
 from config.servers.redis import start_command
+from coordination import registry
+from coordination.counters.stores.backends import counter_store, window_store
+from coordination.locks.stores.backends import lock_store
+from coordination.queues.stores.backends import queue_store
+from tests.support.deadlines import GENEROUS_S, short_deadline
 from tests.support.waiting import until
 
 
@@ -79,12 +85,24 @@ def own_redis(tmp_path: Path) -> Iterator[OwnRedis]:
 
 
 def as_only_store(
-    own: OwnRedis, settings: Settings, *, deadline_s: float = 2, **more: object
+    own: OwnRedis, settings: Settings, *, deadline_s: float = GENEROUS_S, **more: object
 ) -> OwnRedis:
     """Make this server the project's only store, and add `more` settings."""
     store = {"BACKEND": "redis", "LOCATION": own.url, "OPTIONS": {"DEADLINE": deadline_s}}
     settings.COORDINATION = {"NODE": "test", "STORES": {"redis": store}, **more}
     return own
+
+
+@contextmanager
+def unresponsive(own: OwnRedis) -> Iterator[None]:
+    """Freeze the server of the store "redis", and shorten the store's deadline meanwhile."""
+    getters = (registry.redis_store, lock_store, queue_store, counter_store, window_store)
+    with short_deadline(*(get("redis") for get in getters)):
+        own.freeze()
+        try:
+            yield
+        finally:
+            own.thaw()
 
 
 @pytest.fixture

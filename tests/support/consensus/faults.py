@@ -33,13 +33,6 @@ def frozen(servers: RedisQuorumServers, *aliases: str) -> Iterator[None]:
         yield
 
 
-@contextmanager
-def within(seconds: float) -> Iterator[None]:
-    begun = time.monotonic()
-    yield
-    assert time.monotonic() - begun < seconds
-
-
 def wipe_server(servers: RedisQuorumServers, alias: str) -> None:
     """Restart a server with an empty disk."""
     server = servers.servers[alias]

@@ -20,6 +20,7 @@ from coordination.observing.polling_loop import drain
 from coordination.observing.records import Verdict
 from coordination.observing.tables import Event
 from tests.support.connections.own_redis import OwnRedis
+from tests.support.deadlines import GENEROUS_S
 from tests.support.observing.observer_steps import committer_of, fold, observer_of, whole_share
 
 
@@ -34,7 +35,7 @@ def own(own_redis: OwnRedis, settings: Settings) -> OwnRedis:
             "redis": {
                 "BACKEND": "redis",
                 "LOCATION": own_redis.url,
-                "OPTIONS": {"DEADLINE": 0.5},
+                "OPTIONS": {"DEADLINE": GENEROUS_S},
             },
             "database": {"BACKEND": "database", "USING": "default"},
         },

@@ -25,7 +25,7 @@ from tests.support.observing.observer_steps import committer_of, fold, observer_
 def own(own_redis: OwnRedis, settings: Settings) -> OwnRedis:
     """Use a private Redis as the lock store, with database 1 as in the project's settings."""
     own_redis.url = own_redis.url.removesuffix("/0") + "/1"
-    return as_only_store(own_redis, settings, deadline_s=0.5, FAILPOINTS=True)
+    return as_only_store(own_redis, settings, FAILPOINTS=True)
 
 
 def an_importer() -> LockImporter:

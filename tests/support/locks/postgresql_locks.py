@@ -13,9 +13,9 @@ from config.servers import Servers
 from coordination.locks.stores.backends import lock_store
 from coordination.locks.stores.postgresql.store import PostgresLocks
 from tests.support.connections.postgresql_proxy import PostgresProxy, proxied
+from tests.support.deadlines import SHORT_S
 from tests.support.transactions.ledger import execute
 
-DEADLINE_S = 0.3
 STORE = "locks"
 OURS = """
 SELECT pid FROM pg_stat_activity
@@ -31,7 +31,7 @@ def store(settings: Settings) -> PostgresLocks:
 @pytest.fixture
 def hasty(store: PostgresLocks, settings: Settings) -> PostgresLocks:
     """Return a store with a short deadline, for tests with an unresponsive server."""
-    return configured(settings, using="default", deadline_s=DEADLINE_S)
+    return configured(settings, using="default", deadline_s=SHORT_S)
 
 
 def configured(settings: Settings, *, using: str, deadline_s: float = 10) -> PostgresLocks:

@@ -9,23 +9,18 @@ from pytest_django import Settings
 from coordination.locks.core.events import LockEvent, parse_packed
 from tests.support.connections.own_redis import OwnRedis, as_only_store
 
-DEADLINE_S = 0.3
-
 
 @pytest.fixture
 def own(own_redis: OwnRedis, settings: Settings) -> OwnRedis:
     """Use a private Redis as the lock store."""
-    return as_only_store(own_redis, settings, deadline_s=DEADLINE_S)
+    return as_only_store(own_redis, settings)
 
 
 @pytest.fixture
 def durable(tmp_path: Path, settings: Settings) -> Iterator[OwnRedis]:
     """Use a private Redis that syncs every write to disk as the lock store."""
     server = OwnRedis(tmp_path, "--appendonly", "yes", "--appendfsync", "always")
-    settings.COORDINATION = {
-        "NODE": "test",
-        "STORES": {"redis": {"BACKEND": "redis", "LOCATION": server.url}},
-    }
+    as_only_store(server, settings)
     try:
         yield server
     finally:

@@ -12,9 +12,8 @@ from pytest_django import Settings
 
 from coordination.locks.stores.backends import lock_store
 from coordination.locks.stores.sqlite.store import SqliteLocks
+from tests.support.deadlines import SHORT_S
 from tests.support.locks.lock_stores import SQLITE
-
-DEADLINE_S = 0.5
 
 
 @pytest.fixture
@@ -33,7 +32,7 @@ def configured(settings: Settings, alias: str) -> SqliteLocks:
 def hasty(store: SqliteLocks, settings: Settings) -> SqliteLocks:
     """Return a store with a short deadline, for tests in which the file stays locked."""
     found = django_settings.COORDINATION["STORES"]
-    mine = found[SQLITE] | {"OPTIONS": {"DEADLINE": DEADLINE_S}}
+    mine = found[SQLITE] | {"OPTIONS": {"DEADLINE": SHORT_S}}
     settings.COORDINATION = django_settings.COORDINATION | {"STORES": found | {SQLITE: mine}}
     made = lock_store(SQLITE)
     assert isinstance(made, SqliteLocks)

@@ -20,10 +20,11 @@ from coordination.locks.core.types import ResourceKind
 from coordination.locks.stores.backends import lock_store
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
 from tests.support.connections.own_zookeeper import OwnZooKeeper
+from tests.support.deadlines import GENEROUS_S, short_deadline
 from tests.support.waiting import until
 
-DEADLINE_S = 0.5
 SESSION_S = 2.0
+"""A session short enough for a test to wait until it expires."""
 
 
 def close_for_good(store: ZooKeeperStore) -> None:
@@ -46,7 +47,7 @@ def use(settings: Settings) -> Iterator[Callable[..., ZooKeeperLocks]]:
     stores: list[ZooKeeperStore] = []
 
     def use(
-        location: str, *, deadline_s: float = DEADLINE_S, session_s: float = SESSION_S
+        location: str, *, deadline_s: float = GENEROUS_S, session_s: float = GENEROUS_S
     ) -> ZooKeeperLocks:
         options = {"DEADLINE": deadline_s, "CONNECT": deadline_s, "SESSION": session_s}
         store = {"BACKEND": "zookeeper", "LOCATION": location, "OPTIONS": options}
@@ -84,19 +85,8 @@ def own(
 
 
 def wait_until_initialized(locks: ZooKeeperLocks) -> None:
-    """Connect and create the store's nodes.
-
-    On a server that has just started, that can take longer than the short deadline of these tests.
-    """
-    until(lambda: _answers(locks))
-
-
-def _answers(locks: ZooKeeperLocks) -> bool:
-    try:
-        locks.raise_tokens(0)
-    except (StoreUnavailable, OutcomeUnknown):
-        return False
-    return True
+    """Connect and create the store's nodes, which takes a while on a server that just started."""
+    until(lambda: [locks.raise_tokens(0)], retry_on=(StoreUnavailable, OutcomeUnknown))
 
 
 @contextmanager
@@ -106,6 +96,13 @@ def frozen(server: OwnZooKeeper) -> Iterator[None]:
         yield
     finally:
         server.thaw()
+
+
+@contextmanager
+def timing_out(server: OwnZooKeeper, locks: ZooKeeperLocks) -> Iterator[None]:
+    """Freeze the server, and shorten the store's deadline meanwhile."""
+    with short_deadline(locks, registry.zookeeper_store("zookeeper")), frozen(server):
+        yield
 
 
 def client_of(alias: str = "zookeeper") -> KazooClient:

@@ -23,6 +23,7 @@ from coordination.queues.observe.writer import QueueProjection
 from coordination.queues.stores.backends import event_sources
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.databases import ALIASES, empty
+from tests.support.deadlines import GENEROUS_S
 from tests.support.observing.observer_steps import committer_of, fold, observer_of, whole_share
 from tests.support.queues.consumption import one
 from tests.support.queues.stores import SQLITE
@@ -63,7 +64,7 @@ def _django_db_helper(django_db_setup: None, django_db_blocker: DjangoDbBlocker)
 def own(own_redis: OwnRedis, settings: Settings) -> OwnRedis:
     """Use database 1 of a private Redis as the only store, as the project's settings do."""
     own_redis.url = own_redis.url.removesuffix("/0") + "/1"
-    store = {"BACKEND": "redis", "LOCATION": own_redis.url, "OPTIONS": {"DEADLINE": 0.5}}
+    store = {"BACKEND": "redis", "LOCATION": own_redis.url, "OPTIONS": {"DEADLINE": GENEROUS_S}}
     only(settings, {"redis": store})
     return own_redis
 

@@ -13,6 +13,9 @@ import time
 from types import FrameType
 
 import django
+import pytest
+
+from tests.support.waiting import BEFORE_EXPIRY_S, pass_time, until
 
 SPREAD_S = 0.008
 """A wait is interrupted within this time of its start, so while it sends or while it reads."""
@@ -30,11 +33,14 @@ def main(seconds: float) -> None:
     faulthandler.dump_traceback_later(20 + seconds, exit=True)
     django.setup()
     signal.signal(signal.SIGALRM, interrupt)
-    until, counts = time.monotonic() + seconds, {"interrupted": 0, "granted": 0}
-    while time.monotonic() < until:
+    ends_at, counts = time.monotonic() + seconds, {"interrupted": 0, "granted": 0}
+    while time.monotonic() < ends_at:
         # Use a new name each time: an interrupted grant stays held until its lease expires.
         counts[once(f"interrupted-{random.getrandbits(64):x}")] += 1
-    print(json.dumps(counts | {"slowest_s": max(woken_after() for _ in range(5))}))
+    from tests.support.locks.notifications import skip_regular_heartbeats
+
+    skip_regular_heartbeats(pytest.MonkeyPatch())
+    print(json.dumps(counts | {"woken": sum(is_woken() for _ in range(5))}))
 
 
 def once(name: str) -> str:
@@ -58,30 +64,22 @@ def once(name: str) -> str:
     return "granted"
 
 
-def woken_after() -> float:
-    """Return how long after a release another waiter in this process gets the lock."""
+def is_woken() -> bool:
+    """Return whether a release wakes another waiter in this process."""
     from coordination import lock
 
-    name, acquired_at = f"woken-{random.getrandbits(64):x}", list[float]()
+    name = f"woken-{random.getrandbits(64):x}"
     first = lock(name, renew=False).acquire(wait=0)
     assert first is not None
-
-    def second() -> None:
-        granted = lock(name, renew=False).acquire(wait=10)
-        acquired_at.append(time.monotonic())
-        assert granted is not None
-        granted.release()
-
-    waiter = threading.Thread(target=second)
+    waiter = threading.Thread(
+        target=lambda: lock(name, renew=False).acquire(wait=None).release(), daemon=True
+    )
     waiter.start()
-    while not lock(name).info().waiters:
-        waiter.join(0.01)
-    # Give the waiter time to subscribe.
-    waiter.join(0.1)
-    released_at = time.monotonic()
+    until(lambda: lock(name).info().waiters)
+    pass_time(0.1)  # so that the waiter has subscribed
     first.release()
-    waiter.join()
-    return acquired_at[0] - released_at
+    waiter.join(BEFORE_EXPIRY_S)
+    return not waiter.is_alive()
 
 
 if __name__ == "__main__":

@@ -12,7 +12,7 @@ from pytest_django import Settings
 from coordination import counter, lock
 from coordination.workers import beat
 from coordination.workers.beat import SharedScheduler
-from tests.support.connections.own_redis import OwnRedis, as_only_store, own_redis
+from tests.support.connections.own_redis import OwnRedis, as_only_store, own_redis, unresponsive
 from tests.support.examples.bank_worker import running
 from tests.support.transactions import broker
 from tests.support.waiting import pass_time, until
@@ -27,7 +27,7 @@ BEAT = ("-m", "celery", "--quiet", "--app", "tests.support.workers.beats", "beat
 @pytest.fixture
 def store(own_redis: OwnRedis, settings: Settings) -> Iterator[OwnRedis]:
     broker.clear()
-    yield as_only_store(own_redis, settings, deadline_s=0.3)
+    yield as_only_store(own_redis, settings)
     broker.clear()
 
 
@@ -60,8 +60,10 @@ def test_only_one_of_several_beats_sends_each_run(begin: Begin) -> None:
     beats = [begin(0.2) for _ in range(4)]
     began = time.monotonic()
     with ThreadPoolExecutor(4) as threads:
-        list(threads.map(lambda each: tick_for(each, 1.5), beats))
-    assert 3 <= sent() <= (time.monotonic() - began) / 0.2
+        list(
+            threads.map(lambda each: until(lambda: each.tick() is not None and sent() >= 6), beats)
+        )
+    assert sent() <= (time.monotonic() - began) / 0.2
 
 
 def test_a_run_that_came_due_while_no_beat_was_alive_is_sent_by_the_next(begin: Begin) -> None:
@@ -86,9 +88,8 @@ def test_a_run_whose_sender_died_is_sent_by_another(begin: Begin) -> None:
 def test_nothing_is_sent_during_a_store_outage_and_then_once(begin: Begin, store: OwnRedis) -> None:
     scheduler = begin(0.1)
     scheduler.tick()
-    store.freeze()
-    tick_for(scheduler, 0.5)
-    store.thaw()
+    with unresponsive(store):
+        tick_for(scheduler, 0.5)
     assert sent() == 0
     until(lambda: scheduler.tick() is not None and sent() == 1, "it is sent")
 
@@ -153,10 +154,10 @@ def test_a_task_may_have_any_name(store: OwnRedis) -> None:
 def test_due_run_is_sent_if_the_store_was_down_at_startup(begin: Begin, store: OwnRedis) -> None:
     ran(ago_s=7200)
     scheduler = begin(3600)
-    store.freeze()
-    scheduler.tick()
-    store.thaw()
-    tick_for(scheduler, 1.5)
+    with unresponsive(store):
+        scheduler.tick()
+    until(lambda: scheduler.tick() is not None and sent(), "it is sent")
+    tick_for(scheduler, 0.5)
     assert sent() == 1
 
 

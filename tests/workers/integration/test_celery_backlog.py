@@ -41,6 +41,7 @@ def test_queue_that_may_not_be_inspected_is_not_reported_as_empty(app: Celery) -
         assert backlog.backlog([name]) is None
 
 
+@pytest.mark.alone
 def test_frozen_broker_returns_none_within_the_timeout(
     app: Celery, rabbitmq_url: str, servers: Servers
 ) -> None:

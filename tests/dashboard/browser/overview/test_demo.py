@@ -1,10 +1,9 @@
 """Within two minutes of `make up`, the dashboard shows each feature, and the demo is healthy."""
 
-import time
-
 import pytest
 from playwright.sync_api import expect
 
+from tests.support.deadlines import within
 from tests.support.make_up import up
 from tests.support.waiting import until
 
@@ -26,7 +25,6 @@ SCENES = {
 
 
 def test_demo_shows_every_scene_and_stays_healthy(up, browser):
-    give_up_at = time.monotonic() + WITHIN_S
     page = browser.new_page(base_url=f"http://127.0.0.1:{up.port}")
     page.goto("/login/")
     page.fill("[name=username]", "demo")
@@ -34,12 +32,13 @@ def test_demo_shows_every_scene_and_stays_healthy(up, browser):
     page.keyboard.press("Enter")
     page.wait_for_url("/")
 
-    for address, text in SCENES.items():
+    with within(WITHIN_S):
+        for address, text in SCENES.items():
 
-        def is_shown(address=address, text=text):
-            return text in page.request.get(address).text()
+            def is_shown(address=address, text=text):
+                return text in page.request.get(address).text()
 
-        until(is_shown, f"{address} shows {text}", within_s=give_up_at - time.monotonic())
+            until(is_shown, f"{address} shows {text}", within_s=WITHIN_S)
 
     expect(page.locator("h1")).to_have_attribute("data-health", "ok")
     assert page.request.get("/incidents/?format=json").json()["rows"] == []

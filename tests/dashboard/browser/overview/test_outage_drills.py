@@ -10,6 +10,7 @@ from coordination.health.records import Incident
 from tests.support.dashboard.browser.pages import MARKS, live
 from tests.support.dashboard.browser.running_system import busy_cpus, running_system
 from tests.support.dashboard.users import viewer
+from tests.support.deadlines import within
 from tests.support.waiting import until
 
 pytestmark = [*MARKS, pytest.mark.alone]
@@ -63,7 +64,6 @@ def wait_until_ok(page):
 
 @pytest.mark.timeout(900)
 def test_the_headline_names_each_outage_and_its_fix_and_recovers(system, open_tab, capsys):
-    detected_s = {}
     with open_tab(system.web, viewer()) as page:
         live(page, "/")
         wait_until_ok(page)
@@ -71,8 +71,9 @@ def test_the_headline_names_each_outage_and_its_fix_and_recovers(system, open_ta
             problem = page.locator(f"#problems [data-cause={cause}]").first
             with system.frozen(name):
                 frozen_at = time.monotonic()
-                problem.wait_for(timeout=RECOVERY_MS)
-                detected_s[name] = time.monotonic() - frozen_at
+                with within(DETECTED_WITHIN_S, slack_s=0):
+                    problem.wait_for(timeout=RECOVERY_MS)
+                detected_s = time.monotonic() - frozen_at
                 assert page.locator("h1").get_attribute("data-health") in {"degraded", "down"}
                 expect(page.locator("h1")).to_contain_text(title)
                 expect(problem.locator(".command code")).to_contain_text(command)
@@ -82,11 +83,9 @@ def test_the_headline_names_each_outage_and_its_fix_and_recovers(system, open_ta
             wait_until_ok(page)
             recovered_s = time.monotonic() - resumed_at
             with capsys.disabled():
-                print(f"\n{name}: shown in {detected_s[name]:.1f} s, ok in {recovered_s:.1f} s")
+                print(f"\n{name}: shown in {detected_s:.1f} s, ok in {recovered_s:.1f} s")
         live(page, "/incidents/")
         expect(page.locator("main")).to_contain_text("The prepare worker is not running")
-
-    assert max(detected_s.values()) <= DETECTED_WITHIN_S, detected_s
 
 
 @pytest.mark.soak

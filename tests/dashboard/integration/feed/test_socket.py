@@ -13,6 +13,7 @@ from dashboard.limits import FRAMES_PER_SECOND, SOCKETS_PER_USER
 from tests.support.dashboard import users
 from tests.support.dashboard.users import Web, make_user, session_of, viewer
 from tests.support.dashboard.websocket import tab
+from tests.support.deadlines import within
 
 web, settled = users.web, users.settled
 
@@ -86,6 +87,7 @@ def lose_permission(user: User) -> None:
     user.user_permissions.clear()
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize(
     ("lose", "code"),
     [(log_out, 4401), (change_password, 4401), (deactivate, 4401), (lose_permission, 4403)],
@@ -101,10 +103,8 @@ def test_a_revoked_session_closes_its_sockets_within_a_second(
         mine.next("hb")
         lose(user)
         # Hashing a password takes a while by itself.
-        lost_at = time.monotonic()
-
-        assert mine.closed(within_s=10) == code
-        assert time.monotonic() - lost_at < NOTICED_S + 0.5
+        with within(NOTICED_S):
+            assert mine.closed() == code
 
 
 @pytest.mark.parametrize(
@@ -177,4 +177,4 @@ def test_the_hello_frame_lists_the_users_permissions(web: Web) -> None:
         hello = mine.next("hello")
 
     assert hello["perms"] == dict.fromkeys(("resolve", "retry", "ask", "force", "bulk"), False)
-    assert abs(hello["server_time"] - time.time() * 1000) < 60_000
+    assert hello["server_time"] == pytest.approx(time.time() * 1000, abs=60_000)

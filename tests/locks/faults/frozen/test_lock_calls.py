@@ -1,6 +1,5 @@
 """Every lock call raises within its deadline while the store is frozen."""
 
-import time
 from collections.abc import Callable
 
 import pytest
@@ -11,6 +10,7 @@ from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.locks.client.grant import Grant
 from coordination.locks.stores.backends import lock_store
 from tests.support.databases import ALIASES
+from tests.support.deadlines import within
 from tests.support.locks.frozen_stores import DEADLINE_S, Freeze
 from tests.support.locks.store_requests import held
 
@@ -36,15 +36,13 @@ CALLS: dict[str, Callable[[Grant], object]] = {
 }
 
 
+@pytest.mark.alone
 @pytest.mark.sample(16)
 @pytest.mark.parametrize("verb", CALLS)
 def test_frozen_store_raises_within_the_deadline(freeze: Freeze, verb: str) -> None:
     grant = held(lock("held", renew=False).acquire())
-    with freeze():
-        begun = time.monotonic()
+    with freeze(), within(DEADLINE_S):
         with pytest.raises((OutcomeUnknown, StoreUnavailable)) as told:
             CALLS[verb](grant)
-        took = time.monotonic() - begun
 
-    assert took < DEADLINE_S + 0.5
     assert told.value.applied is (None if isinstance(told.value, OutcomeUnknown) else False)

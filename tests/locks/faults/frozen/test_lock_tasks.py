@@ -1,6 +1,5 @@
 """Every lock task responds within its deadline while the store is frozen."""
 
-import time
 from collections.abc import Callable
 from typing import Any
 
@@ -9,6 +8,7 @@ from django.db import connections
 
 from coordination.locks import tasks
 from tests.support.databases import ALIASES
+from tests.support.deadlines import within
 from tests.support.locks.frozen_stores import DEADLINE_S, Freeze
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
@@ -26,6 +26,7 @@ QUEUED = ("acquire then", "run_locked")
 """These only write a row to the coordinator's database. A scheduler contacts the store later."""
 
 
+@pytest.mark.alone
 @pytest.mark.sample(8)
 @pytest.mark.parametrize("verb", CALLS)
 def test_frozen_store_gives_an_error_response_within_the_deadline(
@@ -33,12 +34,9 @@ def test_frozen_store_gives_an_error_response_within_the_deadline(
 ) -> None:
     # Reconnecting is limited only by Django's own connection options.
     connections["default"].ensure_connection()
-    with freeze():
-        begun = time.monotonic()
+    with freeze(), within(DEADLINE_S):
         told = CALLS[verb]()
-        took = time.monotonic() - begun
 
-    assert took < DEADLINE_S + 0.5
     if verb in QUEUED and technology != "postgresql":
         assert (told["ok"], told["state"]) == (True, "waiting")
     else:

@@ -3,9 +3,8 @@
 import os
 import signal
 import sqlite3
-import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack
 from functools import partial
 
 import pytest
@@ -16,6 +15,7 @@ from coordination import optimistic
 from coordination.connections.django_db import deadlines
 from coordination.exceptions import ConflictError, OutcomeUnknown, StoreUnavailable
 from coordination.versions.client.attempt import Attempt
+from tests.support.deadlines import SHORT_S, within
 from tests.support.guarded.installing import (
     _django_db_helper,
     app,
@@ -31,8 +31,6 @@ __all__ = ["_django_db_helper", "app", "on_postgresql"]
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
-DEADLINE_S = 0.4
-
 
 @pytest.fixture(autouse=True)
 def _stores(settings: Settings) -> None:
@@ -42,7 +40,7 @@ def _stores(settings: Settings) -> None:
 @pytest.fixture
 def hurry(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
     """Return a function that shortens the deadline. Tests call it after their setup."""
-    return lambda: monkeypatch.setattr(deadlines, "STATEMENT_MS", int(DEADLINE_S * 1000))
+    return lambda: monkeypatch.setattr(deadlines, "STATEMENT_MS", int(SHORT_S * 1000))
 
 
 @pytest.fixture
@@ -60,13 +58,6 @@ def frozen(on_postgresql: None, hurry: Callable[[], None]) -> Iterator[Callable[
     yield freeze
     for pid in stopped:
         os.kill(pid, signal.SIGCONT)
-
-
-@contextmanager
-def in_time() -> Iterator[None]:
-    begun = time.monotonic()
-    yield
-    assert time.monotonic() - begun < DEADLINE_S + 0.5
 
 
 def fenced_calls() -> dict[str, Callable[[], object]]:
@@ -111,34 +102,37 @@ FENCED = (
 VERSIONED = ("save", "insert", "delete", "update", "bulk_update", "bulk_create")
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize("verb", FENCED)
 def test_a_frozen_server_is_an_error_within_the_deadline_of_fenced_rows(
     frozen: Callable[[], None], verb: str
 ) -> None:
     call = fenced_calls()[verb]
     frozen()
-    with in_time(), pytest.raises((OutcomeUnknown, StoreUnavailable)):
+    with within(SHORT_S), pytest.raises((OutcomeUnknown, StoreUnavailable)):
         call()
     assert Account.objects.count() == 2  # on a new connection
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize("verb", VERSIONED)
 def test_a_frozen_server_is_an_error_within_the_deadline_of_versioned_rows(
     frozen: Callable[[], None], verb: str
 ) -> None:
     call = versioned_calls()[verb]
     frozen()
-    with in_time(), pytest.raises((OutcomeUnknown, StoreUnavailable)):
+    with within(SHORT_S), pytest.raises((OutcomeUnknown, StoreUnavailable)):
         call()
     assert Document.objects.count() == 1
 
 
+@pytest.mark.alone
 def test_inside_a_transaction_a_save_that_got_no_answer_was_not_applied(
     frozen: Callable[[], None],
 ) -> None:
     row = Account()
     row.save(token=5)
-    with in_time(), pytest.raises(StoreUnavailable) as told:
+    with within(SHORT_S), pytest.raises(StoreUnavailable) as told:
         with transaction.atomic():
             frozen()
             row.save(token=6)
@@ -158,15 +152,17 @@ def test_a_save_that_got_no_answer_may_have_been_applied(frozen: Callable[[], No
     assert row.version == 1
 
 
+@pytest.mark.alone
 def test_ordinary_queries_have_no_deadline(on_postgresql: None, hurry: Callable[[], None]) -> None:
     """Only writes to fenced and versioned rows have the deadline."""
     hurry()
     Account().save(token=5)
     with connections["default"].cursor() as cursor:
-        cursor.execute("SELECT pg_sleep(%s)", [DEADLINE_S + 0.2])
+        cursor.execute("SELECT pg_sleep(%s)", [SHORT_S + 0.2])
     assert "wait" not in connections["default"].connection.__dict__
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize("moment", ["read", "write", "verify", "commit"])
 def test_a_frozen_server_is_an_error_within_the_deadline_of_an_attempt(
     frozen: Callable[[], None],
@@ -174,11 +170,11 @@ def test_a_frozen_server_is_an_error_within_the_deadline_of_an_attempt(
     monkeypatch: pytest.MonkeyPatch,
     hurry: Callable[[], None],
 ) -> None:
-    begun: list[float] = []
+    timed = ExitStack()
 
     def freeze() -> None:
         frozen()
-        begun.append(time.monotonic())
+        timed.enter_context(within(SHORT_S))
 
     def body(attempt: Attempt) -> None:
         if moment in ("write", "commit"):
@@ -196,7 +192,7 @@ def test_a_frozen_server_is_an_error_within_the_deadline_of_an_attempt(
         hurry()
         pid = connections["default"].connection.info.backend_pid
         os.kill(pid, signal.SIGSTOP)
-        begun.append(time.monotonic())
+        timed.enter_context(within(SHORT_S))
         try:
             commit()
         finally:
@@ -204,13 +200,13 @@ def test_a_frozen_server_is_an_error_within_the_deadline_of_an_attempt(
 
     if moment == "read":
         freeze()
-    with pytest.raises((OutcomeUnknown, StoreUnavailable)) as told:
+    with timed, pytest.raises((OutcomeUnknown, StoreUnavailable)) as told:
         optimistic.run(body, "frozen", using="default")
 
-    assert time.monotonic() - begun[0] < DEADLINE_S + 0.5
     assert (told.value.applied is None) == (moment == "commit")
 
 
+@pytest.mark.alone
 def test_on_commit_callbacks_have_no_deadline(
     on_postgresql: None, hurry: Callable[[], None]
 ) -> None:
@@ -218,7 +214,7 @@ def test_on_commit_callbacks_have_no_deadline(
 
     def slowly() -> None:
         with connections["default"].cursor() as cursor:
-            cursor.execute("SELECT pg_sleep(%s)", [DEADLINE_S + 0.2])
+            cursor.execute("SELECT pg_sleep(%s)", [SHORT_S + 0.2])
 
     def body(attempt: Attempt) -> None:
         transaction.on_commit(slowly)
@@ -234,11 +230,12 @@ def hasty_file(
     """Provide a SQLite database whose `timeout` option is the deadline."""
     with sqlite(tmp_path_factory.mktemp("lite")):
         connections[LITE].close()
-        connections.settings[LITE]["OPTIONS"] = {"timeout": DEADLINE_S}
+        connections.settings[LITE]["OPTIONS"] = {"timeout": SHORT_S}
         del connections[LITE]
         yield LITE
 
 
+@pytest.mark.alone
 def test_a_process_frozen_while_it_writes_a_file_is_an_error_within_the_deadline(
     hasty_file: str,
 ) -> None:
@@ -259,9 +256,9 @@ def test_a_process_frozen_while_it_writes_a_file_is_an_error_within_the_deadline
     try:
         os.read(reading, 1)
         for write in (partial(row.save, token=6), versioned.save):
-            with in_time(), pytest.raises(Exception, match="locked"):
+            with within(SHORT_S), pytest.raises(Exception, match="locked"):
                 write()
-        with in_time(), pytest.raises((ConflictError, StoreUnavailable)):
+        with within(SHORT_S), pytest.raises((ConflictError, StoreUnavailable)):
             optimistic.run(lambda a: a.set(1), "a", using=LITE, retries=0)
     finally:
         os.kill(child, signal.SIGKILL)

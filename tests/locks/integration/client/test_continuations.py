@@ -21,7 +21,7 @@ from tests.support.databases import ALIASES
 from tests.support.locks import continuation_tasks
 from tests.support.stack import Stack
 from tests.support.transactions import broker
-from tests.support.waiting import until
+from tests.support.waiting import BEFORE_EXPIRY_S, until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
@@ -70,11 +70,10 @@ def run_locked(
     return told
 
 
-def until_told(count: int, *, within_s: float = 30) -> list[list[str]]:
+def until_told(count: int) -> list[list[str]]:
     until(
         lambda: len(continuation_tasks.logged()) >= count,
         f"{count} lines are told",
-        within_s=within_s,
     )
     return continuation_tasks.logged()
 
@@ -107,7 +106,7 @@ def test_tasks_run_in_fifo_order(stack: Stack, name: str) -> None:
     ]
     tokens = [int(token) for _, _, token in told[::2]]
     assert tokens == sorted(set(tokens))
-    until(lambda: seen(name).holders == (), "the lock is free")
+    until(lambda: seen(name).holders == (), "the lock is free", within_s=BEFORE_EXPIRY_S)
     assert set(Continuation.objects.values_list("state", flat=True)) == {"done"}
 
 
@@ -164,7 +163,7 @@ def test_task_restarts_with_a_newer_token_after_its_worker_is_killed(
         os.kill(pid, signal.SIGKILL)
     os.kill(stack.pid("worker"), signal.SIGKILL)
 
-    told = until_told(3, within_s=60)
+    told = until_told(3)
 
     assert [what for what, _, _ in told] == ["begin", "begin", "end"]
     assert int(told[1][2]) > int(told[0][2])

@@ -16,7 +16,7 @@ from coordination.locks.stores.backends import event_sources
 from coordination.observing.polling_loop import PollIntervals, drain, run_loop
 from coordination.observing.records import Intervention
 from coordination.observing.tables import Cursor, Event
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis, own_redis, unresponsive
 from tests.support.locks.observers import (
     an_importer,
     an_observer,
@@ -213,18 +213,15 @@ def test_events_from_observer_downtime_are_imported_later(own: OwnRedis) -> None
     try:
         use("a")
         until(lambda: LockRecord.objects.filter(name="a", last_end="released").exists())
-        own.freeze()
-        pass_time(0.7)
-        own.thaw()
+        with unresponsive(own):
+            pass_time(0.7)
         use("a")
         until(lambda: LockGrant.objects.filter(ended="released").count() == 2)
         own.kill()
         pass_time(0.3)
         own.start()
         use("b")
-        until(
-            lambda: LockRecord.objects.filter(name="b", last_end="released").exists(), within_s=15
-        )
+        until(lambda: LockRecord.objects.filter(name="b", last_end="released").exists())
     finally:
         stop.set()
         for loop in loops:

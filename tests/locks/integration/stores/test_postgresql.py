@@ -1,6 +1,5 @@
 """Locks in PostgreSQL when the server, the connection or the process fails."""
 
-import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -25,10 +24,10 @@ from coordination.locks.stores.backends import lock_store
 from coordination.locks.stores.postgresql.store import PostgresLocks
 from tests.support.connections.postgresql_proxy import PostgresProxy
 from tests.support.databases import ALIASES
-from tests.support.deadlines import within
+from tests.support.deadlines import SHORT_S, within
 from tests.support.locks.contenders import all_served, child, holding, kill, waiting
+from tests.support.locks.notifications import LONG_WAIT_S, acquire_when_woken, without_polling
 from tests.support.locks.postgresql_locks import (
-    DEADLINE_S,
     OURS,
     STORE,
     configured,
@@ -42,9 +41,9 @@ from tests.support.locks.store_requests import expect_granted, held, lock_info, 
 from tests.support.runtime.forked_child import fork, succeeded
 from tests.support.runtime.interrupted_conditions import interrupted_conditions
 from tests.support.transactions.ledger import execute
-from tests.support.waiting import pass_time, until
+from tests.support.waiting import BEFORE_EXPIRY_S, pass_time, until
 
-__all__ = ["hasty", "proxy", "store"]
+__all__ = ["hasty", "proxy", "store", "without_polling"]
 
 pytestmark = [
     pytest.mark.django_db(transaction=True, databases=ALIASES),
@@ -128,6 +127,7 @@ VERBS: dict[str, Callable[[PostgresLocks], object]] = {
 }
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize("connected", [True, False])
 @pytest.mark.parametrize("verb", VERBS)
 def test_a_frozen_server_is_an_error_within_the_deadline(
@@ -137,19 +137,20 @@ def test_a_frozen_server_is_an_error_within_the_deadline(
         hasty.highest_token()
     else:
         pool.drop_all()
-    with frozen(servers), within(DEADLINE_S):
+    with frozen(servers), within(SHORT_S):
         with pytest.raises((OutcomeUnknown, StoreUnavailable)) as told:
             VERBS[verb](hasty)
     if not connected:
         assert told.value.applied is False
 
 
+@pytest.mark.alone
 def test_timed_out_request_is_not_granted_later(hasty: PostgresLocks, settings: Settings) -> None:
     held(lock("a").acquire()).release()
     late = make_request("a")
     with transaction.atomic():
         execute("default", "SELECT FROM concord_lock WHERE name = 'a' FOR UPDATE")
-        with within(DEADLINE_S), pytest.raises(OutcomeUnknown):
+        with within(SHORT_S), pytest.raises(OutcomeUnknown):
             hasty.acquire(late, waiter_ttl_ms=5_000)
         pass_time(0.1)
 
@@ -255,31 +256,31 @@ def test_a_forced_release_whose_reply_was_lost_spares_the_next_holder(
 def test_waiter_gets_the_lock_after_all_connections_drop(store: PostgresLocks) -> None:
     holder = held(lock("a", renew=False).acquire())
     with ThreadPoolExecutor(1) as thread:
-        waiter = thread.submit(lock("a", wait=20).acquire)
+        waiter = thread.submit(lock("a", wait=LONG_WAIT_S).acquire)
         until(lambda: store._listener.is_receiving)
         for (pid,) in execute("default", OURS, "%"):
             execute("default", "SELECT pg_terminate_backend(%s, 5000)", pid)
         holder.release()
 
-        assert held(waiter.result(20)).waited < 5
+        held(waiter.result(BEFORE_EXPIRY_S))
 
 
+@pytest.mark.usefixtures("without_polling")
 def test_waiter_polls_after_the_listener_reconnects(store: PostgresLocks) -> None:
     holder = held(lock("a", renew=False).acquire())
     with ThreadPoolExecutor(1) as thread:
-        waiter = thread.submit(lock("a", wait=20).acquire)
+        waiter = thread.submit(lock("a", wait=LONG_WAIT_S).acquire)
         until(lambda: store._listener.is_receiving)
         ((pid,),) = execute("default", OURS, f"LISTEN {store._listener.channel}")
         execute("default", "SELECT pg_terminate_backend(%s)", pid)
         holder.release()
-        begun = time.monotonic()
         grant = held(waiter.result(20))
 
-    assert time.monotonic() - begun < 1  # the next poll would be later
     until(lambda: [kind for _, kind, _ in events()].count("lock.granted") == 2)
     grant.release()
 
 
+@pytest.mark.alone
 def test_waiters_poll_behind_a_pooler_without_listen(
     store: PostgresLocks,
 ) -> None:
@@ -290,10 +291,8 @@ def test_waiters_poll_behind_a_pooler_without_listen(
         store._listener._channel = "elsewhere"  # as if each transaction used a different session
         until(lambda: not store._listener.is_receiving)
         holder.release()
-        freed = time.monotonic()
-
-        held(waiter.result(20)).release()
-    assert time.monotonic() - freed < 1.5  # any later, and the handover would expire
+        with within(1):  # any later, and the handover would expire
+            held(waiter.result(20)).release()
 
 
 def test_more_threads_than_connections_wait_for_one(settings: Settings) -> None:
@@ -362,7 +361,7 @@ def test_killed_holder_blocks_only_until_its_lease_expires() -> None:
     with child(holding(STORE, "a", ttl=1)) as pid:
         until(lambda: lock("a").info().holders != ())
         kill(pid)
-        assert held(lock("a", wait=10).acquire()).waited < 1 + 2
+        acquire_when_woken(lock("a"))
 
 
 def test_a_killed_waiter_is_skipped(store: PostgresLocks) -> None:

@@ -3,7 +3,6 @@
 import os
 import secrets
 import shutil
-import time
 
 import pytest
 from pytest_django import Settings
@@ -23,12 +22,12 @@ from coordination.locks.core.types import Granted
 from coordination.locks.stores.backends import lock_store
 from coordination.locks.stores.redis.store import RedisLocks
 from tests.support.connections.losing_proxy import LosingProxy
-from tests.support.connections.own_redis import CuttingProxy, OwnRedis, own_redis
-from tests.support.deadlines import within
-from tests.support.locks.redis_locks import DEADLINE_S, durable, events, own
+from tests.support.connections.own_redis import CuttingProxy, OwnRedis, own_redis, unresponsive
+from tests.support.deadlines import SHORT_S, within
+from tests.support.locks.redis_locks import durable, events, own
 from tests.support.locks.store_requests import expect_granted, held, make_request
 from tests.support.transactions.unfinished import end_holding
-from tests.support.waiting import until
+from tests.support.waiting import pass_time, until
 
 __all__ = ["durable", "own", "own_redis"]
 
@@ -89,6 +88,7 @@ def test_retry_recovers_a_grant_whose_reply_was_lost(own: OwnRedis) -> None:
     assert [event.what for _, event in events(own)].count("lock.granted") == 2
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize("verb", ["acquire", "release", "renew", "info", "force_release"])
 def test_a_frozen_server_is_an_error_within_the_deadline(own: OwnRedis, verb: str) -> None:
     one = lock("a", renew=False)
@@ -98,20 +98,16 @@ def test_a_frozen_server_is_an_error_within_the_deadline(own: OwnRedis, verb: st
         "force_release": lambda: lock.force_release("a", reason="stuck", actor="operator"),
         **{each: getattr(one, each) for each in ("acquire", "release", "renew", "info")},
     }
-    own.freeze()
-    try:
-        with within(DEADLINE_S), pytest.raises((OutcomeUnknown, StoreUnavailable)):
+    with unresponsive(own):
+        with within(SHORT_S), pytest.raises((OutcomeUnknown, StoreUnavailable)):
             calls[verb]()
-    finally:
-        own.thaw()
 
 
 def test_release_with_a_lost_reply_can_be_retried(own: OwnRedis) -> None:
     grant = held(lock("a").acquire())
-    own.freeze()
-    with pytest.raises(OutcomeUnknown):
-        grant.release()
-    own.thaw()
+    with unresponsive(own):
+        with pytest.raises(OutcomeUnknown):
+            grant.release()
 
     grant.release()
 
@@ -150,7 +146,7 @@ def test_renewal_and_handover_work_while_redis_is_out_of_memory(own: OwnRedis) -
 
 
 def test_one_lease_that_cannot_be_renewed_does_not_lose_the_others(own: OwnRedis) -> None:
-    grant, spoilt = held(lock("a", ttl=0.6).acquire()), held(lock("b", ttl=0.6).acquire())
+    grant, spoilt = held(lock("a", ttl=2).acquire()), held(lock("b", ttl=2).acquire())
     (key,) = own.client().keys("*:held:lock:b")
     own.client().delete(key)
     own.client().set(key, "no hash")
@@ -227,18 +223,19 @@ def test_tokens_increase_after_redis_loses_all_data(own: OwnRedis) -> None:
 
 
 def test_holder_notices_that_redis_lost_its_lock(own: OwnRedis) -> None:
-    grant = held(lock("a", ttl=0.6).acquire())
+    grant = held(lock("a", ttl=3).acquire())
     own.client().flushall()
 
-    until(lambda: grant.lost is not None, within_s=0.6)
+    until(lambda: grant.lost is not None)
+    with pytest.raises(LockLost, match="no longer has"):  # not by its own clock
+        grant.ensure_held()
 
 
 def test_leases_are_renewed_over_a_short_outage(own: OwnRedis) -> None:
-    grant = held(lock("a", ttl=2).acquire())
+    grant = held(lock("a", ttl=4).acquire())
     first_end = grant.expires_at
-    own.freeze()
-    until(lambda: time.monotonic() > grant.trusted_until - 1)
-    own.thaw()
+    with unresponsive(own):
+        pass_time(2)  # the first renewal times out
 
     until(lambda: grant.expires_at > first_end)
     assert grant.lost is None
@@ -255,7 +252,7 @@ def test_scripts_are_reloaded_after_a_flush(own: OwnRedis) -> None:
 
 
 def test_a_forked_child_does_not_hold_what_its_parent_holds(own: OwnRedis) -> None:
-    one = lock("a", ttl=0.6)
+    one = lock("a", ttl=2)
     grant = held(one.acquire())
 
     def child(held_by_parent: Grant, contender: Lock) -> bool:

@@ -16,7 +16,8 @@ from coordination.locks.client.grant import Grant
 from coordination.locks.core.types import Blocked, LastPoll, LockMode, Resource, ResourceKind
 from coordination.locks.stores.backends import lock_store
 from tests.support.connections.own_redis import OwnRedis, as_only_store, own, own_redis
-from tests.support.locks.redis_locks import DEADLINE_S, events
+from tests.support.deadlines import SHORT_S, within
+from tests.support.locks.redis_locks import events
 from tests.support.locks.store_requests import expect_granted, held, make_request
 from tests.support.waiting import pass_time, until
 
@@ -114,19 +115,19 @@ def test_immediately_forced_handover_is_lost(own: OwnRedis) -> None:
     assert late.token < held(lock("a", renew=False).acquire()).token
 
 
+@pytest.mark.alone
 def test_frozen_server_does_not_extend_the_wait(own: OwnRedis, settings) -> None:
-    as_only_store(own, settings, deadline_s=DEADLINE_S)
+    as_only_store(own, settings, deadline_s=SHORT_S)
     first = held(lock("a", renew=False).acquire())
     one = lock("a")
     with ThreadPoolExecutor() as pool:
-        asking = pool.submit(one.acquire, wait=2)
+        asking = pool.submit(one.acquire, wait=1)
         until(lambda: len(lock("a").info().waiters) == 1)
         own.freeze()
         try:
-            begun = time.monotonic()
-            with pytest.raises((OutcomeUnknown, StoreUnavailable)):
-                asking.result()
-            assert time.monotonic() - begun < 2 + DEADLINE_S + 0.5
+            with within(1 + SHORT_S):
+                with pytest.raises((OutcomeUnknown, StoreUnavailable)):
+                    asking.result()
         finally:
             own.thaw()
     first.release()
@@ -197,6 +198,7 @@ def test_pause_during_confirmation_does_not_extend_the_lease(
         second = held(asking.result())
     until(lambda: second.read_confirmation(timeout_s=0.1))
 
+    left_s = lock("a").info().ttl_left
     trusted_s = second.trusted_until - time.monotonic()
-    assert trusted_s < lock("a").info().ttl_left
+    assert trusted_s < left_s
     second.release()

@@ -13,8 +13,8 @@ from coordination.exceptions import OutcomeUnknown, StoreUnavailable
 from coordination.locks.client import outages, thread_pool
 from coordination.locks.client.grant import Grant
 from tests.support.connections.own_redis import OwnRedis, as_only_store, own_redis
-from tests.support.deadlines import within
-from tests.support.locks.redis_locks import DEADLINE_S, durable, own
+from tests.support.deadlines import SHORT_S, short_deadline, within
+from tests.support.locks.redis_locks import durable, own
 from tests.support.locks.store_requests import held
 from tests.support.waiting import pass_time, until
 
@@ -89,10 +89,12 @@ def test_lock_released_during_outage_is_free_after_reconnect(
     durable: OwnRedis,
 ) -> None:
     for number in range(3):
-        with lock("a", ttl=20, wait=10), lock("b", ttl=20, wait=10):
+        with lock("a", ttl=600, wait=10), lock("b", ttl=600, wait=10):
             durable.kill()
         pass_time(0.3 * number)
         durable.start()
+        for name in ("a", "b"):
+            until(lambda name=name: lock(name).info().holders == (), f"{name} is released")
 
 
 @pytest.mark.parametrize("is_async", [False, True])
@@ -117,14 +119,16 @@ async def test_task_cancelled_on_exit_releases_even_with_a_full_thread_pool(
     await one.__aenter__()
     for _ in range(32):  # occupy every thread of the pool
         thread_pool.lock_threads.submit(free.wait, store=one._locks)
-    leaving = asyncio.create_task(one.__aexit__(None, None, None))
-    await asyncio.sleep(0)
-    leaving.cancel()
-    await asyncio.wait(asyncio.all_tasks() - {asyncio.current_task()})
+    with short_deadline(one._locks):
+        leaving = asyncio.create_task(one.__aexit__(None, None, None))
+        await asyncio.sleep(0)
+        leaving.cancel()
+        await asyncio.wait(asyncio.all_tasks() - {asyncio.current_task()})
     free.set()
     held(await lock("a").aacquire(wait=10))
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize("acquire", [waits, waits_in_loop])
 def test_outage_raises_when_the_wait_ends(
     own: OwnRedis, acquire: Callable[[float], object]
@@ -132,21 +136,22 @@ def test_outage_raises_when_the_wait_ends(
     holder = held(lock("a", renew=False).acquire())
     with ThreadPoolExecutor(1) as thread:
         begun = time.monotonic()
-        waiter = thread.submit(acquire, 2)
+        waiter = thread.submit(acquire, 1)
         until(lambda: len(lock("a").info().waiters) == 1)
         own.kill()
         try:
-            with pytest.raises((OutcomeUnknown, StoreUnavailable)):
+            with within(1), pytest.raises((OutcomeUnknown, StoreUnavailable)):
                 waiter.result(20)
-            assert 2 <= time.monotonic() - begun < 2 + DEADLINE_S + 0.5
+            assert time.monotonic() - begun >= 1
         finally:
             own.start()
     assert holder.lost is None
 
 
+@pytest.mark.alone
 def test_new_request_during_an_outage_fails_at_once(own: OwnRedis) -> None:
     own.kill()
-    with within(DEADLINE_S), pytest.raises(StoreUnavailable):
+    with within(SHORT_S), pytest.raises(StoreUnavailable):
         lock("a", wait=20).acquire()
     own.start()
 

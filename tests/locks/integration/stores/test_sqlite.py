@@ -5,7 +5,6 @@ import signal
 import sqlite3
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
@@ -20,11 +19,11 @@ from coordination.connections.sqlite import network_mounts
 from coordination.connections.sqlite.sidecar import Sidecar
 from coordination.exceptions import NotOwner, NotSupportedByStore, StoreUnavailable
 from coordination.locks.stores.sqlite.store import SqliteLocks
-from tests.support.deadlines import within
+from tests.support.deadlines import SHORT_S, within
 from tests.support.locks.contenders import all_served, child, holding, kill, waiting
 from tests.support.locks.lock_stores import SQLITE, sqlite_locks
+from tests.support.locks.notifications import acquire_when_woken, without_polling
 from tests.support.locks.sqlite_locks import (
-    DEADLINE_S,
     events,
     hasty,
     in_the_middle,
@@ -36,7 +35,7 @@ from tests.support.locks.store_requests import held, make_request
 from tests.support.runtime.forked_child import fork, succeeded
 from tests.support.waiting import pass_time, until
 
-__all__ = ["hasty", "sqlite_locks", "store"]
+__all__ = ["hasty", "sqlite_locks", "store", "without_polling"]
 
 pytestmark = pytest.mark.usefixtures("store")
 
@@ -116,6 +115,7 @@ def test_transaction_of_a_killed_process_is_rolled_back(
             assert before.token < grant.token < before.token + 10**12
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize(
     "verb",
     [
@@ -137,7 +137,7 @@ def test_call_blocked_by_a_frozen_transaction_raises_within_the_deadline(
     begun = tmp_path / "begun"
     with child(in_the_middle(hasty, lambda: (begun.touch(), signal.pause()))):
         until(begun.exists)
-        with within(DEADLINE_S), pytest.raises(StoreUnavailable) as told:
+        with within(SHORT_S), pytest.raises(StoreUnavailable) as told:
             verb(hasty)
     assert told.value.applied is False
     held(lock("a").acquire()).release()
@@ -147,7 +147,7 @@ def test_killed_holder_blocks_only_until_its_lease_expires() -> None:
     with child(holding(SQLITE, "a", ttl=1)) as pid:
         until(lambda: lock("a").info().holders != ())
         kill(pid)
-        assert held(lock("a", wait=10).acquire()).waited < 1 + 2
+        acquire_when_woken(lock("a"))
 
 
 def test_killed_waiter_is_skipped_and_its_pipe_removed() -> None:
@@ -168,26 +168,21 @@ def pipes() -> list[Path]:
     return list(sidecar().parent.glob(f"{sidecar().name}-bell-*"))
 
 
-def test_a_waiter_in_another_process_is_woken_at_once(tmp_path: Path) -> None:
-    holder = held(lock("a", ttl=30).acquire())
-    asleep, woken = tmp_path / "asleep", tmp_path / "woken"
+@pytest.mark.usefixtures("without_polling")
+def test_a_waiter_in_another_process_is_woken_at_once() -> None:
+    holder = held(lock("a", ttl=600).acquire())
 
     def wait_for_it() -> bool:
-        asleep.touch()
-        grant = held(lock("a", wait=20).acquire())
-        woken.write_text(str(time.monotonic()))
-        grant.release()
+        acquire_when_woken(lock("a")).release()
         return True
 
     pid = fork(wait_for_it)
     until(lambda: len(lock("a").info().waiters) == 1)
     until(lambda: len(pipes()) == 1)
     pass_time(0.1)  # let the waiter fall asleep
-    freed = time.monotonic()
     holder.release()
 
     assert succeeded(pid)
-    assert float(woken.read_text()) - freed < 1  # the next poll would be later
 
 
 def test_waiter_polls_without_notifications(store: SqliteLocks) -> None:

@@ -13,10 +13,9 @@ from coordination.locks.client.grant import Grant
 from coordination.locks.core.types import AcquiredLease, Granted, ReleaseResult
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
 from tests.support.connections.own_zookeeper import LosingProxy, OwnZooKeeper, own_zookeeper
-from tests.support.deadlines import within
+from tests.support.deadlines import SHORT_S, within
 from tests.support.locks.store_requests import expect_granted, held, lock_info, make_request
 from tests.support.locks.zookeeper_store import (
-    DEADLINE_S,
     SESSION_S,
     claims,
     client_of,
@@ -24,10 +23,12 @@ from tests.support.locks.zookeeper_store import (
     frozen,
     own,
     root,
+    timing_out,
     use,
+    wait_until_initialized,
 )
 from tests.support.transactions.unfinished import end_holding
-from tests.support.waiting import pass_time, until
+from tests.support.waiting import BEFORE_EXPIRY_S, pass_time, until
 
 __all__ = ["own", "own_zookeeper", "root", "use"]
 
@@ -51,11 +52,11 @@ def test_grant_is_lost_on_disconnect_and_can_still_be_released(
     own_zookeeper: OwnZooKeeper, use: Callable[..., ZooKeeperLocks], root: str
 ) -> None:
     with LosingProxy(own_zookeeper.port) as proxy:
-        use(f"{proxy.hosts}{root}", deadline_s=5)
+        use(f"{proxy.hosts}{root}")
         grant = held(lock("a", ttl=60).acquire())
         proxy.cut()
 
-        until(lambda: grant.lost is not None)
+        until(lambda: grant.lost is not None, within_s=BEFORE_EXPIRY_S)
         until(lambda: bool(client_of().connected))
         grant.release()
         assert lock("a").info().holders == ()
@@ -74,25 +75,25 @@ def test_grant_requested_before_a_disconnect_is_lost_too(own: ZooKeeperLocks) ->
     assert grant.lost is not None
 
 
+@pytest.mark.alone
 def test_a_silent_server_is_noticed_although_requests_are_sent(
-    own: ZooKeeperLocks, own_zookeeper: OwnZooKeeper
+    own_zookeeper: OwnZooKeeper, use: Callable[..., ZooKeeperLocks], root: str
 ) -> None:
     """kazoo treats requests as pings, and would wait forever for their replies."""
+    own = use(f"{own_zookeeper.hosts}{root}", session_s=SESSION_S)
+    wait_until_initialized(own)
     grant = held(lock("a", ttl=60, renew=False).acquire())
-    begun = time.monotonic()
-    with frozen(own_zookeeper):
-        while grant.lost is None and time.monotonic() - begun < 2 * SESSION_S:
+    with frozen(own_zookeeper), within(SESSION_S, slack_s=0):
+        while grant.lost is None:
             with pytest.raises((StoreUnavailable, OutcomeUnknown)):
                 own.renew([make_request("b")], deadline_ms=100)
-        assert time.monotonic() - begun < SESSION_S
-    assert grant.lost is not None
 
 
 def test_waiter_keeps_its_position_after_a_disconnect(
     own_zookeeper: OwnZooKeeper, use: Callable[..., ZooKeeperLocks], root: str
 ) -> None:
     with LosingProxy(own_zookeeper.port) as proxy, ThreadPoolExecutor(1) as thread:
-        store = use(f"{proxy.hosts}{root}", deadline_s=5)
+        store = use(f"{proxy.hosts}{root}")
         first, behind = make_request("a", ttl_ms=60_000), make_request("a")
         expect_granted(store.acquire(first, waiter_ttl_ms=0))
         waiter = thread.submit(lambda: held(lock("a", wait=20).acquire()))
@@ -108,11 +109,12 @@ def test_waiter_keeps_its_position_after_a_disconnect(
         registry.zookeeper_store("zookeeper").close()
 
 
+@pytest.mark.alone
 def test_unreachable_server_raises_within_the_deadline(
     use: Callable[..., ZooKeeperLocks],
 ) -> None:
-    use("127.0.0.1:1")
-    with within(DEADLINE_S), pytest.raises(StoreUnavailable, match="not connected"):
+    use("127.0.0.1:1", deadline_s=SHORT_S)
+    with within(SHORT_S), pytest.raises(StoreUnavailable, match="not connected"):
         lock("a").info()
 
 
@@ -120,12 +122,12 @@ def test_nonblocking_acquire_with_a_lost_reply_leaves_no_node(
     own: ZooKeeperLocks, own_zookeeper: OwnZooKeeper, root: str
 ) -> None:
     own.highest_token()
-    with frozen(own_zookeeper), pytest.raises((OutcomeUnknown, StoreUnavailable)):
+    with timing_out(own_zookeeper, own), pytest.raises((OutcomeUnknown, StoreUnavailable)):
         lock("a").acquire(wait=0)
 
     # A background job removes the claim, however late the server applies the request.
     assert lock("b").acquire(wait=0) is not None
-    until(lambda: claims(own_zookeeper, root, "a") == [], within_s=SESSION_S)
+    until(lambda: claims(own_zookeeper, root, "a") == [], within_s=BEFORE_EXPIRY_S)
 
 
 def test_failed_nonblocking_acquire_leaves_no_node(
@@ -141,7 +143,7 @@ def test_retry_recovers_a_grant_whose_reply_was_lost(
     own_zookeeper: OwnZooKeeper, use: Callable[..., ZooKeeperLocks], root: str
 ) -> None:
     with LosingProxy(own_zookeeper.port) as proxy:
-        store = use(f"{proxy.hosts}{root}", deadline_s=5)
+        store = use(f"{proxy.hosts}{root}")
         expect_granted(store.acquire(make_request("other"), waiter_ttl_ms=0))
         request = make_request("a")
         proxy.lose_next()
@@ -170,7 +172,7 @@ def test_claim_of_another_session_is_not_adopted(
     request = make_request("a")
     with LosingProxy(own_zookeeper.port) as proxy:
         first = expect_granted(own.acquire(request, waiter_ttl_ms=0))
-        settings_of_other = use(f"{proxy.hosts}{root}", deadline_s=5)
+        settings_of_other = use(f"{proxy.hosts}{root}")
 
         again = expect_granted(settings_of_other.acquire(request, waiter_ttl_ms=0))
 
@@ -183,7 +185,7 @@ def test_release_with_a_lost_reply_can_be_retried(
     own_zookeeper: OwnZooKeeper, use: Callable[..., ZooKeeperLocks], root: str
 ) -> None:
     with LosingProxy(own_zookeeper.port) as proxy:
-        store = use(f"{proxy.hosts}{root}", deadline_s=5)
+        store = use(f"{proxy.hosts}{root}")
         request = make_request("a")
         expect_granted(store.acquire(request, waiter_ttl_ms=0))
         proxy.lose_next()
@@ -201,7 +203,7 @@ def test_renewal_with_a_lost_reply_is_found_on_retry(
     own_zookeeper: OwnZooKeeper, use: Callable[..., ZooKeeperLocks], root: str
 ) -> None:
     with LosingProxy(own_zookeeper.port) as proxy:
-        store = use(f"{proxy.hosts}{root}", deadline_s=5)
+        store = use(f"{proxy.hosts}{root}")
         request = make_request("a", ttl_ms=60_000)
         first = expect_granted(store.acquire(request, waiter_ttl_ms=0))
         pass_time(0.01)
@@ -225,7 +227,7 @@ def test_retried_force_release_spares_the_next_holder(
     own_zookeeper: OwnZooKeeper, use: Callable[..., ZooKeeperLocks], root: str
 ) -> None:
     with LosingProxy(own_zookeeper.port) as proxy:
-        store = use(f"{proxy.hosts}{root}", deadline_s=5)
+        store = use(f"{proxy.hosts}{root}")
         holder, waiter = make_request("a"), make_request("a")
         token = expect_granted(store.acquire(holder, waiter_ttl_ms=0)).token
         store.acquire(waiter, waiter_ttl_ms=5_000)

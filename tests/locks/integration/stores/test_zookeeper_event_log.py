@@ -94,7 +94,7 @@ def test_expired_claim_is_removed_without_another_request(
     own: ZooKeeperLocks, own_zookeeper: OwnZooKeeper, root: str
 ) -> None:
     held(lock("a", ttl=0.1, renew=False).acquire())
-    until(lambda: names(own_zookeeper, root) == [], within_s=6)
+    until(lambda: names(own_zookeeper, root) == [])
     assert [each.kind for each in own.events()] == ["lock.granted", "lock.expired"]
 
 

@@ -22,7 +22,7 @@ from coordination.locks.stores.backends import lock_store
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
 from coordination.runtime.wakeup import Wakeup
 from tests.support.locks.store_requests import expect_granted, make_request
-from tests.support.waiting import pass_time, until
+from tests.support.waiting import BEFORE_EXPIRY_S, pass_time, until
 
 STAY_MS = 5_000
 
@@ -103,7 +103,7 @@ def test_only_the_next_permit_waiter_is_woken(store: ZooKeeperLocks, name: str) 
             ask(store, each)
         store.release(holder)
 
-        assert woken.wait(2)
+        assert woken.wait(BEFORE_EXPIRY_S)
         assert not asleep.wait(0.1)
     assert isinstance(ask(store, first), Granted)
 
@@ -126,7 +126,7 @@ def test_parties_are_granted_together_with_their_index(store: ZooKeeperLocks, na
     with listening(store, members[0]) as woken:
         ask(store, members[0])
         last = expect_granted(ask(store, members[2]))
-        assert woken.wait(2)
+        assert woken.wait(BEFORE_EXPIRY_S)
 
     assert last.index == 2
     assert [expect_granted(ask(store, each)).index for each in members] == [0, 1, 2]
@@ -172,7 +172,7 @@ def test_a_reader_is_woken_by_the_writer_in_front_and_not_by_readers(
         assert not woken.wait(0.1)
         expect_granted(ask(store, writer))
         store.release(writer)
-        assert woken.wait(2)
+        assert woken.wait(BEFORE_EXPIRY_S)
     assert isinstance(ask(store, late), Granted)
 
 

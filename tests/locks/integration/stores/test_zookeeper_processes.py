@@ -1,16 +1,17 @@
 """Processes that end, or fork, while they hold a lock in ZooKeeper or wait for it."""
 
 import signal
-import time
 from concurrent.futures import ThreadPoolExecutor
+
+import pytest
 
 from coordination import lock
 from coordination.exceptions import NotOwner
 from coordination.locks.stores.zookeeper.store import ZooKeeperLocks
 from tests.support.connections.own_zookeeper import OwnZooKeeper, own_zookeeper
+from tests.support.locks.notifications import LONG_WAIT_S, acquire_when_woken, without_polling
 from tests.support.locks.store_requests import held, lock_info
 from tests.support.locks.zookeeper_store import (
-    SESSION_S,
     client_of,
     end_session,
     other_process,
@@ -20,9 +21,9 @@ from tests.support.locks.zookeeper_store import (
 )
 from tests.support.runtime.forked_child import fork, succeeded
 from tests.support.runtime.interrupted_conditions import interrupted_conditions
-from tests.support.waiting import until
+from tests.support.waiting import BEFORE_EXPIRY_S, until
 
-__all__ = ["own", "own_zookeeper", "root", "use"]
+__all__ = ["own", "own_zookeeper", "root", "use", "without_polling"]
 
 
 def test_lock_of_a_killed_process_is_freed_when_its_session_expires(
@@ -33,9 +34,8 @@ def test_lock_of_a_killed_process_is_freed_when_its_session_expires(
         assert token is not None
         holder.send_signal(signal.SIGKILL)
 
-        grant = held(lock("a", wait=20).acquire())
+        grant = acquire_when_woken(lock("a"))  # its lease is a minute
 
-    assert grant.waited < SESSION_S + 3  # its lease is a minute
     assert grant.token > token
     own.reconcile()
     assert [(each.kind, each.token) for each in own.events() if each.token == token] == [
@@ -55,26 +55,27 @@ def test_a_killed_waiter_is_skipped(
             until(lambda: len(lock_info(own, "a").waiters) == 2)
             dead.send_signal(signal.SIGKILL)
             holder.release()
-            waiter.result(SESSION_S + 5).release()
+            waiter.result(BEFORE_EXPIRY_S).release()
 
 
+@pytest.mark.usefixtures("without_polling")
 def test_clean_exit_frees_locks_at_once(
     own: ZooKeeperLocks, own_zookeeper: OwnZooKeeper, root: str
 ) -> None:
     with other_process(own_zookeeper.hosts + root, "hold") as holder:
         with ThreadPoolExecutor(1) as thread:
-            waiter = thread.submit(lambda: held(lock("a", wait=20).acquire()))
+            waiter = thread.submit(lambda: held(lock("a", wait=LONG_WAIT_S).acquire()))
             until(lambda: len(lock_info(own, "a").waiters) == 1)
+            token = lock_info(own, "a").token
             assert holder.stdin is not None
             holder.stdin.close()
             holder.wait(20)
-            begun = time.monotonic()
+            assert lock_info(own, "a").token != token  # without waiting for the session to expire
             waiter.result(20).release()
-            assert time.monotonic() - begun < 1
 
 
 def test_a_forked_child_does_not_hold_what_its_parent_holds(own: ZooKeeperLocks) -> None:
-    one = lock("a", ttl=0.9)
+    one = lock("a", ttl=2)
     grant = held(one.acquire())
 
     def work() -> bool:

@@ -42,20 +42,21 @@ def test_claim_outlives_a_handshake_that_gets_no_reply(
     own_zookeeper: OwnZooKeeper, use: Callable[..., ZooKeeperLocks], root: str
 ) -> None:
     with LosingProxy(own_zookeeper.port) as proxy:
-        wait_until_initialized(use(f"{proxy.hosts}{root}", session_s=10))
+        wait_until_initialized(use(f"{proxy.hosts}{root}", deadline_s=2))
         grant = held(lock("a", ttl=60).acquire())
         proxy.ignore_next_connection()
         proxy.cut()
 
-        until(lambda: not client_of().connected, within_s=5)
-        until(lambda: bool(client_of().connected), within_s=9)
+        until(lambda: not client_of().connected)
+        until(lambda: bool(client_of().connected))
         grant.release()  # raises NotOwner if the session has expired
         assert held(lock("a", wait=5).acquire()).token > grant.token
 
 
 def test_tokens_increase_after_zookeeper_loses_all_data(
-    own: ZooKeeperLocks, own_zookeeper: OwnZooKeeper
+    own_zookeeper: OwnZooKeeper, use: Callable[..., ZooKeeperLocks], root: str
 ) -> None:
+    wait_until_initialized(use(f"{own_zookeeper.hosts}{root}", deadline_s=2, session_s=SESSION_S))
     for _ in range(5):
         with lock("a") as before:
             pass
@@ -70,7 +71,7 @@ def test_tokens_increase_after_zookeeper_loses_all_data(
         except (StoreUnavailable, OutcomeUnknown):
             return False
 
-    until(again, within_s=3 * SESSION_S)
+    until(again)
 
 
 def test_tokens_exceed_the_floor_set_by_raise_tokens(own: ZooKeeperLocks) -> None:

@@ -19,7 +19,7 @@ from coordination.exceptions import StaleReceipt
 from coordination.observing.records import Verdict, Violation
 from coordination.queues.observe.records import MessageRecord, QueueRecord, WatchedMessage
 from coordination.queues.stores.redis.keys import events_key, shard_of
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis, own_redis, unresponsive
 from tests.support.databases import ALIASES
 from tests.support.observing.observer_steps import add_overdue_row, observe_once, run_sql, stepping
 from tests.support.queues.consumption import drained, one
@@ -112,9 +112,8 @@ def test_verdict_is_unproven_if_store_cannot_be_counted(own: OwnRedis) -> None:
     auditor = an_auditor()
     observe()
     assert audit(auditor).state == "HOLDS"
-    own.freeze()
-    verdict = audit(auditor)
-    own.thaw()
+    with unresponsive(own):
+        verdict = audit(auditor)
 
     assert verdict.state == "UNPROVEN"
     assert "queues of redis cannot be counted" in verdict.reason

@@ -14,7 +14,7 @@ from coordination.observing.tables import Cursor, Event
 from coordination.queues.observe.records import MessageRecord, QueueRecord
 from coordination.queues.stores.backends import event_sources
 from coordination.queues.stores.redis.keys import events_key, shard_of
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis, own_redis, unresponsive
 from tests.support.databases import ALIASES
 from tests.support.observing.observer_steps import stepping
 from tests.support.queues.consumption import drained, one
@@ -187,9 +187,8 @@ def test_import_resumes_after_store_outages(own: OwnRedis) -> None:
     try:
         use("a")
         until(lambda: MessageRecord.objects.filter(state="acked").count() == 1)
-        own.freeze()
-        pass_time(0.7)
-        own.thaw()
+        with unresponsive(own):
+            pass_time(0.7)
         use("a")
         until(lambda: MessageRecord.objects.filter(state="acked").count() == 2)
         own.kill()

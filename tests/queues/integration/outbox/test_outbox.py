@@ -2,7 +2,6 @@
 
 import secrets
 import threading
-import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -19,8 +18,9 @@ from coordination.management.subcommands import sweep
 from coordination.queues.api import Queue
 from coordination.queues.outbox import relay
 from coordination.queues.outbox.tables import OutboxMessage
-from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.connections.own_redis import OwnRedis, own_redis, unresponsive
 from tests.support.databases import ALIASES
+from tests.support.deadlines import GENEROUS_S
 from tests.support.queues.consumption import balanced, drained, one
 from tests.support.queues.outbox import committed_and_killed, make_due, rows
 from tests.support.queues.stores import sqlite_queues
@@ -33,7 +33,7 @@ pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 @pytest.fixture
 def own(own_redis: OwnRedis, settings: Settings) -> OwnRedis:
     stores = django_settings.COORDINATION["STORES"]
-    store = {"BACKEND": "redis", "LOCATION": own_redis.url, "OPTIONS": {"DEADLINE": 0.3}}
+    store = {"BACKEND": "redis", "LOCATION": own_redis.url, "OPTIONS": {"DEADLINE": GENEROUS_S}}
     settings.COORDINATION = django_settings.COORDINATION | {"STORES": stores | {"redis": store}}
     return own_redis
 
@@ -270,16 +270,12 @@ def test_unreachable_store_does_not_block_other_stores(
 
 def test_frozen_store_delays_only_the_first_commit(own: OwnRedis, q: Queue) -> None:
     q.publish("before")
-    own.freeze()
-    took = []
-    for number in range(4):
-        begun = time.monotonic()
-        with transaction.atomic():
-            q.publish(number)
-        took.append(time.monotonic() - begun)
-    own.thaw()
-    assert took[0] >= 0.3
-    assert max(took[1:]) < 0.3
+    with unresponsive(own):
+        for number in range(4):
+            with transaction.atomic():
+                q.publish(number)
+
+    assert [attempts for _, attempts, _ in rows()] == [1, 0, 0, 0]
     assert relay.relay_all() == 3, "a sweeper tries the untried ones"
     make_due()
     relay.relay_all()

@@ -21,8 +21,8 @@ from coordination.queues.api import Queue
 from coordination.queues.core.types import MessageState
 from tests.support.connections.postgresql_proxy import PostgresProxy
 from tests.support.databases import ALIASES
-from tests.support.deadlines import within
-from tests.support.locks.postgresql_locks import DEADLINE_S, frozen
+from tests.support.deadlines import SHORT_S, within
+from tests.support.locks.postgresql_locks import frozen
 from tests.support.queues.consumption import balanced, drained, one
 from tests.support.queues.postgresql_store import configured, events, proxy, store, warm
 from tests.support.transactions.ledger import execute
@@ -201,11 +201,12 @@ def test_purge_and_redrive_with_lost_replies_are_applied_once(proxy: PostgresPro
     balanced(queue("a.dlq"))
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize("verb", ["publish", "reserve", "ack", "nack", "extend", "stats", "joined"])
 def test_frozen_server_raises_within_the_deadline(
     settings: Settings, servers: Servers, verb: str
 ) -> None:
-    configured(settings, using="default", deadline_s=DEADLINE_S)
+    configured(settings, using="default", deadline_s=SHORT_S)
     q = warm("a")
     q.publish("x")
     message = one(q)
@@ -222,13 +223,13 @@ def test_frozen_server_raises_within_the_deadline(
     if verb == "joined":
         with pytest.raises(Exception), transaction.atomic():  # noqa: B017, PT011
             execute("default", "SELECT 1")
-            with frozen(servers), within(DEADLINE_S), pytest.raises(StoreUnavailable):
+            with frozen(servers), within(SHORT_S), pytest.raises(StoreUnavailable):
                 calls[verb]()
             raise RuntimeError("the connection is gone")
     else:
         with (
             frozen(servers),
-            within(DEADLINE_S),
+            within(SHORT_S),
             pytest.raises((OutcomeUnknown, StoreUnavailable)),
         ):
             calls[verb]()

@@ -163,6 +163,7 @@ def test_confirmed_messages_survive_connection_loss(q: Queue, node: Node, troubl
     assert q.stats().held == 0
 
 
+@pytest.mark.alone
 def test_frozen_broker_raises_within_the_deadline(
     node: Node, configured: Callable[..., None]
 ) -> None:
@@ -230,6 +231,7 @@ def test_late_ack_is_stale_once_another_attempt_started(node: Node, q: Queue) ->
     assert brief.reserve(wait=0.2) == []
 
 
+@pytest.mark.alone
 def test_memory_alarm_blocks_publishing_but_not_acks(
     node: Node, configured: Callable[..., None]
 ) -> None:

@@ -20,20 +20,18 @@ from coordination.exceptions import (
 from coordination.queues.api import Delivery, Queue
 from coordination.queues.stores.declaration_cache import get_declaration
 from tests.support.connections.losing_proxy import LosingProxy
-from tests.support.connections.own_redis import OwnRedis, as_only_store, own_redis
-from tests.support.deadlines import within
+from tests.support.connections.own_redis import OwnRedis, as_only_store, own_redis, unresponsive
+from tests.support.deadlines import SHORT_S, within
 from tests.support.queues.consumption import balanced, drained, one
 from tests.support.waiting import pass_time, until
 
 __all__ = ["own_redis"]
 
-DEADLINE_S = 0.3
-
 
 @pytest.fixture
 def own(own_redis: OwnRedis, settings: Settings) -> OwnRedis:
     """Use a private Redis as the only store."""
-    return as_only_store(own_redis, settings, deadline_s=DEADLINE_S)
+    return as_only_store(own_redis, settings)
 
 
 @pytest.fixture
@@ -121,6 +119,7 @@ def test_purge_and_redrive_with_lost_replies_are_applied_once(losing: LosingProx
     balanced(queue("a.dlq"))
 
 
+@pytest.mark.alone
 @pytest.mark.parametrize("verb", ["publish", "reserve", "ack", "nack", "extend", "stats", "peek"])
 def test_frozen_server_raises_within_the_deadline(
     own: OwnRedis, verb: str, monkeypatch: pytest.MonkeyPatch
@@ -139,20 +138,18 @@ def test_frozen_server_raises_within_the_deadline(
         "stats": q.stats,
         "peek": q.peek,
     }
-    own.freeze()
-    try:
-        with within(DEADLINE_S), pytest.raises((OutcomeUnknown, StoreUnavailable)):
+    with unresponsive(own):
+        with within(SHORT_S), pytest.raises((OutcomeUnknown, StoreUnavailable)):
             calls[verb]()
-    finally:
-        own.thaw()
     balanced(q)
 
 
+@pytest.mark.alone
 def test_dead_server_raises_and_nothing_is_published(own: OwnRedis) -> None:
     q = queue("a")
     q.publish("x")
     own.kill()
-    with within(DEADLINE_S), pytest.raises(StoreUnavailable) as raised:
+    with within(SHORT_S), pytest.raises(StoreUnavailable) as raised:
         q.publish("y")
     assert raised.value.applied is False
     own.start()
@@ -276,16 +273,14 @@ def test_declaration_is_fetched_once_per_process(own: OwnRedis) -> None:
     assert get_declaration(q.store, "a", {}).name == "a"
 
 
+@pytest.mark.alone
 async def test_async_call_to_frozen_server_raises_within_the_deadline(own: OwnRedis) -> None:
     q = queue("a")
     await q.apublish("x")
-    own.freeze()
-    try:
+    with unresponsive(own):
         for call in (q.apublish("y"), q.areserve(wait=5)):
-            with within(DEADLINE_S), pytest.raises((OutcomeUnknown, StoreUnavailable)):
+            with within(SHORT_S), pytest.raises((OutcomeUnknown, StoreUnavailable)):
                 await call
-    finally:
-        own.thaw()
     balanced(q)
 
 
@@ -327,12 +322,12 @@ def test_consumer_started_during_outage_renews_leases(
     own: OwnRedis, threads: ThreadPoolExecutor
 ) -> None:
     own.kill()
-    q = queue("a", visibility=1)
+    q = queue("a", visibility=2)
     stop, seen = threading.Event(), list[int]()
 
     def handler(message: Delivery) -> None:
         seen.append(message.attempts)
-        pass_time(2.5)
+        pass_time(3)
 
     running = threads.submit(q.run, handler, concurrency=2, stop=stop)
     try:

@@ -1,7 +1,6 @@
 """SQLite queues inside the project's transactions, and next to other writers."""
 
 import sqlite3
-import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -16,6 +15,7 @@ from coordination.queues.stores.sqlite.bulk_operations import DEAD_LETTERS_OF
 from coordination.queues.stores.sqlite.operations import BY_RECEIPT, READY
 from coordination.queues.stores.sqlite.transaction import IN_GROUP, SELECT
 from tests.support.databases import ALIASES
+from tests.support.deadlines import within
 from tests.support.queues.consumer_thread import running
 from tests.support.queues.consumption import balanced, drained, one
 from tests.support.queues.stores import SQLITE, sqlite_queues
@@ -92,20 +92,19 @@ def test_waiter_is_woken_by_commit(q: Queue, monkeypatch: pytest.MonkeyPatch) ->
     one(q).ack()
     with ThreadPoolExecutor(1) as pool:
 
-        def wait() -> float:
-            message = one(q)
+        def wait() -> None:
+            (message,) = q.reserve(wait=40)  # it polls at the end
             message.ack()
             connections[SQLITE].close()
-            return time.monotonic()
 
         waiting = pool.submit(wait)
         until(waiting.running)
         with transaction.atomic(using=SQLITE):
             q.publish("x")
-        committed_at = time.monotonic()
-        assert waiting.result(20) - committed_at < 5
+        waiting.result(20)
 
 
+@pytest.mark.alone
 def test_wait_for_another_writer_ends_at_the_deadline(q: Queue, settings: Settings) -> None:
     q.publish("x")
     message = one(q)
@@ -117,10 +116,9 @@ def test_wait_for_another_writer_ends_at_the_deadline(q: Queue, settings: Settin
     try:
         other.execute("BEGIN EXCLUSIVE")
         for call in (lambda: hasty.publish("y"), hasty.reserve, lambda: hasty.ack(message)):
-            begun = time.monotonic()
-            with pytest.raises(StoreUnavailable):
-                call()
-            assert time.monotonic() - begun < 0.3 + 0.5
+            with within(0.3):
+                with pytest.raises(StoreUnavailable):
+                    call()
         other.execute("ROLLBACK")
     finally:
         other.close()

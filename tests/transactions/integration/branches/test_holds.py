@@ -11,11 +11,11 @@ from pytest_django import Settings
 
 from coordination import registry
 from coordination.counters.core.types import CounterRules
-from coordination.counters.stores.backends import counter_holds
+from coordination.counters.stores.backends import counter_holds, counter_store
 from coordination.exceptions import CoordinationError
 from coordination.kernel.capacity_holds import HoldState
 from coordination.queues.core.types import Declaration, OutgoingMessage
-from coordination.queues.stores.backends import queue_holds
+from coordination.queues.stores.backends import queue_holds, queue_store
 from coordination.transactions.core.types import ActualOutcome, Outcome, Vote
 from coordination.transactions.errors import InDoubt
 from tests.support.connections.losing_proxy import LosingProxy as AnyProxy
@@ -23,6 +23,7 @@ from tests.support.connections.own_redis import OwnRedis, own_redis
 from tests.support.connections.own_zookeeper import LosingProxy, OwnZooKeeper, own_zookeeper
 from tests.support.connections.rabbitmq_node import Node
 from tests.support.databases import ALIASES
+from tests.support.deadlines import short_deadline
 from tests.support.locks.zookeeper_store import root
 from tests.support.queues.rabbitmq_store import configured, node
 from tests.support.transactions.effects import Added, Effect, Published, finish, prepare, prepared
@@ -180,16 +181,19 @@ def test_rabbitmq_commit_with_a_lost_confirm_delivers_once(
 def test_frozen_server_causes_a_timely_no_vote_and_leaves_no_reservation(
     own_redis: OwnRedis, use: Callable[..., None], kind: type[Effect]
 ) -> None:
-    use("redis", own_redis.url, deadline_s=0.3)
+    use("redis", own_redis.url)
     effect = kind(using="redis", room=1)
     effect.seen()  # this caches the queue's declaration
     step, work = steps_of(effect), effect.work()
 
-    with pytest.raises(CoordinationError):
-        step["hold"](losing(own_redis.freeze))
-    ballot = prepare(work)
-    with pytest.raises(InDoubt):
-        finish(work, Outcome.ABORTED)
+    with short_deadline(
+        registry.redis_store("redis"), queue_store("redis"), counter_store("redis")
+    ):
+        with pytest.raises(CoordinationError):
+            step["hold"](losing(own_redis.freeze))
+        ballot = prepare(work)
+        with pytest.raises(InDoubt):
+            finish(work, Outcome.ABORTED)
     own_redis.thaw()
     ended = finish(work, Outcome.ABORTED)
     step["cancel"]()

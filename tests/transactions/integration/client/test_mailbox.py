@@ -16,6 +16,7 @@ from coordination.transactions.core.types import Outcome
 from coordination.transactions.messaging import outcome_mailbox as mailboxes
 from coordination.transactions.messaging.outcome_mailbox import Decision, Mailbox, process_mailbox
 from tests.support.connections.own_redis import OwnRedis, own_redis
+from tests.support.deadlines import GENEROUS_S, within
 from tests.support.runtime.forked_child import fork, succeeded
 
 __all__ = ["own_redis"]
@@ -39,7 +40,7 @@ class Row:
 
 @pytest.fixture
 def store(own_redis: OwnRedis) -> Iterator[RedisStore]:
-    store = RedisStore("redis", own_redis.url, options={"deadline_ms": 300})
+    store = RedisStore("redis", own_redis.url, options={"deadline_ms": GENEROUS_S * 1000})
     yield store
     store.close()
 
@@ -110,22 +111,23 @@ def test_a_decision_made_in_the_same_process_needs_no_redis() -> None:
     assert found == COMMITTED
 
 
+@pytest.mark.alone
 def test_undelivered_decision_is_soon_read_from_the_row(store: RedisStore) -> None:
     """This happens when another process runs the transaction inline under the same key."""
     waiter, row = Mailbox(store, node="bank", poll_ms=LONG_POLL_MS), Row()
     threading.Timer(0.1, lambda: setattr(row, "decision", COMMITTED)).start()
-    started = time.monotonic()
-
-    assert waiter.wait(GID, until=_soon(), poll=row.read) == COMMITTED
-    assert time.monotonic() - started < 1
+    with within(0.5):
+        assert waiter.wait(GID, until=_soon(), poll=row.read) == COMMITTED
 
 
+@pytest.mark.alone
 def test_wait_times_out_after_a_final_poll(store: RedisStore) -> None:
     waiter, row = Mailbox(store, node="bank", poll_ms=LONG_POLL_MS), Row()
     started = time.monotonic()
 
-    assert waiter.wait(GID, until=_soon(0.3), poll=row.read) is None
-    assert 0.25 < time.monotonic() - started < 0.8
+    with within(0.3):
+        assert waiter.wait(GID, until=_soon(0.3), poll=row.read) is None
+    assert time.monotonic() - started > 0.25
     assert 2 <= row.reads < 8
 
 
@@ -162,23 +164,21 @@ def test_only_the_waiters_of_that_transaction_are_notified(
     assert heard == [COMMITTED] * 3
 
 
+@pytest.mark.alone
 def test_redis_outage_blocks_neither_the_waiter_nor_the_deciding_process(
     store: RedisStore, decider: Mailbox, own_redis: OwnRedis, caplog: pytest.LogCaptureFixture
 ) -> None:
     waiter, row = Mailbox(store, node="bank", poll_ms=200), Row()
+    store.deadline_ms = 300
     own_redis.freeze()
-    started = time.monotonic()
-    _tell(decider, waiter.address, GID, Outcome.COMMITTED)
-    first_s = time.monotonic() - started
-    started = time.monotonic()
-    for _ in range(100):
+    with within(0.4, slack_s=0):
         _tell(decider, waiter.address, GID, Outcome.COMMITTED)
-    rest_s = time.monotonic() - started
+    with within(0.1, slack_s=0):
+        for _ in range(100):
+            _tell(decider, waiter.address, GID, Outcome.COMMITTED)
     row.decision = COMMITTED
 
     assert waiter.wait(GID, until=_soon(), poll=row.read) == COMMITTED
-    assert first_s < 0.4
-    assert rest_s < 0.1
     assert "waiters will poll" in caplog.text
 
 

@@ -12,6 +12,7 @@ from config.servers import Servers
 from coordination.transactions.recovery import orphans
 from coordination.transactions.stores.tables import Transaction
 from examples.bank.totals import settled_total
+from tests.support.deadlines import within
 from tests.support.stack import COMMANDS, Stack
 from tests.support.waiting import pass_time, until
 
@@ -57,6 +58,7 @@ def test_workers_vote_commit_abort_and_finish(stack: Stack) -> None:
     assert not any(orphans.prepared(using) for using in orphans.aliases())
 
 
+@pytest.mark.alone
 def test_idle_rabbitmq_worker_shuts_down_promptly(
     process_environment: dict[str, str], rabbitmq_url: str, tmp_path: Path
 ) -> None:
@@ -75,7 +77,8 @@ def test_idle_rabbitmq_worker_shuts_down_promptly(
         worker.terminate()
         # Otherwise it notices the signal five seconds after it was ready. The time to exit after
         # that depends on the machine.
-        until(lambda: "Closing Hub" in log.read_text(), "it looks up", within_s=3)
+        with within(3, slack_s=0):
+            until(lambda: "Closing Hub" in log.read_text())
         assert worker.wait(60) == 0
     finally:
         worker.kill()

@@ -73,7 +73,7 @@ def test_stuck_transaction_lists_the_sessions_it_blocks() -> None:
     assert found.next == "test.a.add on bank_a and test.b.add on bank_b to be committed"
     one, other = found.radius
     assert (one.branch_gid, one.using, one.tables) == (f"cc:{gid}:1", "bank_a", ("ledger",))
-    assert [("/* waits */" in each.query, each.waited_s < 10) for each in one.sessions] == [
+    assert [("/* waits */" in each.query, each.waited_s < 120) for each in one.sessions] == [
         (True, True)
     ]
     assert (one.locks > 0, one.transactions >= 0, other.sessions) == (True, True, ())

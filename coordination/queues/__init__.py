@@ -35,7 +35,7 @@ __all__ = [
 _MODULES = {
     "Queue": "api",
     "queue": "api",
-    "Delivery": "api",
+    "Delivery": "client.delivery",
     "Message": "client.message",
     "Capability": "core.types",
     "Declaration": "core.types",

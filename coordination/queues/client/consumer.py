@@ -16,7 +16,6 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import takewhile
-from typing import Generic, TypeVar
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
@@ -38,10 +37,11 @@ from coordination.failpoints import hit
 from coordination.kernel.backoff import backoff_ms
 from coordination.kernel.callables import require_sync_function
 from coordination.queues.client import acknowledgements, op_ids
+from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.handler_call import call_handler
 from coordination.queues.client.lease_renewal import MessageLeaseRenewer, confirm_leases
 from coordination.queues.client.prefetch_buffer import STOP_CHECK_S, PrefetchBuffer
-from coordination.queues.client.protocols import LeasedMessage, QueueHandle
+from coordination.queues.client.queue_handle import QueueHandle
 from coordination.queues.client.reservation import ReservedBatch, reserve
 from coordination.queues.client.settler import MessageSettler
 from coordination.queues.client.tracing import handler_span
@@ -54,8 +54,6 @@ from coordination.runtime import clock
 from coordination.runtime.shutdown import stop_on_signal
 from coordination.security import encryption
 
-M = TypeVar("M", bound=LeasedMessage)
-
 logger = logging.getLogger(__name__)
 
 BACKOFF_MS, BACKOFF_MS_MAX = 250, 5_000
@@ -63,9 +61,9 @@ BACKOFF_MS, BACKOFF_MS_MAX = 250, 5_000
 
 def run_consumer(
     queue: QueueHandle,
-    handler: Callable[[M], object],
+    handler: Callable[[Delivery], object],
     *,
-    to_deliveries: Callable[[ReservedBatch], list[M]],
+    to_deliveries: Callable[[ReservedBatch], list[Delivery]],
     concurrency: int,
     stop: threading.Event | None,
 ) -> None:
@@ -84,7 +82,7 @@ def run_consumer(
         ).run()
 
 
-class QueueConsumer(Generic[M]):
+class QueueConsumer:
     """Runs a handler on the messages of one queue, in a pool of threads."""
 
     _declared: Declaration
@@ -93,9 +91,9 @@ class QueueConsumer(Generic[M]):
     def __init__(
         self,
         queue: QueueHandle,
-        handler: Callable[[M], object],
+        handler: Callable[[Delivery], object],
         *,
-        to_deliveries: Callable[[ReservedBatch], list[M]],
+        to_deliveries: Callable[[ReservedBatch], list[Delivery]],
         concurrency: int,
         stop: threading.Event,
     ) -> None:
@@ -103,7 +101,7 @@ class QueueConsumer(Generic[M]):
         self._to_deliveries, self._stop = to_deliveries, stop
         self._renewer = MessageLeaseRenewer(queue)
         self._settler = MessageSettler(queue, self._renewer, stop)
-        self._buffer = PrefetchBuffer[M](workers=concurrency, stop=stop)
+        self._buffer = PrefetchBuffer[Delivery](workers=concurrency, stop=stop)
         self._prefetch = 0
         self._peak_prefetch = 0
         """The largest prefetch since the store last requeued what it had fetched ahead."""
@@ -194,7 +192,7 @@ class QueueConsumer(Generic[M]):
             self._stop_prefetching(buffer.take_prefetched())
         return idle_workers
 
-    def _reserve(self, idle_workers: int) -> list[M]:
+    def _reserve(self, idle_workers: int) -> list[Delivery]:
         queue = self._queue
         self._declared = queue.declared
         self._adapt_prefetch()
@@ -224,7 +222,7 @@ class QueueConsumer(Generic[M]):
             self._requeue_store_prefetch()
         self._peak_prefetch = max(self._peak_prefetch, self._prefetch)
 
-    def _dispatch(self, deliveries: Sequence[M], idle_workers: int) -> None:
+    def _dispatch(self, deliveries: Sequence[Delivery], idle_workers: int) -> None:
         assigned, surplus = deliveries[:idle_workers], deliveries[idle_workers:]
         prefetched = list(takewhile(self._may_wait, surplus))
         if len(prefetched) < len(surplus):
@@ -237,7 +235,7 @@ class QueueConsumer(Generic[M]):
         deadline = min(clock.monotonic() + HOLD_S, deliveries[0].trusted_until)
         self._buffer.fill(assigned, prefetched, deadline=deadline)
 
-    def _may_wait(self, delivery: M) -> bool:
+    def _may_wait(self, delivery: Delivery) -> bool:
         """Return whether a message can safely wait in this process until a worker thread is free.
 
         A message must not wait if it is about to expire. Nor must it wait on its last attempt,
@@ -248,13 +246,13 @@ class QueueConsumer(Generic[M]):
         expires_at = delivery.expires_at
         return expires_at is None or expires_at.timestamp() > clock.time_ms() / 1000 + HOLD_S
 
-    def _run_alone(self, deliveries: Sequence[M]) -> None:
+    def _run_alone(self, deliveries: Sequence[Delivery]) -> None:
         for delivery in deliveries:
             self._buffer.wait_until_idle()
             self._buffer.fill([delivery], [], deadline=0)
         self._buffer.wait_until_idle()
 
-    def _stop_prefetching(self, unstarted: Sequence[M]) -> None:
+    def _stop_prefetching(self, unstarted: Sequence[Delivery]) -> None:
         """Return the `unstarted` messages to the queue, and reset the prefetch count to 0."""
         self._settler.release(unstarted)
         self._buffer.take_timings()
@@ -283,7 +281,7 @@ class QueueConsumer(Generic[M]):
         finally:
             connections.close_all()
 
-    def _process(self, delivery: M) -> M | None:
+    def _process(self, delivery: Delivery) -> Delivery | None:
         """Handle a message, and return the next one that this worker should handle, if any."""
         is_last, started = is_last_attempt(self._declared, delivery.attempts), clock.monotonic()
         try:
@@ -303,7 +301,7 @@ class QueueConsumer(Generic[M]):
             handler_s=None if is_last else clock.monotonic() - started,
         )
 
-    def _run_handler(self, delivery: M) -> bool:
+    def _run_handler(self, delivery: Delivery) -> bool:
         """Run the handler on a message, and return whether the message still has to be acked.
 
         If the handler raises, the message is nacked, unless the handler has already acked, nacked

@@ -6,16 +6,14 @@ import logging
 import threading
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import TypeVar
 
 from coordination.exceptions import CoordinationError, StaleReceipt
 from coordination.queues.client import acknowledgements
-from coordination.queues.client.protocols import LeasedMessage, QueueHandle
+from coordination.queues.client.delivery import Delivery
+from coordination.queues.client.queue_handle import QueueHandle
 from coordination.queues.core.types import BATCH_MAX, Capability
 from coordination.runtime import clock
 from coordination.runtime.shutdown import background_thread
-
-M = TypeVar("M", bound=LeasedMessage)
 
 logger = logging.getLogger(__name__)
 
@@ -31,7 +29,7 @@ class MessageLeaseRenewer:
     def __init__(self, queue: QueueHandle) -> None:
         self._queue = queue
         self._mutex = threading.Lock()
-        self._deliveries: set[LeasedMessage] = set()
+        self._deliveries: set[Delivery] = set()
         self._stop = threading.Event()
 
     @contextmanager
@@ -43,12 +41,12 @@ class MessageLeaseRenewer:
         with background_thread(self._run, name="concord-leases", stop=self._stop):
             yield
 
-    def add(self, deliveries: Iterable[LeasedMessage]) -> None:
+    def add(self, deliveries: Iterable[Delivery]) -> None:
         """Start renewing the leases of `deliveries`."""
         with self._mutex:
             self._deliveries.update(deliveries)
 
-    def remove(self, deliveries: Iterable[LeasedMessage]) -> None:
+    def remove(self, deliveries: Iterable[Delivery]) -> None:
         """Stop renewing the leases of `deliveries`."""
         with self._mutex:
             self._deliveries.difference_update(deliveries)
@@ -79,7 +77,7 @@ class MessageLeaseRenewer:
             self.remove(each for each in batch if each.lost)
 
 
-def renew(queue: QueueHandle, deliveries: Sequence[LeasedMessage]) -> None:
+def renew(queue: QueueHandle, deliveries: Sequence[Delivery]) -> None:
     """Renew the leases of `deliveries`. Set `lost` on each whose receipt is no longer valid."""
     lease_ms = queue.declared.visibility_ms
     requested_at = clock.monotonic()
@@ -96,7 +94,7 @@ def renew(queue: QueueHandle, deliveries: Sequence[LeasedMessage]) -> None:
             each.trusted_until = requested_at + lease_ms / 1000
 
 
-def confirm_leases(queue: QueueHandle, deliveries: Sequence[M]) -> list[M]:
+def confirm_leases(queue: QueueHandle, deliveries: Sequence[Delivery]) -> list[Delivery]:
     """Renew the leases of messages that a retried `reserve` call returned.
 
     Renewal is needed because the leases started with the original call, so their remaining time is

@@ -4,18 +4,16 @@ import logging
 import math
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
 
 from coordination.connections.thread_pools import require_no_event_loop
 from coordination.exceptions import CoordinationError
 from coordination.queues.client import acknowledgements, op_ids
-from coordination.queues.client.protocols import LeasedMessage, QueueHandle
+from coordination.queues.client.delivery import Delivery
+from coordination.queues.client.queue_handle import QueueHandle
 from coordination.queues.client.reservation import ReservedBatch, reserve
 from coordination.queues.core.types import SettleAction, Settlement
 from coordination.queues.stores import declaration_cache
 from coordination.runtime import clock
-
-M = TypeVar("M", bound=LeasedMessage)
 
 logger = logging.getLogger(__name__)
 
@@ -23,14 +21,14 @@ logger = logging.getLogger(__name__)
 def consume(
     queue: QueueHandle,
     *,
-    to_deliveries: Callable[[ReservedBatch], list[M]],
+    to_deliveries: Callable[[ReservedBatch], list[Delivery]],
     count: int,
     wait_s: float | None,
-) -> Iterator[M]:
+) -> Iterator[Delivery]:
     """Yield messages until none arrives for `wait_s` (None: forever). Store errors propagate."""
     require_no_event_loop("consume()", "areserve()")
     store = queue.store
-    pending: deque[M] = deque()
+    pending: deque[Delivery] = deque()
     idle_until = _deadline_after(wait_s)
     try:
         while True:
@@ -65,7 +63,7 @@ def _deadline_after(wait_s: float | None) -> float:
     return math.inf if wait_s is None else clock.monotonic() + wait_s
 
 
-def release(queue: QueueHandle, deliveries: Iterable[LeasedMessage]) -> None:
+def release(queue: QueueHandle, deliveries: Iterable[Delivery]) -> None:
     """Return reserved but unprocessed messages to the queue, without counting an attempt. If that
     fails, they are redelivered when their leases expire.
     """

@@ -8,8 +8,9 @@ from collections.abc import Sequence
 from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
 from coordination.failpoints import hit
 from coordination.queues.client import acknowledgements, op_ids
+from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.lease_renewal import MessageLeaseRenewer
-from coordination.queues.client.protocols import LeasedMessage, QueueHandle
+from coordination.queues.client.queue_handle import QueueHandle
 from coordination.queues.core.types import BATCH_MAX, SettleAction, Settlement
 from coordination.runtime import clock
 
@@ -32,13 +33,13 @@ class MessageSettler:
     ) -> None:
         self._queue, self._renewer, self._stop = queue, renewer, stop
 
-    def ack(self, deliveries: Sequence[LeasedMessage]) -> None:
+    def ack(self, deliveries: Sequence[Delivery]) -> None:
         """Ack messages whose handlers returned."""
         for start in range(0, len(deliveries), BATCH_MAX):
             batch = deliveries[start : start + BATCH_MAX]
             self.settle(batch, acknowledgements.for_ack([each.receipt for each in batch]))
 
-    def settle(self, deliveries: Sequence[LeasedMessage], outcomes: Sequence[Settlement]) -> None:
+    def settle(self, deliveries: Sequence[Delivery], outcomes: Sequence[Settlement]) -> None:
         """Send the ack or nack of each message."""
         # Read the leases now, as renewals will move them.
         lease_ends = max(each.trusted_until for each in deliveries)
@@ -57,7 +58,7 @@ class MessageSettler:
         finally:
             self._renewer.remove(deliveries)
 
-    def release(self, deliveries: Sequence[LeasedMessage]) -> None:
+    def release(self, deliveries: Sequence[Delivery]) -> None:
         """Put messages that no handler has seen back in the queue, without counting an attempt."""
         if not deliveries:
             return

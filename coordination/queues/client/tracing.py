@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager, nullcontext
 
 from coordination.connections import tracing
 from coordination.connections.tracing import HEADER, RecordedSpan
-from coordination.queues.client.protocols import LeasedMessage
+from coordination.queues.client.delivery import Delivery
 from coordination.queues.core.types import OutgoingMessage
 
 
@@ -30,9 +30,7 @@ def with_trace_context(batch: Sequence[OutgoingMessage]) -> Sequence[OutgoingMes
     ]
 
 
-def handler_span(
-    queue: str, delivery: LeasedMessage
-) -> AbstractContextManager[RecordedSpan | None]:
+def handler_span(queue: str, delivery: Delivery) -> AbstractContextManager[RecordedSpan | None]:
     """Return a context manager for the span of a message's handler."""
     if not tracing.is_enabled():
         return nullcontext()

@@ -6,7 +6,7 @@ import pytest
 
 from coordination.exceptions import InvalidArgument
 from coordination.kernel.json_values import json_value
-from coordination.queues.api import decode_body
+from coordination.queues.client.delivery import decode_body
 
 
 @pytest.mark.parametrize(

@@ -30,6 +30,8 @@ class Namespace:
     rabbitmq_queues: set[tuple[str, str]] = field(default_factory=set)
     """The queues that the test used, as pairs of store alias and name on the server."""
     rabbitmq_exchanges: set[tuple[str, str]] = field(default_factory=set)
+    publications: list[Any] = field(default_factory=list)
+    """A `Publication` for each batch of messages that the test published, oldest first."""
 
     def redis_commands(
         self, store: object, commands: Sequence[Sequence[Any]]

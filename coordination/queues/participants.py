@@ -25,7 +25,7 @@ from coordination.queues.client.tracing import with_trace_context
 from coordination.queues.core import declarations as queue_declarations
 from coordination.queues.core.types import BATCH_MAX, RESULT_TTL_MS, Declaration, OutgoingMessage
 from coordination.queues.stores import declaration_cache as declarations
-from coordination.queues.stores import defaults, published_in_tests
+from coordination.queues.stores import defaults, publishing
 from coordination.queues.stores.backends import queue_holds, queue_store
 from coordination.queues.stores.message_encryption import encrypt_batch
 from coordination.queues.stores.protocol import QueueHolds
@@ -119,7 +119,7 @@ def confirm(
     state = _holds(store).apply(_declaration(store, queue), stored, branch=ctx.branch)
     hit("effect.applied")
     require_applied(state, what=f"queue {queue!r} on {store!r}")
-    published_in_tests.record(store, queue, batch)
+    publishing.record(publishing.Publication(store, queue, batch))
 
 
 def cancel(
@@ -215,12 +215,13 @@ def _publish_in_branch(
     row: a unique row that shows that the branch has committed.
     """
     try:
-        published_in_tests.publish(
+        publishing.publish(
             queue_store(store),
             declaration,
             encrypt_batch(with_trace_context(batch), declaration.name),
             op=batch[0].id,
             result_ttl_ms=RESULT_TTL_MS,
+            retry=False,
         )
     except StoreUnavailable as error:
         if isinstance(error.__cause__, ConnectionLost):

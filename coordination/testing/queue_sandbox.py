@@ -20,8 +20,8 @@ from coordination.queues.core.encrypted_formats import parse_body
 from coordination.queues.core.types import OutgoingMessage
 from coordination.queues.outbox import relay
 from coordination.queues.outbox.relay import has_outbox
-from coordination.queues.stores import published_in_tests
 from coordination.queues.stores.message_encryption import decrypt_message
+from coordination.queues.stores.publishing import Publication
 from coordination.queues.stores.tables import QueueAnswer
 from coordination.testing.isolation import isolated_databases, isolated_servers
 
@@ -46,7 +46,7 @@ class Sandbox:
     """
 
     def __init__(self, namespace: Namespace) -> None:
-        self._namespace = namespace
+        self._publications: list[Publication] = namespace.publications
 
     def published(self, queue: str | Queue) -> list[Any]:
         """Return the bodies of the messages that this test has published to `queue`, oldest first.
@@ -63,12 +63,12 @@ class Sandbox:
         queue = _resolve(queue)
         _relay_outboxes()
         by_id: dict[str, PublishedMessage] = {}
-        for entry in list(published_in_tests.entries_of(self._namespace)):
+        for entry in list(self._publications):
             if (entry.store, entry.queue) == (queue.store.alias, queue.name) and (
                 entry.op is None
                 or QueueAnswer.objects.using(queue.store.database).filter(op=entry.op).exists()
             ):
-                by_id[entry.message.id] = _decode(entry.message)
+                by_id |= {each.id: _decode(each) for each in entry.messages}
         return list(by_id.values())
 
     def drain(

@@ -12,10 +12,9 @@ from coordination.queues.client.message import check_batch_bytes
 from coordination.queues.client.tracing import with_trace_context
 from coordination.queues.core.types import Declaration, OutgoingMessage
 from coordination.queues.outbox.writer import write
-from coordination.queues.stores import published_in_tests
+from coordination.queues.stores import publishing
 from coordination.queues.stores.message_encryption import encrypt_batch
 from coordination.queues.stores.protocol import QueueStore, StaleSnapshot
-from coordination.queues.stores.publish_retry import publish_with_retry
 
 
 def publish(  # noqa: PLR0913
@@ -44,20 +43,16 @@ def publish(  # noqa: PLR0913
     using, batch = _joined_database(within, store), encrypt_batch(with_trace_context(batch), name)
     if using is not None and using != store.database:
         return write(name, given, batch, op=op, digest=digest, store=store, using=using)
-    if using is not None:
-        # Do not retry here: after an error the caller's transaction is aborted.
-        try:
-            published = published_in_tests.publish(
-                store, declared(), batch, op=op, result_ttl_ms=result_ttl_ms, digest=digest
-            )
-        except StaleSnapshot:
-            if patches.commit_is_intercepted(using):  # a participant cannot use on_commit()
-                raise
-            return write(name, given, batch, op=op, digest=digest, store=store, using=using)
-    else:
-        published = publish_with_retry(
-            store, declared(), batch, op=op, result_ttl_ms=result_ttl_ms, digest=digest
+    queue, retry = declared(), using is None
+    try:
+        published = publishing.publish(
+            store, queue, batch, op=op, result_ttl_ms=result_ttl_ms, digest=digest, retry=retry
         )
+    except StaleSnapshot:
+        # A participant cannot use the outbox, which needs on_commit().
+        if using is None or patches.commit_is_intercepted(using):
+            raise
+        return write(name, given, batch, op=op, digest=digest, store=store, using=using)
     return [each.id for each in published]
 
 

@@ -32,7 +32,7 @@ from coordination.queues.core.types import OutgoingMessage
 from coordination.queues.outbox.tables import OutboxMessage
 from coordination.queues.stores.backends import queue_store
 from coordination.queues.stores.declaration_cache import get_declaration
-from coordination.queues.stores.publish_retry import publish_with_retry
+from coordination.queues.stores.publishing import publish
 from coordination.runtime.retry import pause_ms
 
 logger = logging.getLogger(__name__)
@@ -221,9 +221,7 @@ def _publish(rows: Sequence[OutboxMessage]) -> None:
     queue = get_declaration(store, first.queue, first.given)
     batch = [OutgoingMessage(**row.outgoing) for row in rows]
     result_ttl_ms = conf.current().op_id_ttl_ms
-    publish_with_retry(
-        store, queue, batch, op=first.op, result_ttl_ms=result_ttl_ms, digest=first.content
-    )
+    publish(store, queue, batch, op=first.op, result_ttl_ms=result_ttl_ms, digest=first.content)
 
 
 def _postpone(first: OutboxMessage, error: Exception, *, using: str) -> set[tuple[str, str]]:

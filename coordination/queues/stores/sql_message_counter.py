@@ -2,28 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Any, Protocol
+from typing import Any
 
 from coordination.queues.core import declarations
 from coordination.queues.core.message_counts import QueueCounts
 from coordination.queues.core.types import MessageState
-from coordination.queues.stores.protocol import IDS_MAX, QueueStore
-
-
-class SqlQueueStore(QueueStore, Protocol):
-    """A queue store that keeps each message in a row."""
-
-    def count_rows(self, queue: str) -> QueueCounts:
-        """Count a queue's message rows, and read its cumulative totals (published, acked etc.).
-
-        One SQL statement does both, so the figures are consistent.
-        """
+from coordination.queues.stores.protocol import IDS_MAX
+from coordination.queues.stores.sql_store import SqlQueues
 
 
 class SqlMessageCounter:
     """Counts the messages in a PostgreSQL or SQLite store's queues, for the auditor."""
 
-    def __init__(self, store: SqlQueueStore) -> None:
+    def __init__(self, store: SqlQueues) -> None:
         self.alias = store.alias
         self._store = store
 

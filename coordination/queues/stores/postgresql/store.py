@@ -30,28 +30,21 @@ from coordination.connections.postgresql.pool import (
 from coordination.exceptions import CoordinationError, StoreUnavailable
 from coordination.kernel import text_sanitizer
 from coordination.kernel.settings.values import StoreSettings
-from coordination.queues.core import declarations, op_id_digests
+from coordination.queues.core import declarations
 from coordination.queues.core.message_counts import QueueCounts
 from coordination.queues.core.types import (
-    ALL_CAPABILITIES,
     RESULT_TTL_MS,
-    SCAN_PAGE_SIZE,
-    BulkStepResult,
     Declaration,
-    MessageState,
     OutgoingMessage,
-    PeekedMessage,
-    PublishResult,
     QueueStats,
     ReserveResult,
-    ScanPage,
     Settlement,
 )
-from coordination.queues.stores import defaults, move_permits, result_codes, sql_codec
-from coordination.queues.stores.message_encryption import MessageDecryptor
+from coordination.queues.stores import defaults, sql_codec
 from coordination.queues.stores.protocol import StaleSnapshot
+from coordination.queues.stores.sql_store import MessageTransfer, SqlQueues
 from coordination.runtime.retry import retry_if_unknown
-from coordination.runtime.wakeup import Wakeup, WakeupRegistry
+from coordination.runtime.wakeup import Wakeup
 
 POLL_WITHOUT_LISTEN_MS = 250
 """The polling interval while LISTEN is not working."""
@@ -63,14 +56,6 @@ CLEANUP_SHARE = 0.01
 Each cleanup deletes more rows than the calls in between create.
 """
 
-NAMES = "SELECT name FROM concord_queue ORDER BY name"
-PERMITS = """
-SELECT a.op, a.said FROM concord_queue_answer a JOIN concord_queue q ON q.id = a.queue_id + 0
-WHERE q.name = $1 AND a.until_us = $2"""
-SAVE_PERMIT = """
-INSERT INTO concord_queue_answer (queue_id, op, said, until_us)
-SELECT id, $2::text, $3::text, $4::bigint FROM concord_queue WHERE name = $1
-ON CONFLICT (queue_id, op) DO UPDATE SET said = excluded.said"""
 FIRST_USE = "SELECT set_config('concord.first_use', %s, true)"
 """SQL that marks an op id as new, so that `publish` does not look up a saved result for it.
 
@@ -78,35 +63,21 @@ Under SERIALIZABLE, that lookup would conflict with concurrent publishers. See
 `concord_queue_told` in `functions.sql`.
 """
 CLEANUP = "SELECT concord_queue_tidy()"
-# No join: with the queue id known in advance, the index returns the rows in order.
-PEEK = f"""
-SELECT {sql_codec.PEEK_COLUMNS} FROM concord_queue_message m
-WHERE m.queue_id = (SELECT id FROM concord_queue WHERE name = $1) AND {{}}
-ORDER BY m.stage, m.sort, m.seq LIMIT $2"""  # noqa: S608
 LAST_SEQ = """
 SELECT coalesce(max(m.seq), 0) FROM concord_queue_message m
 WHERE m.queue_id = (SELECT id FROM concord_queue WHERE name = $1)"""
-SCAN = """
-SELECT {} FROM concord_queue_message m
-WHERE m.queue_id = (SELECT id FROM concord_queue WHERE name = $1) AND m.seq > $2 AND m.seq <= $3
-ORDER BY m.seq LIMIT $4"""
 STATS = sql_codec.stats_sql(name="$1", dead_letter="$2", now="concord_now_us()")
 COUNT_ROWS = sql_codec.count_sql(name="$1", now="concord_now_us()")
 
 
-class PostgreSQLQueues:
+class PostgreSQLQueues(SqlQueues):
     """The queues of one PostgreSQL store. `QueueStore` documents the operations."""
 
-    capabilities = ALL_CAPABILITIES
-
     def __init__(self, settings: StoreSettings, *, node: str) -> None:
+        super().__init__(settings, default_deadline_ms=DEADLINE_MS)
         limits: Mapping[str, Any] = settings.options
-        self.alias = settings.alias
-        self.database: str | None = settings.using
-        self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
         self._using = settings.using
         self._node = f"{self.alias} {node}"
-        self._wakeups = WakeupRegistry()
         self._pool = PostgreSQLPool(
             settings.using, store=self.alias, connect_ms=limits.get("connect_ms", CONNECT_MS)
         )
@@ -136,21 +107,19 @@ class PostgreSQLQueues:
             return self._save_declaration(declarations.with_changes(current, given), replace=True)
         return declarations.require_match(current, given, store=self.alias)
 
-    def publish(
+    def _publish(
         self,
         queue: Declaration,
         batch: Sequence[OutgoingMessage],
-        *,
         op: str,
         result_ttl_ms: int,
-        digest: str = "",
-        deadline_ms: int | None = None,
-    ) -> list[PublishResult]:
-        """Publish a batch atomically, joining the caller's `atomic()` if one is open."""
+        suffix: str,
+        deadline_ms: int | None,
+    ) -> str:
         joined = database.in_transaction(self._using)
         window_ms = conf.current().queues.dedup_window_ms
         args = (
-            *(result_ttl_ms, op_id_digests.result_suffix(digest), queue.max_length, window_ms),
+            *(result_ttl_ms, suffix, queue.max_length, window_ms),
             "false" if joined else "true",
             *sql_codec.encode_batch(batch),
             self._wait_ms(deadline_ms),
@@ -158,7 +127,7 @@ class PostgreSQLQueues:
 
         def call() -> str:
             if joined:
-                return self._publish_in_transaction(queue.name, op, *args, repeatable=bool(digest))
+                return self._publish_in_transaction(queue.name, op, *args, repeatable=bool(suffix))
             return self._call("publish", queue.name, op, *args, deadline_ms=deadline_ms)
 
         saved = self._with_redeclare(call, queue)
@@ -166,10 +135,9 @@ class PostgreSQLQueues:
             raise self._stale_snapshot(
                 queue, "has a max_length, and other messages may have been published"
             )
-        result = op_id_digests.check_result(saved, digest, queue=queue.name, store=self.alias)
-        if joined and result not in {"paused", "full"}:
+        if joined and saved.partition("\n")[0] not in {"paused", "full"}:
             self._wake_after_commit(queue.name, len(batch))
-        return result_codes.parse_publish_result(result, batch, queue=queue, store=self.alias)
+        return saved
 
     def reserve(
         self,
@@ -269,128 +237,31 @@ class PostgreSQLQueues:
             self._listener.start()
             yield wakeup
 
-    def peek(self, queue: Declaration, *, state: MessageState, limit: int) -> list[PeekedMessage]:
-        """Return up to `limit` messages that are in `state`, without reserving them."""
-        rows = self._run(PEEK.format(sql_codec.STATE_CONDITIONS[state]), queue.name, limit)
-        peeked = [sql_codec.decode_peeked(row, state) for row in rows]
-        return MessageDecryptor(self, queue.name).peeked(peeked)
-
     def last_seq(self, queue: Declaration) -> int:
         """Return the highest sequence number in the queue."""
         return int(str(self._run(LAST_SEQ, queue.name)[0][0]))
 
-    def scan(
-        self, queue: Declaration, *, last_seq: int, cursor: str | None, bodies: bool
-    ) -> ScanPage:
-        """Return a page of messages and the next page's cursor, without reserving the messages.
+    def _bulk_step(self, transfer: MessageTransfer, limit: int, cursor: str | None) -> str:
+        wait_ms = self._wait_ms(transfer.deadline_ms)
+        return self._transfer("sweep", transfer, (limit, cursor), wait_ms)
 
-        Only messages with a sequence number up to `last_seq` are included.
-        """
-        sql = SCAN.format(sql_codec.scan_columns(bodies=bodies))
-        rows = self._run(sql, queue.name, int(cursor or 0), last_seq, SCAN_PAGE_SIZE)
-        return MessageDecryptor(self, queue.name).scanned(sql_codec.decode_scanned(rows))
+    def _pick(self, transfer: MessageTransfer, message: str) -> str:
+        return self._transfer("pick", transfer, (message,))
 
-    def first_cursor(self, last_seq: int) -> str:
-        """Return the cursor for the first step of a bulk move or purge.
-
-        The cursor limits the operation to messages with a sequence number up to `last_seq`.
-        """
-        return str(last_seq)
-
-    def move(
-        self,
-        source: Declaration,
-        to: Declaration,
-        *,
-        op: str,
-        limit: int,
-        cursor: str | None,
-        dead_letters_of: str | None = None,
-        metadata: Mapping[str, str],
-        deadline_ms: int | None = None,
-    ) -> BulkStepResult:
-        """Move up to `limit` messages from `source` to `to`, as one step of a bulk move or
-        redrive.
-        """
-        if dead_letters_of is None:
-            move_permits.permit_move(self, source.name, to.name)
+    def _transfer(
+        self, function: str, transfer: MessageTransfer, selection: Sequence[Value], *extra: Value
+    ) -> str:
+        source, to, op, dead_letters_of, metadata, deadline_ms = transfer
         args = (
-            RESULT_TTL_MS,
-            limit,
-            cursor,
-            dead_letters_of or "",
+            *(source.name, op, RESULT_TTL_MS, *selection, dead_letters_of or ""),
             text_sanitizer.storable_json(json.dumps(metadata)),
+            *(("", None) if to is None else (to.name, to.max_length)),
+            *extra,
         )
-        call_args = (
-            "sweep",
-            source.name,
-            op,
-            *args,
-            to.name,
-            to.max_length,
-            self._wait_ms(deadline_ms),
+        queues = (source,) if to is None else (source, to)
+        return self._with_redeclare(
+            lambda: self._call(function, *args, deadline_ms=deadline_ms), *queues
         )
-        result = self._with_redeclare(
-            lambda: self._call(*call_args, deadline_ms=deadline_ms), source, to
-        )
-        return result_codes.parse_step_result(result, to=to, store=self.alias)
-
-    def purge(
-        self,
-        queue: Declaration,
-        *,
-        op: str,
-        limit: int,
-        cursor: str | None,
-        metadata: Mapping[str, str],
-        deadline_ms: int | None = None,
-    ) -> BulkStepResult:
-        """Delete up to `limit` ready or delayed messages, as one step of a purge."""
-        args = (
-            RESULT_TTL_MS,
-            limit,
-            cursor,
-            "",
-            text_sanitizer.storable_json(json.dumps(metadata)),
-            "",
-            None,
-        )
-        call_args = ("sweep", queue.name, op, *args, self._wait_ms(deadline_ms))
-        result = self._with_redeclare(
-            lambda: self._call(*call_args, deadline_ms=deadline_ms), queue
-        )
-        return result_codes.parse_step_result(result, to=queue, store=self.alias)
-
-    def pick(
-        self,
-        queue: Declaration,
-        message: str,
-        *,
-        to: Declaration | None,
-        op: str,
-        dead_letters_of: str | None = None,
-        metadata: Mapping[str, str],
-        deadline_ms: int | None = None,
-    ) -> bool:
-        """Move the message with the id `message` to the queue `to`, or delete it if `to` is None.
-
-        Return False if the message is missing or in flight.
-        """
-        if to is not None and dead_letters_of is None:
-            move_permits.permit_move(self, queue.name, to.name)
-        args = (
-            RESULT_TTL_MS,
-            message,
-            dead_letters_of or "",
-            text_sanitizer.storable_json(json.dumps(metadata)),
-        )
-        where = ("", None) if to is None else (to.name, to.max_length)
-        call_args = ("pick", queue.name, op, *args, *where)
-        queues = (queue,) if to is None else (queue, to)
-        result = self._with_redeclare(
-            lambda: self._call(*call_args, deadline_ms=deadline_ms), *queues
-        )
-        return result_codes.parse_pick_result(result, message, queue=queue, to=to, store=self.alias)
 
     def pause(
         self, queue: Declaration, *, publishing: bool, consuming: bool, metadata: Mapping[str, str]
@@ -414,24 +285,6 @@ class PostgreSQLQueues:
         One SQL statement does both, so the figures are consistent.
         """
         return sql_codec.decode_counts(self._run(COUNT_ROWS, queue)[0], queue, store=self.alias)
-
-    def names(self) -> list[str]:
-        """Return the sorted names of the store's queues."""
-        return sorted(str(name) for (name,) in self._run(NAMES))
-
-    def permit_targets(self) -> list[str]:
-        """Return the names of the queues that may have permits to receive encrypted messages."""
-        return self.names()
-
-    def permits(self, queue: str) -> dict[str, str]:
-        """Return the permits that let encrypted messages move into `queue`, by source queue."""
-        rows = self._run(PERMITS, queue, sql_codec.PERMIT_UNTIL_US)
-        return {str(op).removeprefix(sql_codec.PERMIT_OP): str(permit) for op, permit in rows}
-
-    def save_permit(self, queue: str, source: str, permit: str) -> None:
-        """Save or replace the permit for moving encrypted messages from `source` to `queue`."""
-        op = sql_codec.PERMIT_OP + source
-        self._run(SAVE_PERMIT, queue, op, permit, sql_codec.PERMIT_UNTIL_US)
 
     # Calling the SQL functions
 

@@ -9,7 +9,7 @@ next to the database file.
 
 import sqlite3
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from pathlib import Path
@@ -25,29 +25,22 @@ from coordination.connections.sqlite.sidecar import DEADLINE_MS
 from coordination.connections.sqlite.wakeup_pipe import WakeupPipe, send_wakeup
 from coordination.exceptions import NotSupportedByStore
 from coordination.kernel.settings.values import StoreSettings
-from coordination.queues.core import declarations, op_id_digests
+from coordination.queues.core import declarations
 from coordination.queues.core.message_counts import QueueCounts
 from coordination.queues.core.types import (
-    ALL_CAPABILITIES,
     RESULT_TTL_MS,
-    SCAN_PAGE_SIZE,
-    BulkStepResult,
     Declaration,
-    MessageState,
     OutgoingMessage,
-    PeekedMessage,
-    PublishResult,
     QueueStats,
     ReserveResult,
-    ScanPage,
     Settlement,
 )
-from coordination.queues.stores import defaults, move_permits, result_codes, sql_codec
-from coordination.queues.stores.message_encryption import MessageDecryptor
+from coordination.queues.stores import defaults, sql_codec
+from coordination.queues.stores.sql_store import MessageTransfer, SqlQueues
 from coordination.queues.stores.sqlite import bulk_operations, operations
 from coordination.queues.stores.sqlite.transaction import QueueTransaction
 from coordination.runtime import clock
-from coordination.runtime.wakeup import Wakeup, WakeupRegistry
+from coordination.runtime.wakeup import Wakeup
 
 POLL_WITHOUT_PIPE_MS = 250
 """The polling interval when the notification pipe cannot be created."""
@@ -64,23 +57,6 @@ CLEANUP_SHARE = 0.01
 # fail its first write at once instead of waiting.
 TAKE_WRITE_LOCK = "UPDATE concord_queue SET name = name WHERE name = ?"
 FIND_QUEUE = "SELECT id, declaration FROM concord_queue WHERE name = ?"
-NAMES = "SELECT name FROM concord_queue ORDER BY name"
-PERMITS = """
-SELECT a.op, a.said FROM concord_queue_answer a JOIN concord_queue q ON q.id = a.queue_id + 0
-WHERE q.name = ? AND a.until_us = ?
-"""
-SAVE_PERMIT = """
-INSERT OR REPLACE INTO concord_queue_answer (queue_id, op, said, until_us)
-SELECT id, ?, ?, ? FROM concord_queue WHERE name = ?
-"""
-PEEK = (
-    f"SELECT {sql_codec.PEEK_COLUMNS} FROM concord_queue_message m WHERE m.queue_id = ? AND {{}} "  # noqa: S608
-    "ORDER BY m.stage, m.sort, m.seq LIMIT ?"
-)
-SCAN = (
-    "SELECT {} FROM concord_queue_message m WHERE m.queue_id = ? AND m.seq > ? AND m.seq <= ? "
-    "ORDER BY m.seq LIMIT ?"
-)
 STATS = sql_codec.stats_sql(name=":name", dead_letter=":dead_letter", now=":now")
 COUNT_ROWS = sql_codec.count_sql(name=":name", now=":now")
 DELETE_EXPIRED = (
@@ -93,20 +69,14 @@ DELETE FROM concord_queue_event WHERE id <= (SELECT max(id) FROM concord_queue_e
 """
 
 
-class SqliteQueues:
+class SqliteQueues(SqlQueues):
     """The queues of one SQLite store. `QueueStore` documents the operations."""
 
-    capabilities = ALL_CAPABILITIES
-
     def __init__(self, settings: StoreSettings, *, node: str) -> None:
-        limits: Mapping[str, Any] = settings.options
-        self.alias = settings.alias
-        self.database: str | None = settings.using
-        self.deadline_ms: int = limits.get("deadline_ms", DEADLINE_MS)
+        super().__init__(settings, default_deadline_ms=DEADLINE_MS)
         self._settings = settings
         self._node = node
         self._file = DjangoFile(settings.using, store=self.alias)
-        self._wakeups = WakeupRegistry()
         self._pipe = WakeupPipe(
             self._pipe_directory, on_notify=self._wakeups.notify, waiter_count=self._wakeups.__len__
         )
@@ -131,29 +101,20 @@ class SqliteQueues:
                 return operations.replace_declaration(tx, declarations.with_changes(current, given))
         return declarations.require_match(current, given, store=self.alias)
 
-    def publish(
+    def _publish(
         self,
         queue: Declaration,
         batch: Sequence[OutgoingMessage],
-        *,
         op: str,
         result_ttl_ms: int,
-        digest: str = "",
-        deadline_ms: int | None = None,
-    ) -> list[PublishResult]:
-        """Publish a batch atomically, joining the caller's `atomic()` if one is open."""
+        suffix: str,
+        deadline_ms: int | None,
+    ) -> str:
         window_ms = conf.current().queues.dedup_window_ms
         with self._transaction(queue, op, deadline_ms) as tx:
-            saved = operations.publish(
-                tx,
-                queue,
-                batch,
-                result_ttl_ms=result_ttl_ms,
-                suffix=op_id_digests.result_suffix(digest),
-                window_ms=window_ms,
+            return operations.publish(
+                tx, queue, batch, result_ttl_ms=result_ttl_ms, suffix=suffix, window_ms=window_ms
             )
-        result = op_id_digests.check_result(saved, digest, queue=queue.name, store=self.alias)
-        return result_codes.parse_publish_result(result, batch, queue=queue, store=self.alias)
 
     def reserve(
         self,
@@ -240,117 +201,30 @@ class SqliteQueues:
                 wakeup.notify()
             yield wakeup
 
-    def peek(self, queue: Declaration, *, state: MessageState, limit: int) -> list[PeekedMessage]:
-        """Return up to `limit` messages that are in `state`, without reserving them."""
-        with self._transaction(queue) as tx:
-            rows = tx.db.execute(
-                PEEK.format(sql_codec.STATE_CONDITIONS[state]), (tx.id, limit)
-            ).fetchall()
-        peeked = [sql_codec.decode_peeked(row, state) for row in rows]
-        return MessageDecryptor(self, queue.name).peeked(peeked)
-
     def last_seq(self, queue: Declaration) -> int:
         """Return the sequence number of the last message that arrived in the queue."""
         with self._transaction(queue) as tx:
             return int(tx.db.execute(bulk_operations.LAST_SEQ, (tx.id,)).fetchone()[0])
 
-    def scan(
-        self, queue: Declaration, *, last_seq: int, cursor: str | None, bodies: bool
-    ) -> ScanPage:
-        """Return a page of messages and the next page's cursor, without reserving the messages.
+    def _bulk_step(self, transfer: MessageTransfer, limit: int, cursor: str | None) -> str:
+        return self._transfer(
+            transfer, partial(bulk_operations.run_step, limit=limit, cursor=cursor)
+        )
 
-        Only messages with a sequence number up to `last_seq` are included.
-        """
-        sql = SCAN.format(sql_codec.scan_columns(bodies=bodies))
-        with self._transaction(queue) as tx:
-            params = (tx.id, int(cursor or 0), last_seq, SCAN_PAGE_SIZE)
-            rows = tx.db.execute(sql, params).fetchall()
-        return MessageDecryptor(self, queue.name).scanned(sql_codec.decode_scanned(rows))
+    def _pick(self, transfer: MessageTransfer, message: str) -> str:
+        return self._transfer(transfer, partial(bulk_operations.pick, message=message))
 
-    def first_cursor(self, last_seq: int) -> str:
-        """Return the cursor for the first step of a bulk move or purge.
-
-        The cursor limits the operation to messages with a sequence number up to `last_seq`.
-        """
-        return str(last_seq)
-
-    def move(
-        self,
-        source: Declaration,
-        to: Declaration,
-        *,
-        op: str,
-        limit: int,
-        cursor: str | None,
-        dead_letters_of: str | None = None,
-        metadata: Mapping[str, str],
-        deadline_ms: int | None = None,
-    ) -> BulkStepResult:
-        """Move up to `limit` messages from `source` to `to`, as one step of a bulk move or
-        redrive.
-        """
-        if dead_letters_of is None:
-            move_permits.permit_move(self, source.name, to.name)
+    def _transfer(self, transfer: MessageTransfer, operation: Callable[..., str]) -> str:
+        source, to, op, dead_letters_of, metadata, deadline_ms = transfer
         with self._transaction(source, op, deadline_ms) as tx:
-            other = tx.for_queue(self._queue_id(tx.db, to), to.name)
-            result = bulk_operations.run_step(
+            return operation(
                 tx,
-                limit=limit,
-                cursor=cursor,
                 metadata=metadata,
                 result_ttl_ms=RESULT_TTL_MS,
                 dead_letters_of=dead_letters_of,
-                to=other,
-                max_length=to.max_length,
-            )
-        return result_codes.parse_step_result(result, to=to, store=self.alias)
-
-    def purge(
-        self,
-        queue: Declaration,
-        *,
-        op: str,
-        limit: int,
-        cursor: str | None,
-        metadata: Mapping[str, str],
-        deadline_ms: int | None = None,
-    ) -> BulkStepResult:
-        """Delete up to `limit` ready or delayed messages, as one step of a purge."""
-        with self._transaction(queue, op, deadline_ms) as tx:
-            result = bulk_operations.run_step(
-                tx, limit=limit, cursor=cursor, metadata=metadata, result_ttl_ms=RESULT_TTL_MS
-            )
-        return result_codes.parse_step_result(result, to=queue, store=self.alias)
-
-    def pick(
-        self,
-        queue: Declaration,
-        message: str,
-        *,
-        to: Declaration | None,
-        op: str,
-        dead_letters_of: str | None = None,
-        metadata: Mapping[str, str],
-        deadline_ms: int | None = None,
-    ) -> bool:
-        """Move the message with the id `message` to the queue `to`, or delete it if `to` is None.
-
-        Return False if the message is missing or in flight.
-        """
-        if to is not None and dead_letters_of is None:
-            move_permits.permit_move(self, queue.name, to.name)
-        with self._transaction(queue, op, deadline_ms) as tx:
-            other = None if to is None else tx.for_queue(self._queue_id(tx.db, to), to.name)
-            result = bulk_operations.pick(
-                tx,
-                message,
-                metadata=metadata,
-                result_ttl_ms=RESULT_TTL_MS,
-                dead_letters_of=dead_letters_of,
-                to=other,
+                to=None if to is None else tx.for_queue(self._queue_id(tx.db, to), to.name),
                 max_length=None if to is None else to.max_length,
             )
-        return result_codes.parse_pick_result(result, message, queue=queue, to=to, store=self.alias)
 
     def pause(
         self, queue: Declaration, *, publishing: bool, consuming: bool, metadata: Mapping[str, str]
@@ -376,29 +250,13 @@ class SqliteQueues:
             row = db.execute(COUNT_ROWS, params).fetchone()
         return sql_codec.decode_counts(row, queue, store=self.alias)
 
-    def names(self) -> list[str]:
-        """Return the sorted names of the store's queues."""
-        with self._file.transaction(self.deadline_ms) as db:
-            return [name for (name,) in db.execute(NAMES)]
+    def _run(self, sql: str, *params: str | int) -> list[Any]:
+        with self.read_transaction() as db:
+            return db.execute(sql, _numbered(*params)).fetchall()
 
-    def permit_targets(self) -> list[str]:
-        """Return the names of the queues that may have move permits: on SQLite, all queues.
-
-        A move permit proves that encrypted messages may move from one queue to another.
-        """
-        return self.names()
-
-    def permits(self, queue: str) -> dict[str, str]:
-        """Return the permits that let encrypted messages move into `queue`, by source queue."""
-        with self._file.transaction(self.deadline_ms) as db:
-            rows = db.execute(PERMITS, (queue, sql_codec.PERMIT_UNTIL_US)).fetchall()
-        return {op.removeprefix(sql_codec.PERMIT_OP): permit for op, permit in rows}
-
-    def save_permit(self, queue: str, source: str, permit: str) -> None:
-        """Save or replace the permit that lets encrypted messages move from `source` to `queue`."""
-        op = sql_codec.PERMIT_OP + source
-        with self._file.transaction(self.deadline_ms) as db:
-            db.execute(SAVE_PERMIT, (op, permit, sql_codec.PERMIT_UNTIL_US, queue))
+    def _read_queue(self, queue: Declaration, sql: str, *params: int) -> list[Any]:
+        with self._transaction(queue) as tx:
+            return tx.db.execute(sql, _numbered(queue.name, *params)).fetchall()
 
     # Transactions
 
@@ -450,3 +308,8 @@ class SqliteQueues:
                 self._wakeups.notify(op)
             else:
                 send_wakeup(self._pipe_directory(), channel, op)
+
+
+def _numbered(*params: str | int) -> dict[str, str | int]:
+    """Return the values of $1, $2 and so on, which SQLite treats as named parameters."""
+    return {str(number): value for number, value in enumerate(params, 1)}

@@ -11,8 +11,8 @@ from coordination.metrics import queries
 from coordination.observing.guarantee_checks.queries import flag_violated_records
 from coordination.observing.storage.reading import EVENTS_BETWEEN
 from coordination.queues.core.types import MessageState
-from coordination.queues.stores.postgresql.store import PEEK
 from coordination.queues.stores.sql_codec import STATE_CONDITIONS
+from coordination.queues.stores.sql_store import PEEK
 from coordination.transactions.recovery import pruner
 from coordination.transactions.stores.postgresql import store as coordinator
 

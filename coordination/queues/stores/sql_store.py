@@ -1,0 +1,197 @@
+"""The steps and statements that the PostgreSQL and SQLite queue stores share."""
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
+
+from coordination.kernel.settings.values import StoreSettings
+from coordination.queues.core import op_id_digests
+from coordination.queues.core.message_counts import QueueCounts
+from coordination.queues.core.types import (
+    ALL_CAPABILITIES,
+    SCAN_PAGE_SIZE,
+    BulkStepResult,
+    Declaration,
+    MessageState,
+    OutgoingMessage,
+    PeekedMessage,
+    PublishResult,
+    ScanPage,
+)
+from coordination.queues.stores import move_permits, result_codes, sql_codec
+from coordination.queues.stores.message_encryption import MessageDecryptor
+from coordination.runtime.wakeup import WakeupRegistry
+
+NAMES = "SELECT name FROM concord_queue"
+PERMITS = """
+SELECT a.op, a.said FROM concord_queue_answer a JOIN concord_queue q ON q.id = a.queue_id + 0
+WHERE q.name = $1 AND a.until_us = $2"""
+SAVE_PERMIT = """
+INSERT INTO concord_queue_answer (queue_id, op, said, until_us)
+SELECT id, CAST($2 AS text), CAST($3 AS text), CAST($4 AS bigint) FROM concord_queue WHERE name = $1
+ON CONFLICT (queue_id, op) DO UPDATE SET said = excluded.said"""
+# No join: with the queue id known in advance, the index returns the rows in order.
+PEEK = f"""
+SELECT {sql_codec.PEEK_COLUMNS} FROM concord_queue_message m
+WHERE m.queue_id = (SELECT id FROM concord_queue WHERE name = $1) AND {{}}
+ORDER BY m.stage, m.sort, m.seq LIMIT $2"""  # noqa: S608
+SCAN = """
+SELECT {} FROM concord_queue_message m
+WHERE m.queue_id = (SELECT id FROM concord_queue WHERE name = $1) AND m.seq > $2 AND m.seq <= $3
+ORDER BY m.seq LIMIT $4"""
+
+
+class MessageTransfer(NamedTuple):
+    """The arguments that `move`, `purge` and `pick` share."""
+
+    source: Declaration
+    to: Declaration | None
+    """The target queue, or None to delete the messages."""
+    op: str
+    dead_letters_of: str | None
+    metadata: Mapping[str, str]
+    deadline_ms: int | None
+
+
+class SqlQueues(ABC):
+    """Base class of the stores that keep each message in a row. See `QueueStore` for the methods.
+
+    `_publish`, `_bulk_step` and `_pick` return the result strings that `result_codes` parses.
+    """
+
+    capabilities = ALL_CAPABILITIES
+
+    def __init__(self, settings: StoreSettings, *, default_deadline_ms: int) -> None:
+        limits: Mapping[str, Any] = settings.options
+        self.alias = settings.alias
+        self.database: str | None = settings.using
+        self.deadline_ms: int = limits.get("deadline_ms", default_deadline_ms)
+        self._wakeups = WakeupRegistry()
+
+    def publish(
+        self,
+        queue: Declaration,
+        batch: Sequence[OutgoingMessage],
+        *,
+        op: str,
+        result_ttl_ms: int,
+        digest: str = "",
+        deadline_ms: int | None = None,
+    ) -> list[PublishResult]:
+        suffix = op_id_digests.result_suffix(digest)
+        saved = self._publish(queue, batch, op, result_ttl_ms, suffix, deadline_ms)
+        result = op_id_digests.check_result(saved, digest, queue=queue.name, store=self.alias)
+        return result_codes.parse_publish_result(result, batch, queue=queue, store=self.alias)
+
+    def peek(self, queue: Declaration, *, state: MessageState, limit: int) -> list[PeekedMessage]:
+        rows = self._read_queue(queue, PEEK.format(sql_codec.STATE_CONDITIONS[state]), limit)
+        peeked = [sql_codec.decode_peeked(row, state) for row in rows]
+        return MessageDecryptor(self, queue.name).peeked(peeked)
+
+    def scan(
+        self, queue: Declaration, *, last_seq: int, cursor: str | None, bodies: bool
+    ) -> ScanPage:
+        sql = SCAN.format(sql_codec.scan_columns(bodies=bodies))
+        rows = self._read_queue(queue, sql, int(cursor or 0), last_seq, SCAN_PAGE_SIZE)
+        return MessageDecryptor(self, queue.name).scanned(sql_codec.decode_scanned(rows))
+
+    def first_cursor(self, last_seq: int) -> str:
+        return str(last_seq)
+
+    def move(
+        self,
+        source: Declaration,
+        to: Declaration,
+        *,
+        op: str,
+        limit: int,
+        cursor: str | None,
+        dead_letters_of: str | None = None,
+        metadata: Mapping[str, str],
+        deadline_ms: int | None = None,
+    ) -> BulkStepResult:
+        if dead_letters_of is None:
+            move_permits.permit_move(self, source.name, to.name)
+        transfer = MessageTransfer(source, to, op, dead_letters_of, metadata, deadline_ms)
+        result = self._bulk_step(transfer, limit, cursor)
+        return result_codes.parse_step_result(result, to=to, store=self.alias)
+
+    def purge(
+        self,
+        queue: Declaration,
+        *,
+        op: str,
+        limit: int,
+        cursor: str | None,
+        metadata: Mapping[str, str],
+        deadline_ms: int | None = None,
+    ) -> BulkStepResult:
+        transfer = MessageTransfer(queue, None, op, None, metadata, deadline_ms)
+        result = self._bulk_step(transfer, limit, cursor)
+        return result_codes.parse_step_result(result, to=queue, store=self.alias)
+
+    def pick(
+        self,
+        queue: Declaration,
+        message: str,
+        *,
+        to: Declaration | None,
+        op: str,
+        dead_letters_of: str | None = None,
+        metadata: Mapping[str, str],
+        deadline_ms: int | None = None,
+    ) -> bool:
+        if to is not None and dead_letters_of is None:
+            move_permits.permit_move(self, queue.name, to.name)
+        transfer = MessageTransfer(queue, to, op, dead_letters_of, metadata, deadline_ms)
+        result = self._pick(transfer, message)
+        return result_codes.parse_pick_result(result, message, queue=queue, to=to, store=self.alias)
+
+    def names(self) -> list[str]:
+        return sorted(str(name) for (name,) in self._run(NAMES))
+
+    def permit_targets(self) -> list[str]:
+        return self.names()
+
+    def permits(self, queue: str) -> dict[str, str]:
+        rows = self._run(PERMITS, queue, sql_codec.PERMIT_UNTIL_US)
+        return {str(op).removeprefix(sql_codec.PERMIT_OP): str(permit) for op, permit in rows}
+
+    def save_permit(self, queue: str, source: str, permit: str) -> None:
+        op = sql_codec.PERMIT_OP + source
+        self._run(SAVE_PERMIT, queue, op, permit, sql_codec.PERMIT_UNTIL_US)
+
+    @abstractmethod
+    def count_rows(self, queue: str) -> QueueCounts:
+        """Count a queue's message rows, and read its cumulative totals (published, acked etc.).
+
+        One SQL statement does both, so the figures are consistent.
+        """
+
+    @abstractmethod
+    def _publish(
+        self,
+        queue: Declaration,
+        batch: Sequence[OutgoingMessage],
+        op: str,
+        result_ttl_ms: int,
+        suffix: str,
+        deadline_ms: int | None,
+    ) -> str:
+        """Insert the messages, and save the result under `op` with `suffix` appended."""
+
+    @abstractmethod
+    def _bulk_step(self, transfer: MessageTransfer, limit: int, cursor: str | None) -> str:
+        """Run one step of a move, redrive or purge."""
+
+    @abstractmethod
+    def _pick(self, transfer: MessageTransfer, message: str) -> str:
+        """Move or delete the message with the id `message`."""
+
+    @abstractmethod
+    def _run(self, sql: str, *params: str | int) -> Sequence[Sequence[Any]]:
+        """Run a statement with the parameters $1, $2 and so on, and return its rows."""
+
+    def _read_queue(self, queue: Declaration, sql: str, *params: int) -> Sequence[Sequence[Any]]:
+        """Run a query whose parameter $1 is the queue's name."""
+        return self._run(sql, queue.name, *params)

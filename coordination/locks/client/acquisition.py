@@ -3,14 +3,17 @@
 A waiter sleeps until a notification or the process's `heartbeat` wakes it, and then polls the
 store. A waiter keeps retrying through a short store outage. A new request during an outage fails at
 once.
+
+The wait loop is a generator of steps, so that `async_acquisition` shares it.
 """
 
 import logging
 import math
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
+from typing import Any, cast
 
 from coordination.connections import tracing
 from coordination.connections.tracing import RecordedSpan
@@ -22,9 +25,9 @@ from coordination.exceptions import (
     StoreUnavailable,
 )
 from coordination.locks.client.call_limits import limits_of
-from coordination.locks.client.deadlock_detector import deadlock_detector
+from coordination.locks.client.deadlock_detector import MonitoredWaiter, deadlock_detector
 from coordination.locks.client.outages import OutageTracker
-from coordination.locks.client.waiter import never_cancelled, waiting
+from coordination.locks.client.waiter import LockWaiter, never_cancelled, waiting
 from coordination.locks.core.deadlocks import DeadlockCycle
 from coordination.locks.core.types import (
     AcquiredLease,
@@ -48,6 +51,8 @@ CANCEL_DEADLINE_MS = 250
 
 It is short because an abandoned queue entry expires anyway.
 """
+
+WaitSteps = Generator[float | Callable[[int], object], Any, AcquiredLease | None]
 
 
 def acquire(
@@ -91,66 +96,89 @@ def acquire(
         if result.position is None:
             return None
         outage = outage or OutageTracker(request.resource, until=until)
-        with wait_span(store, request):
-            return _wait(
-                store,
-                request,
-                LastPoll(result, sent_at),
-                outage,
-                until=until,
-                is_cancelled=is_cancelled,
-                auto_renew=auto_renew,
-            )
+        with (
+            wait_span(store, request),
+            waiting(
+                store, request, waiter_ttl_ms=WAITER_TTL_MS, is_cancelled=is_cancelled
+            ) as waiter,
+            deadlock_detector.monitor(request, waiter.wakeup) as monitored,
+        ):
+            first = LastPoll(result, sent_at)
+            steps = wait_steps(store, waiter, monitored, first, outage, accept_handover=auto_renew)
+            acquired = _run_steps(steps, store, waiter)
+        if acquired is not None:
+            return acquired
+        cancel_request(store, request)
     except InvalidArgument:
         raise  # the store rejected the request, so there is nothing to cancel
     except BaseException as error:
         # The caller is leaving, so the lock must not be granted to this request later.
         cancel_request(store, request, error)
         raise
+    return None
 
 
-def _wait(
+def wait_steps(
     store: LockStore,
-    request: LockRequest,
-    last_poll: LastPoll,
+    waiter: LockWaiter,
+    monitored: MonitoredWaiter,
+    first: LastPoll,
     outage: OutageTracker,
     *,
-    until: float,
-    is_cancelled: Callable[[], bool],
-    auto_renew: bool,
-) -> AcquiredLease | None:
-    poll, blocked = partial(send_acquire, store, request, WAITER_TTL_MS), last_poll.result
-    with (
-        waiting(store, request, waiter_ttl_ms=WAITER_TTL_MS, is_cancelled=is_cancelled) as waiter,
-        deadlock_detector.monitor(request, waiter.wakeup) as monitored,
-    ):
-        waiter.last_poll = None if outage.is_active else last_poll
-        while (left_s := until - clock.monotonic()) > 0 and not is_cancelled():
-            waiter.wakeup.wait(
-                waiter.plan_sleep(blocked, left_s=left_s, must_poll=outage.is_active)
-            )
-            waiter.raise_if_failed()
-            # After a failed call, the notification may come from another server with another clock.
-            message, latest = waiter.wakeup.take_payload(), waiter.last_poll
-            if auto_renew and message and latest is not None:
-                acquired = store.accept_handover(request, message, latest)
-                if acquired is not None:
-                    return acquired
-            try:
-                reply, sent_at = limits_of(store).polls.run(poll, deadline_ms=store.deadline_ms)
-            except (StoreUnavailable, OutcomeUnknown) as error:
-                blocked, waiter.last_poll = outage.tolerate(error), None
-                continue
-            outage.end()
-            result = require_active(reply, request, store)
-            if isinstance(result, Granted):
-                return AcquiredLease(result, sent_at)
-            if monitored.deadlocked is not None:
-                raise deadlock_error(monitored.deadlocked, request)
-            blocked, waiter.last_poll = result, LastPoll(result, sent_at)
+    accept_handover: bool,
+) -> WaitSteps:
+    """Yield the steps of a queued request, and return its lease, or None if the wait ends first.
+
+    A step is the seconds to sleep on the waiter's `Wakeup`, or a poll to call with a deadline. The
+    caller sends a poll's result back, or throws in its StoreUnavailable or OutcomeUnknown.
+
+    Any other exception, such as a cancellation or one from a signal handler, abandons the generator
+    where it is. It must therefore hold nothing that needs cleaning up.
+    """
+    request, blocked = waiter.request, first.result
+    poll = partial(send_acquire, store, request, WAITER_TTL_MS)
+    waiter.last_poll = None if outage.is_active else first
+    while (left_s := outage.until - clock.monotonic()) > 0 and not waiter.is_cancelled():
+        yield waiter.plan_sleep(blocked, left_s=left_s, must_poll=outage.is_active)
+        waiter.raise_if_failed()
+        # After a failed call, the notification may come from another server with another clock.
+        message, latest = waiter.wakeup.take_payload(), waiter.last_poll
+        if accept_handover and message and latest is not None:
+            acquired = store.accept_handover(request, message, latest)
+            if acquired is not None:
+                return acquired
+        try:
+            reply, sent_at = yield poll
+        except (StoreUnavailable, OutcomeUnknown) as error:
+            blocked, waiter.last_poll = outage.tolerate(error), None
+            continue
+        outage.end()
+        result = require_active(reply, request, store)
+        if isinstance(result, Granted):
+            return AcquiredLease(result, sent_at)
+        if monitored.deadlocked is not None:
+            raise _deadlock_error(monitored.deadlocked, request)
+        blocked, waiter.last_poll = result, LastPoll(result, sent_at)
     outage.raise_if_timed_out()
-    cancel_request(store, request)
     return None
+
+
+def _run_steps(steps: WaitSteps, store: LockStore, waiter: LockWaiter) -> AcquiredLease | None:
+    result: object
+    try:
+        step = next(steps)
+        while True:
+            try:
+                if callable(step):
+                    result = limits_of(store).polls.run(step, deadline_ms=store.deadline_ms)
+                else:
+                    result = waiter.wakeup.wait(step)
+            except (StoreUnavailable, OutcomeUnknown) as error:
+                step = steps.throw(error)
+            else:
+                step = steps.send(result)
+    except StopIteration as stop:
+        return cast("AcquiredLease | None", stop.value)
 
 
 def send_acquire(
@@ -224,7 +252,7 @@ def logging_cancel_errors(request: LockRequest) -> Iterator[None]:
         )
 
 
-def deadlock_error(cycle: DeadlockCycle, request: LockRequest) -> Deadlock:
+def _deadlock_error(cycle: DeadlockCycle, request: LockRequest) -> Deadlock:
     """Return the `Deadlock` exception for the lock request that is aborted to break `cycle`."""
     return Deadlock(
         f"Deadlock while waiting for {request.resource}: {cycle.describe()}. This wait was "

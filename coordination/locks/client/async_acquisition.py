@@ -6,26 +6,28 @@ calls can be long, and it occupies no thread.
 
 import math
 from functools import partial
+from typing import cast
 
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
 from coordination.locks.client.acquisition import (
     WAITER_TTL_MS,
+    WaitSteps,
     cancel_request,
-    deadlock_error,
     logging_cancel_errors,
     require_active,
     send_acquire,
     wait_span,
+    wait_steps,
 )
 from coordination.locks.client.call_limits import limits_of
 from coordination.locks.client.deadlock_detector import deadlock_detector
 from coordination.locks.client.outages import OutageTracker
 from coordination.locks.client.thread_pool import lock_threads
-from coordination.locks.client.waiter import waiting
+from coordination.locks.client.waiter import LockWaiter, waiting
 from coordination.locks.core.types import (
     AcquiredLease,
-    Blocked,
     Granted,
+    LastPoll,
     LockRequest,
 )
 from coordination.locks.stores.protocol import LockStore
@@ -54,43 +56,46 @@ async def acquire(
             return AcquiredLease(result, sent_at)
         if result.position is None:
             return None
-        with wait_span(store, request):
-            return await _wait(store, request, result, outage, until=until)
+        with (
+            wait_span(store, request),
+            waiting(store, request, waiter_ttl_ms=WAITER_TTL_MS) as waiter,
+            deadlock_detector.monitor(request, waiter.wakeup) as monitored,
+        ):
+            # A task confirms a handover by polling. `accept_handover()` can block, so it would need
+            # a thread just as a poll does, and a cancelled task would leave its reply unread.
+            first = LastPoll(result, sent_at)
+            steps = wait_steps(store, waiter, monitored, first, outage, accept_handover=False)
+            acquired = await _run_steps(steps, store, waiter)
+        if acquired is not None:
+            return acquired
+        await cancel(store, request)
     except InvalidArgument:
         raise  # the store rejected the request, so there is nothing to cancel
     except BaseException as error:
         # This is safe while the call is still in flight: a cancelled id is not granted later.
         lock_threads.submit(partial(cancel_request, store, request, error), store=store)
         raise
-
-
-async def _wait(
-    store: LockStore, request: LockRequest, blocked: Blocked, outage: OutageTracker, *, until: float
-) -> AcquiredLease | None:
-    poll = partial(send_acquire, store, request, WAITER_TTL_MS)
-    with (
-        waiting(store, request, waiter_ttl_ms=WAITER_TTL_MS) as waiter,
-        deadlock_detector.monitor(request, waiter.wakeup) as monitored,
-    ):
-        while (left_s := until - clock.monotonic()) > 0:
-            sleep_s = waiter.plan_sleep(blocked, left_s=left_s, must_poll=outage.is_active)
-            await waiter.wakeup.wait_async(sleep_s)
-            waiter.raise_if_failed()
-            try:
-                reply, sent_at = await limits_of(store).polls.arun(poll, store=store)
-            except (StoreUnavailable, OutcomeUnknown) as error:
-                blocked = outage.tolerate(error)
-                continue
-            outage.end()
-            result = require_active(reply, request, store)
-            if isinstance(result, Granted):
-                return AcquiredLease(result, sent_at)
-            if monitored.deadlocked is not None:
-                raise deadlock_error(monitored.deadlocked, request)
-            blocked = result
-    outage.raise_if_timed_out()
-    await cancel(store, request)
     return None
+
+
+async def _run_steps(
+    steps: WaitSteps, store: LockStore, waiter: LockWaiter
+) -> AcquiredLease | None:
+    result: object
+    try:
+        step = next(steps)
+        while True:
+            try:
+                if callable(step):
+                    result = await limits_of(store).polls.arun(step, store=store)
+                else:
+                    result = await waiter.wakeup.wait_async(step)
+            except (StoreUnavailable, OutcomeUnknown) as error:
+                step = steps.throw(error)
+            else:
+                step = steps.send(result)
+    except StopIteration as stop:
+        return cast("AcquiredLease | None", stop.value)
 
 
 async def cancel(store: LockStore, request: LockRequest) -> None:

@@ -21,7 +21,7 @@ class OutageTracker:
     def __init__(self, resource: Resource, *, until: float) -> None:
         """Start tracking. `until` is the monotonic time at which the wait times out."""
         self._resource = resource
-        self._until = until
+        self.until = until
         self._error: CoordinationError | None = None
         self._retry_until = until
 
@@ -37,7 +37,7 @@ class OutageTracker:
         """
         now = clock.monotonic()
         if self._error is None:
-            self._retry_until = min(self._until, now + MAX_OUTAGE_S)
+            self._retry_until = min(self.until, now + MAX_OUTAGE_S)
             logger.warning(
                 "The store of %s is unreachable; still waiting: %s", self._resource, error
             )
@@ -59,7 +59,7 @@ class OutageTracker:
         delay the error beyond that deadline.
         """
         now = clock.monotonic()
-        if now >= self._until or now - sent_at >= store.deadline_ms / 1000 / 2:
+        if now >= self.until or now - sent_at >= store.deadline_ms / 1000 / 2:
             raise error
         return self.tolerate(error)
 
@@ -68,7 +68,7 @@ class OutageTracker:
 
         Reporting the lock as busy would be wrong, because its state is unknown.
         """
-        if self._error is not None and clock.monotonic() >= self._until:
+        if self._error is not None and clock.monotonic() >= self.until:
             raise self._error
 
     def end(self) -> None:

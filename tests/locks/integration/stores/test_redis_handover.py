@@ -1,5 +1,6 @@
 """Handovers in Redis, and the lease that the new holder may rely on."""
 
+import asyncio
 import time
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import replace
@@ -47,6 +48,24 @@ def test_handover_becomes_a_full_lease(own: OwnRedis) -> None:
         "lock.granted",
         "lock.released",
     ]
+
+
+async def test_task_confirms_a_handover_without_blocking_the_event_loop(
+    own: OwnRedis, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await asyncio.to_thread(listening)
+    accepted: list[object] = []
+    monkeypatch.setattr(lock_store("redis"), "accept_handover", lambda *args: accepted.append(args))
+    first = held(await lock("a", renew=False).aacquire())
+    waiter = asyncio.create_task(lock("a", ttl=600).aacquire(wait=60))
+    await asyncio.to_thread(until, lambda: lock("a").info().waiters)
+    await first.arelease()
+    second = held(await waiter)
+
+    assert accepted == []
+    assert second.trusted_until - time.monotonic() > 300
+    assert [event.what for _, event in events(own)][-2:] == ["lock.handed", "lock.granted"]
+    await second.arelease()
 
 
 def test_confirmation_counts_even_if_no_thread_read_the_reply(own: OwnRedis) -> None:

@@ -19,15 +19,12 @@ class SqlMessageCounter:
         self._store = store
 
     def names(self) -> list[str]:
-        """Return the names of the store's queues."""
         return self._store.names()
 
     def count(self, queue: str) -> QueueCounts:
-        """Atomically read a queue's message counts and its totals (published, acked and so on)."""
         return self._store.count_rows(queue)
 
     def ids(self, queue: str) -> set[str] | None:
-        """Return the ids of all messages in a queue, or None if there are too many."""
         ids: set[str] = set()
         for state in MessageState:
             peeked = self._store.peek(_placeholder_declaration(queue), state=state, limit=IDS_MAX)

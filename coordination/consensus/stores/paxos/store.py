@@ -70,7 +70,6 @@ class PaxosRegisters:
         self._closed = True
 
     def decide(self, register: Register, value: str, *, deadline_ms: int | None = None) -> str:
-        """Write `value` unless the register already has a value. Return the value that it holds."""
         proposed_value = validate_value(value, register=register)
         result = self.decide_many({register: proposed_value}, deadline_ms=deadline_ms)[register]
         chosen = value_of(result, register, store=self.alias)
@@ -78,20 +77,16 @@ class PaxosRegisters:
         return chosen
 
     def read(self, register: Register, *, deadline_ms: int | None = None) -> str | None:
-        """Return the register's value, or None if it is empty.
-
-        This runs a Paxos prepare only if some acceptor has accepted a value.
-        """
+        """Run a Paxos prepare only if some acceptor has accepted a value."""
         result = self.decide_many({register: None}, deadline_ms=deadline_ms)[register]
         return value_of(result, register, store=self.alias)
 
     def decide_many(
         self, values: Mapping[Register, str | None], *, deadline_ms: int | None = None
     ) -> dict[Register, RegisterResult]:
-        """Propose a value for each register, or only read the register if its entry is None.
+        """Skip the prepare phase for proposals that equal their register's `opening` value.
 
-        Return each register's result. Proposals that equal their register's predeclared `opening`
-        value skip the Paxos prepare phase, and are all written in one round trip.
+        Those proposals are all written in one round trip.
         """
         return self._run(
             [
@@ -134,11 +129,9 @@ class PaxosRegisters:
         return {each.register: each.result or Unknown("no request was sent") for each in proposals}
 
     def forget_before(self, period: int, *, deadline_ms: int | None = None) -> None:
-        """Delete old write-once registers, and reject later calls on them.
+        """Succeed once a majority of the acceptors has recorded the deletion.
 
-        Registers are grouped into numbered time periods. All periods below `period` are deleted.
-        This succeeds once a majority of the acceptors has recorded the deletion. Acceptors that
-        missed the deletion catch up on the next call of this method.
+        Acceptors that missed the deletion catch up on the next call of this method.
         """
         limit_ms = self.deadline_ms if deadline_ms is None else deadline_ms
         until = clock.monotonic() + limit_ms / 1000

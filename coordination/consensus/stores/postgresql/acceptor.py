@@ -78,15 +78,11 @@ class PostgresAcceptor:
         *,
         notify: Callable[[], None],
     ) -> PendingAcceptorRequest | None:
-        """Send the Paxos requests without waiting for the replies.
-
-        Return None, and send nothing, if no idle connection can send them without blocking.
-        """
+        """Return None if no idle connection can send the requests without blocking."""
         sent = self._pool.begin(REQUEST_SQL, _parameters(stamp, messages))
         return None if sent is None else _PendingPostgresRequest(sent, messages)
 
     def read_info(self, *, deadline_ms: int) -> AcceptorInfo:
-        """Return the acceptor's identity and health."""
         ((incarnation, view, floor, error),) = self._run(INFO_SQL, deadline_ms=deadline_ms)
         return AcceptorInfo(
             incarnation or "",
@@ -96,11 +92,7 @@ class PostgresAcceptor:
         )
 
     def initialize(self, incarnation: str, view: QuorumView, *, deadline_ms: int) -> bool:
-        """Make this database a Paxos acceptor with the id `incarnation`, in the quorum `view`.
-
-        Return False if it is already initialized. Raises StoreUnavailable if the server could lose
-        committed writes.
-        """
+        """Raise StoreUnavailable if the server could lose committed writes."""
         if error := self.read_info(deadline_ms=deadline_ms).error:
             raise StoreUnavailable(
                 f"Store {self.alias!r} cannot be an acceptor: {error}.",
@@ -112,25 +104,15 @@ class PostgresAcceptor:
         )
 
     def install_view(self, incarnation: str, view: QuorumView, *, deadline_ms: int) -> None:
-        """Store `view` as the quorum's membership, if it is newer than the stored one."""
         self._update_identity("install", incarnation, view.version, view.to_json(), deadline_ms)
 
     def raise_floor(self, incarnation: str, period: int, *, deadline_ms: int) -> None:
-        """Delete old write-once registers, and reject later requests for them.
-
-        Registers are grouped into numbered time periods. All periods below `period` are deleted.
-        """
         self._update_identity("floor", incarnation, period, "", deadline_ms)
 
     def wipe(self, *, deadline_ms: int) -> None:
-        """Delete all registers and the acceptor's identity."""
         self._update_identity("bury", "", 0, "", deadline_ms)
 
     def keys(self, *, deadline_ms: int) -> Iterator[tuple[int, str]]:
-        """Yield (period, key) for each write-once register in which this acceptor accepted a value.
-
-        `period` numbers the group of registers that are deleted together.
-        """
         last: tuple[int, str] = (-1, "")
         while rows := self._run(KEYS_SQL, *last, deadline_ms=deadline_ms):
             for period, key in rows:

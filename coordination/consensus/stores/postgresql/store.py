@@ -39,28 +39,19 @@ class PostgresRegisters:
         )
 
     def decide(self, register: Register, value: str, *, deadline_ms: int | None = None) -> str:
-        """Write `value` if the register is empty, and return the register's permanent value.
-
-        If the database's reply is lost, the statement is retried, which is safe.
-        """
+        """Retry the statement if the database's reply is lost, which is safe."""
         proposed_value = validate_value(value, register=register)
         chosen = self._query(DECIDE, register, proposed_value, deadline_ms=deadline_ms)
         assert chosen is not None
         return chosen
 
     def read(self, register: Register, *, deadline_ms: int | None = None) -> str | None:
-        """Return the value of the write-once register, or None if it has not been set."""
         return self._query(READ, register, deadline_ms=deadline_ms)
 
     def decide_many(
         self, proposals: Mapping[Register, str | None], *, deadline_ms: int | None = None
     ) -> dict[Register, RegisterResult]:
-        """Write each proposed value to its register, unless the register already has a value.
-
-        A register that `proposals` maps to None is only read. Return each register's result.
-
-        All registers are handled in one database transaction, in key order to avoid deadlocks.
-        """
+        """Handle all registers in one database transaction, in key order to avoid deadlocks."""
         for register, proposed_value in proposals.items():
             if proposed_value is not None:
                 validate_value(proposed_value, register=register)
@@ -82,18 +73,10 @@ class PostgresRegisters:
     def peek_many(
         self, registers: Sequence[Register], *, deadline_ms: int | None = None
     ) -> dict[Register, RegisterResult]:
-        """Return the values of several write-once registers, without writing anything.
-
-        Unlike a Paxos quorum, this store never has a partly written value, so this is an ordinary
-        read.
-        """
+        """Do an ordinary read, because this store never has a partly written value."""
         return self.decide_many(dict.fromkeys(registers), deadline_ms=deadline_ms)
 
     def forget_before(self, period: int, *, deadline_ms: int | None = None) -> None:
-        """Delete old write-once registers, and reject later requests for them.
-
-        Registers are grouped into numbered time periods. All periods below `period` are deleted.
-        """
         limit = self.deadline_ms if deadline_ms is None else deadline_ms
         self._pool.run(FORGET, (period,), deadline_ms=limit)
 

@@ -83,7 +83,6 @@ class RedisAcceptor:
     def request(
         self, stamp: RequestStamp, messages: Sequence[AcceptorRequest], *, deadline_ms: int
     ) -> list[AcceptorReply]:
-        """Send Paxos requests to this Redis acceptor in one round trip, and return its replies."""
         keys, arguments = _script_arguments(stamp, messages)
         raw, *durability = self._run(
             "acceptor", keys, arguments, DURABILITY_COMMANDS, deadline_ms=deadline_ms
@@ -97,17 +96,13 @@ class RedisAcceptor:
         *,
         notify: Callable[[], None],
     ) -> PendingAcceptorRequest | None:
-        """Send Paxos requests to Redis, and return a handle for collecting the replies later.
-
-        Return None, without sending anything, if no connection is idle.
-        """
+        """Return None if no connection is idle."""
         keys, arguments = _script_arguments(stamp, messages)
         script = ("EVALSHA", _load_script("acceptor")[1], len(keys), *keys, *arguments)
         sent = self._store.begin((script, *DURABILITY_COMMANDS))
         return None if sent is None else _PendingRedisRequest(sent, messages)
 
     def read_info(self, *, deadline_ms: int) -> AcceptorInfo:
-        """Return this Paxos acceptor's id, its quorum membership and its health."""
         fields, *durability = self._store.pipeline(
             [
                 ("HMGET", IDENTITY_KEY, "incarnation", "view", "floor"),
@@ -127,10 +122,9 @@ class RedisAcceptor:
         )
 
     def initialize(self, incarnation: str, view: QuorumView, *, deadline_ms: int) -> bool:
-        """Make this Redis server a Paxos acceptor with the id `incarnation`, in the quorum `view`.
+        """Raise StoreUnavailable if the server could lose acknowledged writes.
 
-        The server must not be an acceptor yet. Raises StoreUnavailable if it could lose
-        acknowledged writes.
+        The server must not be an acceptor yet.
         """
         if error := self.read_info(deadline_ms=deadline_ms).error:
             raise StoreUnavailable(
@@ -143,28 +137,18 @@ class RedisAcceptor:
         )
 
     def install_view(self, incarnation: str, view: QuorumView, *, deadline_ms: int) -> None:
-        """Store `view` as the quorum's membership, if it is newer than the stored one."""
         self._update_identity(
             "install", incarnation, view.version, view.to_json(), deadline_ms=deadline_ms
         )
 
     def raise_floor(self, incarnation: str, period: int, *, deadline_ms: int) -> None:
-        """Delete old write-once registers, and reject later requests for them.
-
-        Registers are grouped into numbered time periods. All periods below `period` are deleted.
-        """
         self._update_identity("floor", incarnation, period, deadline_ms=deadline_ms)
 
     def wipe(self, *, deadline_ms: int) -> None:
-        """Erase this Paxos acceptor: delete all its write-once registers and its id from Redis."""
         self._update_identity("wipe", "", 0, deadline_ms=deadline_ms)
 
     def keys(self, *, deadline_ms: int) -> Iterator[tuple[int, str]]:
-        """Yield (period, key) for each write-once register in which this acceptor accepted a value.
-
-        `period` numbers the group of registers that are deleted together. HSCAN can return the same
-        register twice.
-        """
+        """Scan with HSCAN, which can return the same register twice."""
         call = self._store.call
         for period in call("SMEMBERS", PERIODS_KEY, deadline_ms=deadline_ms):
             cursor = b"0"

@@ -188,7 +188,6 @@ class ZooKeeperAcceptor:
             self._identity.cached = None
 
     def read_info(self, *, deadline_ms: int) -> AcceptorInfo:
-        """Return this Paxos acceptor's id, its quorum membership and its health."""
         self._identity.cached = None
         read = self._identity.read(self._with_deadline(deadline_ms))
         if read is None:
@@ -197,10 +196,6 @@ class ZooKeeperAcceptor:
         return AcceptorInfo(identity.incarnation, QuorumView.parse(identity.view), identity.floor)
 
     def initialize(self, incarnation: str, view: QuorumView, *, deadline_ms: int) -> bool:
-        """Make this store a Paxos acceptor with the id `incarnation`, in the quorum `view`.
-
-        Return False if it is already an acceptor.
-        """
         send = self._with_deadline(deadline_ms)
         self._identity.cached = None
         if self._identity.read(send) is not None:
@@ -213,8 +208,6 @@ class ZooKeeperAcceptor:
         return self._identity.create(identity, send)
 
     def install_view(self, incarnation: str, view: QuorumView, *, deadline_ms: int) -> None:
-        """Store `view` as the quorum's membership, if it is newer than the stored one."""
-
         def newer(identity: AcceptorIdentity) -> AcceptorIdentity:
             if view.version <= identity.version:
                 return identity
@@ -223,10 +216,6 @@ class ZooKeeperAcceptor:
         self._identity.update(incarnation, newer, self._with_deadline(deadline_ms))
 
     def raise_floor(self, incarnation: str, period: int, *, deadline_ms: int) -> None:
-        """Delete old write-once registers, and reject later requests for them.
-
-        Registers are grouped into numbered time periods. All periods below `period` are deleted.
-        """
         send = self._with_deadline(deadline_ms)
 
         def raised(identity: AcceptorIdentity) -> AcceptorIdentity:
@@ -239,16 +228,12 @@ class ZooKeeperAcceptor:
                     tree.remove(old, send)
 
     def wipe(self, *, deadline_ms: int) -> None:
-        """Delete all of this acceptor's data: its registers (write-once values) and its id."""
         send = self._with_deadline(deadline_ms)
         self._identity.remove(send)
         self._clear(send)
 
     def keys(self, *, deadline_ms: int) -> Iterator[tuple[int, str]]:
-        """Yield (period, key) for each write-once register for which this acceptor has Paxos state.
-
-        `period` numbers the group of registers that are deleted together.
-        """
+        """Yield every register that has Paxos state here, even without an accepted value."""
 
         def send(*requests: Any) -> list[Any]:
             return self._store.execute(*requests, deadline_ms=deadline_ms)

@@ -50,25 +50,18 @@ class ZooKeeperRegisters:
         """The oldest retention period still kept, and the version of the node that stores it."""
 
     def decide(self, register: Register, value: str, *, deadline_ms: int | None = None) -> str:
-        """Write `value` unless the write-once register is already set, and return its value."""
         proposed_value = validate_value(value, register=register)
         chosen = _ZooKeeperRegisterCall(self, register, deadline_ms).run(proposed_value)
         assert chosen is not None
         return chosen
 
     def read(self, register: Register, *, deadline_ms: int | None = None) -> str | None:
-        """Return the value of the write-once register, or None if it has not been set."""
         return _ZooKeeperRegisterCall(self, register, deadline_ms).run(None)
 
     def decide_many(
         self, proposals: Mapping[Register, str | None], *, deadline_ms: int | None = None
     ) -> dict[Register, RegisterResult]:
-        """Write each proposed value to its register, unless the register is already set.
-
-        A proposal of None only reads the register.
-
-        The registers are handled one at a time, under one shared deadline.
-        """
+        """Handle the registers one at a time, under one shared deadline."""
         for register, proposed_value in proposals.items():
             if proposed_value is not None:
                 validate_value(proposed_value, register=register)
@@ -89,18 +82,10 @@ class ZooKeeperRegisters:
     def peek_many(
         self, registers: Sequence[Register], *, deadline_ms: int | None = None
     ) -> dict[Register, RegisterResult]:
-        """Read each register without writing.
-
-        Unlike a Paxos quorum, this store never has a partly written value, so this is an ordinary
-        read.
-        """
+        """Do an ordinary read, because this store never has a partly written value."""
         return self.decide_many(dict.fromkeys(registers), deadline_ms=deadline_ms)
 
     def forget_before(self, period: int, *, deadline_ms: int | None = None) -> None:
-        """Delete old write-once registers, and reject later requests for them.
-
-        Registers are grouped into numbered time periods. All periods below `period` are deleted.
-        """
         limit = self.deadline_ms if deadline_ms is None else deadline_ms
 
         def send(*requests: Any) -> list[Any]:

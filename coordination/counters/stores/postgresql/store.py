@@ -88,7 +88,6 @@ class PostgresCounterStore:
         )
 
     def cell(self, rules: CounterRules) -> "PostgresCounter":
-        """Return the object that reads and changes the counter declared by `rules`. Does no I/O."""
         return PostgresCounter(self, rules)
 
     def run(self, text: str, *params: Value) -> Rows:
@@ -158,16 +157,10 @@ class PostgresCounter:
         self._common = (store.node, rules.name, rules.shards, limits, wait_ms)
 
     def read(self) -> CounterReading:
-        """Return the value and version. Shards are summed in one snapshot."""
         ((value, version),) = self._store.run(READ, self._rules.initial, self._rules.name)
         return CounterReading(int(value), int(version))
 
     def change(self, change: CounterChange) -> ChangeResult:
-        """Apply the change to the counter, and return the result.
-
-        If `change.id` was used before, apply nothing and return the stored result of that first
-        call.
-        """
         joined = self._store.joined
         (row,) = self._store.run(CHANGE, *self._common, *self._arguments(change, joined=joined))
         self._maybe_clean_up(1)

@@ -37,11 +37,7 @@ class RedisCounterHolds:
     def hold(
         self, rules: CounterRules, amount: int, *, branch: str, remaining_ms: Callable[[], int]
     ) -> HoldState:
-        """Reserve `amount` on the counter for a transaction branch, to be added on commit.
-
-        Reserves nothing if the transaction's deadline has passed by the Redis server's clock.
-        Raises BoundExceeded if the amount could take the counter past its minimum or maximum.
-        """
+        """Judge the transaction's deadline by the Redis server's clock."""
         key = self._keys(rules, branch)[0]
         until_us = deadline_us(self._counters.redis, remaining_ms, of=key)
         rules_text = f"{rules.initial} {rules.lowest} {rules.highest}"
@@ -53,13 +49,11 @@ class RedisCounterHolds:
         return HoldState(reply)
 
     def apply(self, rules: CounterRules, amount: int, *, branch: str) -> HoldState:
-        """Add the amount that the branch reserved to the counter."""
         return HoldState(
             self._run(self._apply, rules, branch, rules.initial, json_prefix(event_note(rules)))
         )
 
     def cancel(self, rules: CounterRules, *, branch: str) -> HoldState:
-        """Release the branch's reserved amount, and block any delayed request to reserve it."""
         return HoldState(self._run(self._cancel, rules, branch, conf.current().op_id_ttl_ms))
 
     def forget(self, rules: CounterRules, *, branch: str) -> None:
@@ -72,7 +66,6 @@ class RedisCounterHolds:
         expire_key(self._counters.redis, outcome_key, conf.current().op_id_ttl_ms)
 
     def kept(self) -> list[ActiveHold]:
-        """Return the amounts that prepared transactions have reserved, on all counters."""
         return [
             ActiveHold(key.partition("}:holds:")[2], branch.decode(), int(amount))
             for key, fields in scan_hashes(self._counters.redis, "concord:{counter-*}:holds:*")

@@ -37,14 +37,9 @@ class RedisCounterEvents:
         self._store = store
 
     def shard_of(self, name: str) -> int:
-        """Return the number, from 0, of the Redis stream (shard) that holds a counter's events."""
         return shard_of(name)
 
     def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, CounterStreamPage]:
-        """Read a page of events from each Redis stream in `after`.
-
-        `after` maps a stream's number (shard) to the position at which its page starts.
-        """
         streams = {
             shard: (f"{shard_prefix(shard)}events", f"{position}-0")
             for shard, position in after.items()
@@ -52,7 +47,6 @@ class RedisCounterEvents:
         return read_streams(self._store, streams, _parse_entry, limit=limit, kept=EVENTS_KEPT)
 
     def live(self) -> Iterator[str]:
-        """Yield the name of every counter that has been written."""
         for page in self._store.keys("concord:{counter-*}:value:*"):
             for key in page:
                 yield key.decode().partition("}:value:")[2]

@@ -67,7 +67,6 @@ class RedisCounterStore:
         self.write = store.script(lua_source("set"))
 
     def cell(self, rules: CounterRules) -> "RedisCounter":
-        """Return the object that reads and changes the counter declared by `rules`. Does no I/O."""
         return RedisCounter(self, rules)
 
 
@@ -90,7 +89,6 @@ class RedisCounter:
         self._op_id_ttl_ms = conf.current().op_id_ttl_ms
 
     def read(self) -> CounterReading:
-        """Return the value and version."""
         stored = self._store.redis.call("GET", self._value)
         if stored is None:
             return CounterReading(self._rules.initial, 0)
@@ -98,11 +96,6 @@ class RedisCounter:
         return CounterReading(int(value), int(version))
 
     def change(self, change: CounterChange) -> ChangeResult:
-        """Apply the change to the counter and return the result.
-
-        A repeated call with the same `change.id` is not applied again and returns the first call's
-        result.
-        """
         started_at = clock.monotonic()
         try:
             reply = self._script(change)(*self._script_arguments(change))
@@ -118,7 +111,6 @@ class RedisCounter:
     def change_many(
         self, changes: Sequence[CounterChange]
     ) -> list[ChangeResult | CoordinationError]:
-        """Apply the changes independently and in order, in one round trip."""
         if any(change.operation is not CounterOperation.ADD for change in changes):
             return [self.change(change) for change in changes]
         add, started_at = self._store.add, clock.monotonic()

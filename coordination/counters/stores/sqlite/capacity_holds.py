@@ -41,7 +41,6 @@ class SqliteCounterHolds:
     def hold(
         self, rules: CounterRules, amount: int, *, branch: str, remaining_ms: Callable[[], int]
     ) -> HoldState:
-        """Reserve `amount` on the counter for a transaction branch, to be added on commit."""
         with self._counters.transaction() as raw:
             if raw.execute(HOLD_EXISTS, (rules.name, branch)).fetchone() is not None:
                 return HoldState.HELD
@@ -55,7 +54,6 @@ class SqliteCounterHolds:
         return HoldState.HELD
 
     def apply(self, rules: CounterRules, amount: int, *, branch: str) -> HoldState:
-        """Add the amount that the branch reserved to the counter."""
         with self._counters.transaction() as raw:
             held = raw.execute(DELETE_HOLD, (rules.name, branch)).fetchall()
             if not held:
@@ -79,7 +77,6 @@ class SqliteCounterHolds:
         return HoldState.APPLIED
 
     def cancel(self, rules: CounterRules, *, branch: str) -> HoldState:
-        """Release the amount that the branch reserved."""
         with self._counters.transaction() as raw:
             raw.execute(DELETE_HOLD, (rules.name, branch)).fetchall()
         return HoldState.CANCELLED
@@ -88,7 +85,6 @@ class SqliteCounterHolds:
         """Do nothing: SQLite deletes a reservation's row when it is applied or cancelled."""
 
     def kept(self) -> list[ActiveHold]:
-        """Return the amounts that prepared transactions have reserved, on all counters."""
         with self._counters.reading() as raw:
             return [ActiveHold(*row) for row in raw.execute(ALL)]
 

@@ -56,12 +56,10 @@ class SqliteCounterEvents:
         return {SHARD: page_from_rows(rows, _event, first=first, limit=limit)}
 
     def live(self) -> list[str]:
-        """Return the name of every counter that has been written."""
         with self._counters.reading() as raw:
             return [name for (name,) in raw.execute(LIVE).fetchall()]
 
     def states(self, cells: Sequence[CounterShardKey]) -> Mapping[CounterShardKey, CounterReading]:
-        """Return the value and version of each requested counter that exists."""
         readings: dict[CounterShardKey, CounterReading] = {}
         with self._counters.reading() as raw:
             for cell in cells:

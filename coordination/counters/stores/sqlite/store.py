@@ -93,7 +93,6 @@ class SqliteCounterStore:
         return self.file.reading(self.deadline_ms)
 
     def cell(self, rules: CounterRules) -> "SqliteCounter":
-        """Return the object that reads and changes the counter declared by `rules`. Does no I/O."""
         return SqliteCounter(self, rules)
 
 
@@ -105,16 +104,11 @@ class SqliteCounter:
         self._rules = rules
 
     def read(self) -> CounterReading:
-        """Return the counter's value and its version, which is the number of writes so far."""
+        """Return the value, and the number of writes so far as the version."""
         with self._store.reading() as raw:
             return self._read(raw)
 
     def change(self, change: CounterChange) -> ChangeResult:
-        """Apply the change to the counter and return the result.
-
-        A repeated call with the same `change.id` is not applied again and returns the first call's
-        result.
-        """
         (result,) = self._apply([change])
         return result
 

@@ -56,8 +56,6 @@ class ZooKeeperCounterHolds:
     def hold(
         self, rules: CounterRules, amount: int, *, branch: str, remaining_ms: Callable[[], int]
     ) -> HoldState:
-        """Reserve `amount` on the counter for a transaction branch, to be added on commit."""
-
         def decide(snapshot: CounterNodeSnapshot, outcome: HoldState | None) -> HoldDecision:
             state = snapshot.state
             if outcome is not None:
@@ -82,8 +80,6 @@ class ZooKeeperCounterHolds:
         return self._hold_call(rules, branch, amount).settle(decide)
 
     def apply(self, rules: CounterRules, amount: int, *, branch: str) -> HoldState:
-        """Add the amount that the branch reserved to the counter."""
-
         def decide(snapshot: CounterNodeSnapshot, outcome: HoldState | None) -> HoldDecision:
             state = snapshot.state
             held = state.held.get(branch)
@@ -100,8 +96,6 @@ class ZooKeeperCounterHolds:
         return self._hold_call(rules, branch, amount).settle(decide)
 
     def cancel(self, rules: CounterRules, *, branch: str) -> HoldState:
-        """Release the branch's reserved amount, and block any delayed request to reserve it."""
-
         def decide(snapshot: CounterNodeSnapshot, outcome: HoldState | None) -> HoldDecision:
             if outcome is not None:
                 return outcome
@@ -125,10 +119,7 @@ class ZooKeeperCounterHolds:
         self._hold_call(rules, branch, 0).settle(decide)
 
     def kept(self) -> list[ActiveHold]:
-        """Return the amounts that prepared transactions have reserved, on all counters.
-
-        The counters' znodes are read one after the other.
-        """
+        """Read the counters' znodes one after the other."""
         store, holds = self._counters.zookeeper, list[ActiveHold]()
         (listed,) = store.execute(
             GetChildren(self._counters.top), deadline_ms=self._counters.deadline_ms

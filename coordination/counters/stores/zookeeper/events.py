@@ -78,11 +78,9 @@ class ZooKeeperCounterEvents:
         return {SHARD: page}
 
     def live(self) -> list[str]:
-        """Return the name of every counter that has been written."""
         return [cell.name for cell in self._list_counters()]
 
     def states(self, cells: Sequence[CounterShardKey]) -> Mapping[CounterShardKey, CounterReading]:
-        """Return the value and version of each requested counter that exists."""
         # Sync first: a lagging server would return old values, which look like lost writes.
         self._execute(Sync(self._counters.top))
         paths = [f"{self._counters.top}/{quote_node_name(cell.name)}" for cell in cells]

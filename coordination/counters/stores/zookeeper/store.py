@@ -115,7 +115,6 @@ class ZooKeeperCounterStore:
         self.top = f"{store.root}/concord/counters"
 
     def cell(self, rules: CounterRules) -> "ZooKeeperCounter":
-        """Return the object that reads and changes the counter declared by `rules`. Does no I/O."""
         return ZooKeeperCounter(self, rules)
 
 
@@ -128,16 +127,10 @@ class ZooKeeperCounter:
         self._path = f"{store.top}/{quote_node_name(rules.name)}"
 
     def read(self) -> CounterReading:
-        """Return the value and version."""
         state = CounterCall(self._store, self._rules, self._path).read_node().state
         return CounterReading(state.value, state.version)
 
     def change(self, change: CounterChange) -> ChangeResult:
-        """Apply the change to the counter and return the result.
-
-        A repeated call with the same `change.id` is not applied again and returns the first call's
-        result.
-        """
         return CounterCall(self._store, self._rules, self._path).apply(change)
 
     def change_many(
@@ -156,7 +149,6 @@ class ZooKeeperCounter:
         return results
 
     def history(self, limit: int) -> list[CounterHistoryEntry]:
-        """Return the latest changes, newest first."""
         call = CounterCall(self._store, self._rules, self._path)
         last = call.read_node().state.version
         versions = range(last, max(0, last - limit), -1)

@@ -34,7 +34,6 @@ class RedisFencedValueStore:
         self._write = store.script(_source())
 
     def read(self, name: str) -> tuple[str | None, int]:
-        """Return the JSON text (None if there is none) and the token that wrote it (0 if none)."""
         key = f"{_shard(name)}value:{name}"
         value, token = self._store.call("HMGET", key, "value", "token")
         return None if value is None else value.decode(), int(token or 0)
@@ -49,23 +48,11 @@ class RedisFencedValueStore:
         expected: str | None = None,
         return_differing: bool = False,
     ) -> FencedWriteResult:
-        """Write the value (None deletes it), unless the stored fencing token is newer than `fence`.
-
-        For a compare-and-set, pass as `expected` the SHA-1 of the JSON text that was read (of "" if
-        there was no value). If the stored text has changed, nothing is written and a conflict is
-        recorded. With `return_differing`, the stored text is returned instead of a conflict.
-
-        With `fence=None`, neither the token nor `expected` is checked.
-        """
         operation = "delete" if value is None else "set"
         check = (expected or "", "1" if return_differing else "")
         return self._run(name, operation, value or "", fence=fence, call=call, check=check)
 
     def claim(self, name: str, *, fence: int, call: FencedWriteId) -> FencedWriteResult:
-        """Store the fencing token `fence` without changing the value, to block earlier holders.
-
-        The call is rejected if a newer token is already stored.
-        """
         return self._run(name, "claim", "", fence=fence, call=call, check=("", ""))
 
     def _run(

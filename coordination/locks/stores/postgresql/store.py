@@ -111,10 +111,6 @@ class PostgresLocks:
     def acquire(
         self, request: LockRequest, *, waiter_ttl_ms: int, deadline_ms: int | None = None
     ) -> AcquireResult:
-        """Acquire the lock if it is available, or else join its wait queue.
-
-        The request stays queued for `waiter_ttl_ms`. With 0, it does not join the queue.
-        """
         try:
             (row,) = self._run(
                 ACQUIRE,
@@ -155,10 +151,7 @@ class PostgresLocks:
     def heartbeat(
         self, waiters: Mapping[Resource, Sequence[str]], *, waiter_ttl_ms: int
     ) -> list[WaitersReply]:
-        """Restart the waiters' TTL, and hand locks whose lease has expired to their next waiters.
-
-        This takes one SQL statement, and a second one if a lease has expired.
-        """
+        """Run one SQL statement, and a second one if a lease has expired."""
         calls = [
             {"kind": resource.kind, "name": resource.name, "calls": ids}
             for resource, ids in waiters.items()
@@ -179,10 +172,6 @@ class PostgresLocks:
         details: Mapping[str, Any] | None = None,
         deadline_ms: int | None = None,
     ) -> ReleaseResult:
-        """Release the lock, or remove the request from the wait queue if it is still waiting.
-
-        `details` are added to the event that the store records for this call.
-        """
         ((status,),) = self._run(
             *(RELEASE, *_kind_and_name(request.resource), request.id, request.result_ttl_ms),
             *(json.dumps(details or {}), self._node),
@@ -193,7 +182,6 @@ class PostgresLocks:
     def renew(
         self, requests: Sequence[LockRequest], *, deadline_ms: int | None = None
     ) -> list[Granted | CoordinationError | None]:
-        """Restart several leases in one round trip. The result is None for a lost lease."""
         renewals = [
             {
                 "n": number,
@@ -211,7 +199,6 @@ class PostgresLocks:
     def force_release(
         self, resource: Resource, *, call: str, result_ttl_ms: int, actor: str, reason: str
     ) -> list[int]:
-        """Remove all holders and return their fencing tokens. Later grants get greater tokens."""
         statement = (
             FORCE,
             *_kind_and_name(resource),
@@ -228,21 +215,15 @@ class PostgresLocks:
         return [_int(token) for (token,) in rows]
 
     def request_revoke(self, resource: Resource, *, grace_ms: int, actor: str, reason: str) -> int:
-        """Ask the holders to release the lock, and return the number of holders.
-
-        After `grace_ms`, their leases can no longer be renewed.
-        """
         ((count,),) = self._run(
             REVOKE, *_kind_and_name(resource), grace_ms, actor, reason, self._node
         )
         return _int(count)
 
     def info(self, resource: Resource) -> LockInfo:
-        """Return the current holders, and the waiters in queue order."""
         return self._info(resource, self._run(INFO, *_kind_and_name(resource)))
 
     def contended(self) -> list[LockInfo]:
-        """Return the state of every resource that has waiters."""
         rows = self._run(CONTENDED)
         return [
             self._info(Resource(ResourceKind(kind), str(name)), list(claims))
@@ -250,29 +231,21 @@ class PostgresLocks:
         ]
 
     def highest_token(self) -> int:
-        """Return an upper bound for all tokens that this store has issued."""
         ((token,),) = self._run(HIGHEST)
         return int(token or 0)
 
     def raise_tokens(self, above: int) -> None:
-        """Make every future token of this store, for any name, greater than `above`."""
         self._run(RAISE, above)
 
     def accept_handover(
         self, _request: LockRequest, _message: bytes, _last_poll: LastPoll
     ) -> AcquiredLease | None:
-        """Return None, so that a notified waiter calls `acquire()` to get its lease.
-
-        This store's notifications do not contain the lease.
-        """
+        """Return None, because this store's notifications do not contain the lease."""
         return None
 
     @contextmanager
     def wakeup(self, request: LockRequest) -> Iterator[Wakeup]:
-        """Yield the `Wakeup` on which the waiting caller sleeps, and start listening for NOTIFY.
-
-        The `Wakeup` is notified when the lock may have been handed to this request.
-        """
+        """Also start listening for NOTIFY."""
         with self._wakeups.register(request.id) as wakeup:
             self._listener.start()
             yield wakeup

@@ -43,14 +43,9 @@ class RedisLockEvents:
         self._info = store.script(script_source("info"))
 
     def shard_of(self, resource: Resource) -> int:
-        """Return the shard, counted from 0, that holds the events of the resource."""
         return shard_of(resource.name)
 
     def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, LockEventPage]:
-        """Return a page of lock events from each shard's Redis stream.
-
-        `after` maps each shard to the stream position at which its page starts.
-        """
         streams = {
             shard: (f"{shard_prefix(shard)}events", f"{position}-0")
             for shard, position in after.items()
@@ -58,7 +53,6 @@ class RedisLockEvents:
         return read_streams(self._store, streams, _stream_entry, limit=limit, kept=STREAM_LENGTH)
 
     def live(self) -> Iterator[Resource]:
-        """Yield every resource that has a holder or a waiter."""
         for page in self._store.keys("concord:{lock-*", of_type="hash"):
             for key in page:
                 if (resource := _resource_of(key)) is not None:

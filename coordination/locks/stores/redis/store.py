@@ -113,10 +113,6 @@ class RedisLocks:
     def acquire(
         self, request: LockRequest, *, waiter_ttl_ms: int, deadline_ms: int | None = None
     ) -> AcquireResult:
-        """Acquire the lock if it is available, or else join its wait queue.
-
-        The request stays queued for `waiter_ttl_ms`. With 0, it does not join the queue.
-        """
         # Built by hand because the metadata is already JSON.
         requester = (
             f'{{"owner":{quoted(request.owner)},"context":{quoted(request.context)},'
@@ -157,10 +153,6 @@ class RedisLocks:
         details: Mapping[str, Any] | None = None,
         deadline_ms: int | None = None,
     ) -> ReleaseResult:
-        """Release the lock, or remove the request from the wait queue if it is still waiting.
-
-        `details` are added to the event that the store records for this call.
-        """
         reply: bytes = self._run(
             *("release", request.resource, request.id, request.id, request.result_ttl_ms),
             json.dumps(details) if details else "{}",
@@ -172,7 +164,6 @@ class RedisLocks:
     def renew(
         self, requests: Sequence[LockRequest], *, deadline_ms: int | None = None
     ) -> list[Granted | CoordinationError | None]:
-        """Restart several leases in one round trip. The result is None for a lost lease."""
         calls = [self._renewal(each) for each in requests]
         replies = self._scripts["renew"].many(calls, deadline_ms=deadline_ms)
         return [
@@ -183,10 +174,7 @@ class RedisLocks:
     def heartbeat(
         self, waiters: Mapping[Resource, Sequence[str]], *, waiter_ttl_ms: int
     ) -> list[WaitersReply | CoordinationError]:
-        """Restart the waiters' TTL, and hand available locks to their next waiters.
-
-        This takes one Lua script call for each shard.
-        """
+        """Call one Lua script for each shard."""
         shards: dict[str, _ShardHeartbeat] = {}
         for index, (resource, ids) in enumerate(waiters.items()):
             keys = keys_of(resource)
@@ -213,7 +201,6 @@ class RedisLocks:
     def force_release(
         self, resource: Resource, *, call: str, result_ttl_ms: int, actor: str, reason: str
     ) -> list[int]:
-        """Remove all holders and return their fencing tokens. Later grants get greater tokens."""
         details = json.dumps({"actor": actor, "reason": reason})
 
         def force(deadline_ms: int) -> Any:
@@ -226,20 +213,14 @@ class RedisLocks:
         return [int(token) for token in retry_if_unknown(force, deadline_ms=self.deadline_ms)]
 
     def request_revoke(self, resource: Resource, *, grace_ms: int, actor: str, reason: str) -> int:
-        """Ask the holders to release the lock, and return the number of holders.
-
-        After `grace_ms`, their leases can no longer be renewed.
-        """
         details = json.dumps({"actor": actor, "reason": reason})
         count: int = self._run("revoke", resource, "", grace_ms, details)
         return count
 
     def info(self, resource: Resource) -> LockInfo:
-        """Return the current holders, and the waiters in queue order."""
         return self._info(resource, self._run("info", resource, ""))
 
     def contended(self) -> list[LockInfo]:
-        """Return the state of every resource that has waiters."""
         members = self._store.pipeline([("SMEMBERS", f"{each}contended") for each in _SHARDS])
         resources = [_resource(member) for shard_members in members for member in shard_members]
         if not resources:
@@ -253,7 +234,6 @@ class RedisLocks:
         return [each for each in infos if each.waiters]
 
     def highest_token(self) -> int:
-        """Return an upper bound for all tokens that this store has issued."""
         last = [("XREVRANGE", f"{each}events", "+", "-", "COUNT", 1) for each in _SHARDS]
         last_ids = [
             int(entries[0][0].split(b"-")[0]) for entries in self._store.pipeline(last) if entries
@@ -261,16 +241,11 @@ class RedisLocks:
         return max(last_ids, default=0)
 
     def raise_tokens(self, above: int) -> None:
-        """Make every future token of this store, for any name, greater than `above`."""
         for reply in self._raise.many([((f"{each}events",), (above,)) for each in _SHARDS]):
             if isinstance(reply, CoordinationError):
                 raise reply
 
     def wakeup(self, request: LockRequest) -> AbstractContextManager[Wakeup]:
-        """Provide the `Wakeup` on which the waiting caller sleeps.
-
-        The `Wakeup` is notified when the lock may have been handed to this request.
-        """
         return self._notifier.register(request.id)
 
     def accept_handover(

@@ -62,17 +62,13 @@ class SqliteLockEvents:
         return SHARD
 
     def read(self, after: Mapping[int, int], *, limit: int) -> Mapping[int, LockEventPage]:
-        """Return a page of lock events, read in one SQLite transaction.
-
-        `after` maps this store's single event stream (shard) to the position where the page starts.
-        """
+        """Read the page of this store's only event stream in one SQLite transaction."""
         with self._sidecar.transaction(self._deadline_ms, reads=True) as db:
             rows = db.execute(SELECT_EVENTS, (after[SHARD], limit + 1)).fetchall()
             ((first,),) = db.execute(FIRST)
         return {SHARD: page_from_rows(rows, _event, first=first, limit=limit)}
 
     def live(self) -> list[Resource]:
-        """Return every resource that has a holder or a waiter."""
         with self._sidecar.transaction(self._deadline_ms, reads=True) as db:
             rows = db.execute(LIVE).fetchall()
         return [

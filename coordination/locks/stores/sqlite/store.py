@@ -96,10 +96,6 @@ class SqliteLocks:
     def acquire(
         self, request: LockRequest, *, waiter_ttl_ms: int, deadline_ms: int | None = None
     ) -> AcquireResult:
-        """Acquire the lock if it is available, or else join its wait queue.
-
-        The request stays queued for `waiter_ttl_ms`. With 0, it does not join the queue.
-        """
         with self._open_lock(request.resource, deadline_ms) as lock:
             lock.remove_expired(spare=request.id if waiter_ttl_ms > 0 else None)
             own = lock.claim(request.id)
@@ -160,7 +156,7 @@ class SqliteLocks:
     def heartbeat(
         self, waiters: Mapping[Resource, Sequence[str]], *, waiter_ttl_ms: int
     ) -> list[WaitersReply]:
-        """Restart the waiters' TTL and hand available locks to waiters, in one transaction."""
+        """Handle all resources in one transaction."""
         with self._transaction(None) as transaction:
             return [
                 self._heartbeat(transaction.load(resource), ids, ttl_ms=waiter_ttl_ms)
@@ -186,10 +182,6 @@ class SqliteLocks:
         details: Mapping[str, Any] | None = None,
         deadline_ms: int | None = None,
     ) -> ReleaseResult:
-        """Release the lock, or remove the request from the wait queue if it is still waiting.
-
-        `details` are added to the event that the store records for this call.
-        """
         with self._open_lock(request.resource, deadline_ms) as lock:
             lock.remove_expired(spare=request.id)
             own, stored_result = lock.claim(request.id), lock.stored_result(request.id)
@@ -215,7 +207,7 @@ class SqliteLocks:
     def renew(
         self, requests: Sequence[LockRequest], *, deadline_ms: int | None = None
     ) -> list[Granted | CoordinationError | None]:
-        """Restart several leases in one transaction. The result is None for a lost lease."""
+        """Restart all the leases in one transaction."""
         with self._transaction(deadline_ms) as transaction:
             return [self._renew(transaction.load(each.resource), each) for each in requests]
 
@@ -237,7 +229,6 @@ class SqliteLocks:
     def force_release(
         self, resource: Resource, *, call: str, result_ttl_ms: int, actor: str, reason: str
     ) -> list[int]:
-        """Remove all holders and return their fencing tokens. Later grants get greater tokens."""
         details = {"actor": replace_surrogates(actor), "reason": replace_surrogates(reason)}
 
         def force(deadline_ms: int) -> list[int]:
@@ -264,10 +255,6 @@ class SqliteLocks:
         return retry_if_unknown(force, deadline_ms=self.deadline_ms)
 
     def request_revoke(self, resource: Resource, *, grace_ms: int, actor: str, reason: str) -> int:
-        """Ask the holders to release the lock, and return the number of holders.
-
-        After `grace_ms`, their leases can no longer be renewed.
-        """
         details = {"actor": replace_surrogates(actor), "reason": replace_surrogates(reason)}
         with self._open_lock(resource) as lock:
             lock.remove_expired()
@@ -281,12 +268,10 @@ class SqliteLocks:
         return len(holders)
 
     def info(self, resource: Resource) -> LockInfo:
-        """Return the current holders, and the waiters in queue order."""
         with self._open_lock(resource) as lock:
             return self._info(lock)
 
     def contended(self) -> list[LockInfo]:
-        """Return the state of every resource that has waiters."""
         with self._transaction(None) as transaction:
             rows = transaction.db.execute(CONTENDED, (transaction.now_us,)).fetchall()
             return [
@@ -295,31 +280,22 @@ class SqliteLocks:
             ]
 
     def highest_token(self) -> int:
-        """Return an upper bound for all tokens that this store has issued."""
         with self._transaction(None) as transaction:
             ((token,),) = transaction.db.execute(HIGHEST)
             return int(token)
 
     def raise_tokens(self, above: int) -> None:
-        """Make every future token of this store, for any name, greater than `above`."""
         with self._transaction(None) as transaction:
             transaction.db.execute(RAISE, (above,))
 
     def accept_handover(
         self, _request: LockRequest, _message: bytes, _last_poll: LastPoll
     ) -> AcquiredLease | None:
-        """Return None: this store cannot pass a lease to a waiter inside the wake-up notification.
-
-        A waiter that was woken must call `acquire()` to get its lease.
-        """
+        """Return None, because this store's notifications do not contain the lease."""
         return None
 
     @contextmanager
     def wakeup(self, request: LockRequest) -> Iterator[Wakeup]:
-        """Provide the `Wakeup` on which the waiting caller sleeps.
-
-        The `Wakeup` is notified when the lock may have been handed to this request.
-        """
         with self._wakeups.register(request.id) as wakeup:
             if self._pipe.start():
                 wakeup.notify()

@@ -97,7 +97,6 @@ class ZooKeeperLockEvents:
         self._reconcile_at = now + max(RECONCILE_S, RECONCILE_SHARE * (now - started_at))
 
     def live(self) -> list[Resource]:
-        """Return every resource that has a holder or a waiter."""
         return self._locks.live_resources()
 
     def snapshots(self, resources: Sequence[Resource]) -> list[LockSnapshot]:

@@ -80,10 +80,6 @@ class ZooKeeperLocks:
     def acquire(
         self, request: LockRequest, *, waiter_ttl_ms: int, deadline_ms: int | None = None
     ) -> AcquireResult:
-        """Acquire the lock if it is available, or else join its wait queue.
-
-        The request stays queued for `waiter_ttl_ms`. With 0, it does not join the queue.
-        """
         if request.mode is LockMode.PARTY and not waiter_ttl_ms:
             return self._try_barrier(request, deadline_ms=deadline_ms)
         op = self._shared.start_operation(deadline_ms)
@@ -110,7 +106,7 @@ class ZooKeeperLocks:
     def heartbeat(
         self, waiters: Mapping[Resource, Sequence[str]], *, waiter_ttl_ms: int
     ) -> list[WaitersReply]:
-        """Restart the waiters' TTL, and remove the expired holders and waiters that block them."""
+        """Also remove the expired waiters that block the given ones."""
         return send_heartbeat(self._shared, waiters, waiter_ttl_ms=waiter_ttl_ms)
 
     def release(
@@ -120,10 +116,6 @@ class ZooKeeperLocks:
         details: Mapping[str, Any] | None = None,
         deadline_ms: int | None = None,
     ) -> ReleaseResult:
-        """Release the lock, or remove the request from the wait queue if it is still waiting.
-
-        `details` are added to the event that the store records for this call.
-        """
         try:
             return ReleaseOperation(
                 self._shared, self._shared.start_operation(deadline_ms), request, details
@@ -138,7 +130,6 @@ class ZooKeeperLocks:
     def renew(
         self, requests: Sequence[LockRequest], *, deadline_ms: int | None = None
     ) -> list[Granted | CoordinationError | None]:
-        """Restart several leases in one round trip. The result is None for a lost lease."""
         return RenewOperation(self._shared, self._shared.start_operation(deadline_ms)).renew(
             requests
         )
@@ -146,7 +137,6 @@ class ZooKeeperLocks:
     def force_release(
         self, resource: Resource, *, call: str, result_ttl_ms: int, actor: str, reason: str
     ) -> list[int]:
-        """Remove all holders and return their fencing tokens. Later grants get greater tokens."""
         details = {"actor": actor, "reason": reason}
         return retry_if_unknown(
             lambda deadline_ms: release.force_release(
@@ -161,10 +151,6 @@ class ZooKeeperLocks:
         )
 
     def request_revoke(self, resource: Resource, *, grace_ms: int, actor: str, reason: str) -> int:
-        """Ask the holders to release the lock, and return the number of holders.
-
-        After `grace_ms`, their leases can no longer be renewed.
-        """
         details = {"actor": actor, "reason": reason}
         op = self._shared.start_operation()
         return renewal.request_revoke(
@@ -172,19 +158,15 @@ class ZooKeeperLocks:
         )
 
     def info(self, resource: Resource) -> LockInfo:
-        """Return the current holders, and the waiters in queue order."""
         return lock_info.info(self._shared, self._shared.start_operation(), resource)
 
     def contended(self) -> list[LockInfo]:
-        """Return the state of every resource that has waiters."""
         return lock_info.contended(self._shared, self._shared.start_operation())
 
     def highest_token(self) -> int:
-        """Return an upper bound for all tokens that this store has issued."""
         return self._shared.event_log.highest_token(self._shared.start_operation())
 
     def raise_tokens(self, above: int) -> None:
-        """Make every future token of this store, for any name, greater than `above`."""
         if not 0 <= above < TOKEN_MAX:
             raise InvalidArgument(
                 "Cannot raise the fencing tokens of this ZooKeeper store: `above` must be from 0 "
@@ -195,18 +177,11 @@ class ZooKeeperLocks:
     def accept_handover(
         self, _request: LockRequest, _message: bytes, _last_poll: LastPoll
     ) -> AcquiredLease | None:
-        """Return None: this store cannot pass a lease to a waiter inside the wake-up notification.
-
-        A waiter that was woken must call `acquire()` to get its lease.
-        """
+        """Return None, because this store's notifications do not contain the lease."""
         return None
 
     def wakeup(self, request: LockRequest) -> AbstractContextManager[Wakeup]:
-        """Return a context manager for the `Wakeup` on which the waiting caller sleeps.
-
-        The `Wakeup` is notified when the lock may have been handed to this request, and when the
-        ZooKeeper session changes.
-        """
+        """Also notify the `Wakeup` when the ZooKeeper session changes."""
         return self._shared.wakeups.register(request.id)
 
     def events(self, *, after: int = -1, limit: int = EVENTS_MAX) -> list[LockLogEvent]:

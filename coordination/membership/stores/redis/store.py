@@ -41,11 +41,6 @@ class RedisMemberStore:
     def heartbeat(
         self, ring: str, me: Member | None, *, known_epoch: int, deadline_ms: int
     ) -> HeartbeatReply:
-        """Add the member `me` to the hash ring or renew its lease, and check for changes.
-
-        If `me` is None, only check for changes. The reply lists the members only if the version of
-        the member list differs from `known_epoch`.
-        """
         if me is None:
             return self._run("read", ring, known_epoch, deadline_ms=deadline_ms)
         details = f"{me.weight} {json.dumps(dict(me.data), separators=(',', ':'))}"
@@ -54,14 +49,10 @@ class RedisMemberStore:
         )
 
     def leave(self, ring: str, me: Member, *, deadline_ms: int) -> None:
-        """Remove the member `me` from the hash ring, unless another process now holds its name."""
         self._run("leave", ring, 0, me.name, me.id, deadline_ms=deadline_ms)
 
     def ring_names(self, *, within_s: float) -> tuple[list[str], bool]:
-        """Scan the whole Redis database for hash rings, for up to `within_s` seconds.
-
-        Return the sorted ring names, and whether the scan finished in time.
-        """
+        """Scan the whole Redis database."""
         prefix, suffix = "concord:{ring-", "}:members"
         deadline = clock.monotonic() + within_s
         names: set[str] = set()

@@ -45,20 +45,12 @@ class ZooKeeperMemberStore:
 
     @property
     def lease_ms(self) -> int:
-        """How long a member stays in the ring without a heartbeat: the ZooKeeper session timeout.
-
-        The server can set a different timeout on each connection.
-        """
+        """The ZooKeeper session timeout, which the server can change on each connection."""
         return self._store.session_ms
 
     def heartbeat(
         self, ring: str, me: Member | None, *, known_epoch: int, deadline_ms: int
     ) -> HeartbeatReply:
-        """Ensure that `me` is a member of the hash ring, and check for changes to its members.
-
-        If `me` is None, only check for changes. The reply lists the members only if the list's
-        version differs from `known_epoch`.
-        """
         operation = _RingOperation(
             self._store, f"{self._top}/{quote_node_name(ring)}", deadline_ms=deadline_ms
         )
@@ -66,7 +58,6 @@ class ZooKeeperMemberStore:
         return HeartbeatReply(is_member=is_member, snapshot=operation.snapshot(known_epoch))
 
     def leave(self, ring: str, me: Member, *, deadline_ms: int) -> None:
-        """Remove the member `me` from the hash ring, unless another process now uses its name."""
         _RingOperation(
             self._store, f"{self._top}/{quote_node_name(ring)}", deadline_ms=deadline_ms
         ).leave(me)

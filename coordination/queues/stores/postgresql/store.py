@@ -96,11 +96,6 @@ class PostgreSQLQueues(SqlQueues):
         replace: bool = False,
         deadline_ms: int | None = None,
     ) -> Declaration:
-        """Return the queue's saved options, creating the queue on first use.
-
-        With `replace`, overwrite them with those in `given`. Otherwise raise InvalidArgument if
-        `given` differs.
-        """
         initial = declarations.initial(name, given, defaults=defaults.default_fields())
         current = self._save_declaration(initial, deadline_ms=deadline_ms)
         if replace:
@@ -149,9 +144,6 @@ class PostgreSQLQueues(SqlQueues):
         result_ttl_ms: int,
         deadline_ms: int | None = None,
     ) -> ReserveResult:
-        """Lease up to `count` messages. A message whose previous lease expired is returned alone,
-        because it may have crashed its consumer.
-        """
         has_dead_letters = queue.dead_letter is not None
         args = (
             result_ttl_ms,
@@ -181,7 +173,6 @@ class PostgreSQLQueues(SqlQueues):
         )
 
     def cancel_wait(self, queue: Declaration, *, op: str) -> None:
-        """Unregister the consumer that is waiting for messages under the op id `op`."""
         self._run("SELECT concord_queue_leave($1, $2)", queue.name, op)
 
     def settle(
@@ -193,9 +184,6 @@ class PostgreSQLQueues(SqlQueues):
         result_ttl_ms: int,
         deadline_ms: int | None = None,
     ) -> list[bool]:
-        """Ack, retry, dead-letter or release each message. Return one bool per message: False if
-        its receipt is no longer valid.
-        """
         receipt_batch = sql_codec.ReceiptBatch([each.receipt for each in batch])
         actions = receipt_batch.encode_actions(batch)
         args = (result_ttl_ms, queue.dead_letter or "", *receipt_batch.columns, *actions)
@@ -215,10 +203,6 @@ class PostgreSQLQueues(SqlQueues):
         lease_ms: int,
         deadline_ms: int | None = None,
     ) -> list[bool]:
-        """Extend the leases of in-flight messages to `lease_ms` from now.
-
-        Return one bool for each of the deliveries' `receipts`: False if it is no longer valid.
-        """
         receipt_batch = sql_codec.ReceiptBatch(receipts)
         args = (queue.name, lease_ms * 1000, *receipt_batch.columns[:2])
         digits = self._with_redeclare(
@@ -228,11 +212,7 @@ class PostgreSQLQueues(SqlQueues):
 
     @contextmanager
     def wakeup(self, queue: Declaration, op: str) -> Iterator[Wakeup]:
-        """Yield the `Wakeup` on which a consumer sleeps until messages arrive.
-
-        `op` is the id of the consumer's `reserve` call. This also starts the thread that LISTENs
-        for PostgreSQL's notifications.
-        """
+        """Also start the thread that LISTENs for PostgreSQL's notifications."""
         with self._wakeups.register(op) as wakeup:
             self._listener.start()
             yield wakeup
@@ -266,13 +246,11 @@ class PostgreSQLQueues(SqlQueues):
     def pause(
         self, queue: Declaration, *, publishing: bool, consuming: bool, metadata: Mapping[str, str]
     ) -> None:
-        """Set whether publishing and consuming are paused."""
         encoded = text_sanitizer.storable_json(json.dumps(metadata))
         args = (queue.name, str(publishing).lower(), str(consuming).lower(), encoded)
         self._with_redeclare(lambda: self._call("pause", *args), queue)
 
     def stats(self, queue: Declaration) -> QueueStats:
-        """Return the queue's current statistics."""
         rows = self._run(STATS, queue.name, queue.dead_letter or "")
         if not rows:
             self._save_declaration(queue)

@@ -74,10 +74,6 @@ class RabbitMQQueueHolds:
     def cancel(
         self, queue: Declaration, batch: Sequence[OutgoingMessage], *, branch: str
     ) -> HoldState:
-        """Discard the messages that an aborted transaction branch would have published.
-
-        A delayed `hold` (prepare) call for the same branch is rejected from now on.
-        """
         return self._call("cancel", queue, branch, conf.current().op_id_ttl_ms, batch)
 
     def forget(self, queue: Declaration, *, branch: str) -> None:

@@ -56,9 +56,6 @@ class RedisDeliveryState:
     def declare(
         self, queue: Declaration, *, replace: bool, deadline_ms: int | None = None
     ) -> Declaration:
-        """Save a queue's options if it has none yet or `replace` is true. Return the options now in
-        effect.
-        """
         # Add the name first. If the declaration then fails, the next caller completes it.
         names = f"concord:{{rabbitmq:{self._alias}}}:names"
         self._store.call("SADD", names, queue.name, deadline_ms=deadline_ms)
@@ -68,18 +65,12 @@ class RedisDeliveryState:
         return declarations.from_fields(queue.name, json.loads(reply))
 
     def names(self) -> list[str]:
-        """Return the sorted names of the declared queues."""
         reply = self._store.call("SMEMBERS", f"concord:{{rabbitmq:{self._alias}}}:names")
         return sorted(name.decode() for name in reply)
 
     def first_digest(
         self, queue: str, op: str, content: str, result_ttl_ms: int, *, deadline_ms: int | None
     ) -> str:
-        """Return the hash of the messages that were first published with the op id `op`.
-
-        If `op` is new, save and return `content`, the hash of the current batch. A different result
-        shows that the op id was reused for other messages.
-        """
         key = self._key(queue, f"op:{op}")
         first: bytes
         _, first = self._store.pipeline(
@@ -98,7 +89,6 @@ class RedisDeliveryState:
         lease_ms: int,
         deadline_ms: int | None,
     ) -> list[AttemptStart]:
-        """Count a delivery attempt for each message, and lease it for `lease_ms`."""
         args: list[str | int] = [op, max_attempts, ATTEMPTS_TTL_MS, lease_ms]
         for each in messages:
             args += each
@@ -117,9 +107,6 @@ class RedisDeliveryState:
         lease_ms: int,
         deadline_ms: int | None,
     ) -> list[bool]:
-        """Extend the leases of these delivery attempts. Return False for each that is no longer
-        valid.
-        """
         args: list[str | int] = [lease_ms]
         for each in attempts:
             args += (each.number, each.reserved_by)
@@ -131,7 +118,6 @@ class RedisDeliveryState:
     def settle(
         self, queue: str, outcomes: Sequence[AttemptOutcome], *, op: str, deadline_ms: int | None
     ) -> list[bool]:
-        """Record how each delivery attempt ended. Return False for each that is no longer valid."""
         args: list[str | int] = [op, conf.current().op_id_ttl_ms]
         for each in outcomes:
             args += (
@@ -150,27 +136,20 @@ class RedisDeliveryState:
         return [valid == 1 for valid in reply]
 
     def in_flight(self, queue: str, ids: Sequence[str]) -> list[bool]:
-        """Return whether each message is leased."""
         reply = self._scripts["in_flight"](self._records(queue, ids), []) if ids else ()
         return [each == 1 for each in reply]
 
     def mark_done(self, queue: str, ids: Sequence[str], *, op: str) -> None:
-        """Mark messages as completed or moved to another queue, so that redeliveries are
-        dropped.
-        """
         if ids:
             self._scripts["mark_done"](self._records(queue, ids), [op, conf.current().op_id_ttl_ms])
 
     def reset_attempts(self, queue: str, ids: Sequence[str]) -> None:
-        """Delete the delivery state of these messages from Redis, which resets their attempts."""
         self._store.call("DEL", *self._records(queue, ids))
 
     def count_delayed(self, queue: str) -> int:
-        """Return the number of messages that are waiting for a retry."""
         return int(self._scripts["count_delayed"]([self._key(queue, "delayed")], [_GRACE_MS]))
 
     def count_leased(self, queue: str) -> int:
-        """Return the number of messages that any process has leased. This scans the store."""
         pattern = re.sub(r"[?\[\]]", r"\\\g<0>", record_key(self._alias, queue, "")) + "*"
         leased = 0
         for page in self._store.keys(pattern):
@@ -179,12 +158,10 @@ class RedisDeliveryState:
         return leased
 
     def permits(self, queue: str) -> dict[str, str]:
-        """Return the permits that let encrypted messages move into `queue`, by source queue."""
         pairs = field_pairs(self._store.call("HGETALL", self._key(queue, "permits")))
         return {source.decode(): permit.decode() for source, permit in pairs}
 
     def save_permit(self, queue: str, source: str, permit: str) -> None:
-        """Save or replace the permit for moving encrypted messages from `source` to `queue`."""
         self._store.call("HSET", self._key(queue, "permits"), source, permit)
 
     def _key(self, queue: str, suffix: str) -> str:

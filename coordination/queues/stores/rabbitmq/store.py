@@ -101,7 +101,6 @@ class RabbitMQQueues(UnsupportedOperations):
         replace: bool = False,
         deadline_ms: int | None = None,
     ) -> Declaration:
-        """Return the queue's saved options, creating the queue on first use."""
         initial = declarations.initial(name, given, defaults=defaults.default_fields())
         current = self._state.declare(initial, replace=False, deadline_ms=deadline_ms)
         if not replace:
@@ -147,9 +146,6 @@ class RabbitMQQueues(UnsupportedOperations):
         result_ttl_ms: int,
         deadline_ms: int | None = None,
     ) -> ReserveResult:
-        """Lease up to `count` messages. A message whose previous lease expired is returned alone,
-        because it may have crashed its consumer.
-        """
         inbox = self._inbox(queue)
         timeout_ms = self.deadline_ms if deadline_ms is None else deadline_ms
         due = clock.monotonic() + timeout_ms / 1000
@@ -178,7 +174,6 @@ class RabbitMQQueues(UnsupportedOperations):
         return ReserveResult([], POLL_AFTER_MS)
 
     def cancel_wait(self, queue: Declaration, *, op: str) -> None:
-        """Unregister the consumer that is waiting for messages under the op id `op`."""
         self._inbox(queue).cancel_wait(op)
 
     def settle(
@@ -190,9 +185,6 @@ class RabbitMQQueues(UnsupportedOperations):
         result_ttl_ms: int,
         deadline_ms: int | None = None,
     ) -> list[bool]:
-        """Ack, retry, dead-letter or release each message. Return one bool per message: False if
-        its receipt is no longer valid.
-        """
         due = clock.monotonic() + (deadline_ms or self.deadline_ms) / 1000
         outcomes = [outcome_of(each) for each in batch]
         unique = list({each.id: each for each in outcomes}.values())
@@ -241,10 +233,6 @@ class RabbitMQQueues(UnsupportedOperations):
         lease_ms: int,
         deadline_ms: int | None = None,
     ) -> list[bool]:
-        """Extend the leases of reserved messages to `lease_ms` from now.
-
-        Return one bool per receipt: False if that receipt is no longer valid.
-        """
         inbox, until = self._inbox(queue), clock.monotonic() + lease_ms / 1000
         attempts = [parse_receipt(receipt) for receipt in receipts]
         extended = self._state.extend(
@@ -262,11 +250,6 @@ class RabbitMQQueues(UnsupportedOperations):
             self._requeue_prefetched(queue, None)
 
     def wakeup(self, queue: Declaration, op: str) -> AbstractContextManager[Wakeup]:
-        """Return a context manager for the `Wakeup` on which a consumer sleeps until messages
-        arrive.
-
-        `op` is the id of the consumer's `reserve` call.
-        """
         runtime.check_fork()
         return self._wakeups.register(op)
 
@@ -333,19 +316,15 @@ class RabbitMQQueues(UnsupportedOperations):
         )
 
     def names(self) -> list[str]:
-        """Return the sorted names of the store's queues."""
         return self._state.names()
 
     def permit_targets(self) -> list[str]:
-        """Return the names of the queues that may have permits to receive encrypted messages."""
         return [queue.name for queue in self._all_queues()]
 
     def permits(self, queue: str) -> dict[str, str]:
-        """Return the permits that let encrypted messages move into `queue`, by source queue."""
         return self._state.permits(queue)
 
     def save_permit(self, queue: str, source: str, permit: str) -> None:
-        """Save or replace the permit for moving encrypted messages from `source` to `queue`."""
         self._state.save_permit(queue, source, permit)
 
     def count_possible_messages(self) -> int:

@@ -64,7 +64,6 @@ class RedisQueueHolds:
     def apply(
         self, queue: Declaration, batch: Sequence[OutgoingMessage], *, branch: str
     ) -> HoldState:
-        """Publish a committed transaction's messages, for which `hold()` reserved capacity."""
         args: list[Any] = [conf.current().queues.dedup_window_ms]
         for each in batch:
             args += codec.encode_full(each)
@@ -74,10 +73,6 @@ class RedisQueueHolds:
     def cancel(
         self, queue: Declaration, batch: Sequence[OutgoingMessage], *, branch: str
     ) -> HoldState:
-        """Release the queue capacity that a transaction branch reserved.
-
-        A delayed `hold` (prepare) call for the same branch is rejected from now on.
-        """
         return HoldState(self._call("cancel", queue, branch, conf.current().op_id_ttl_ms))
 
     def forget(self, queue: Declaration, *, branch: str) -> None:
@@ -90,7 +85,6 @@ class RedisQueueHolds:
         expire_key(self._store, finished_key, conf.current().op_id_ttl_ms)
 
     def kept(self) -> list[ActiveHold]:
-        """Return the open capacity reservations of every queue."""
         return [
             ActiveHold(key.partition("}:holds:")[2], branch.decode(), int(count))
             for key, fields in scan_hashes(self._store, "concord:{queue-*}:holds:*")

@@ -28,11 +28,9 @@ class RedisMessageCounter:
         self._script = store.script(script_source("count_messages"))
 
     def names(self) -> list[str]:
-        """Return the names of the store's queues."""
         return self._queues.names()
 
     def count(self, queue: str) -> QueueCounts:
-        """Return a queue's current message counts and its running totals, read atomically."""
         keys = keys_of(queue)
         script_keys = (
             *keys[:RESULT_KEY_INDEX],
@@ -43,7 +41,6 @@ class RedisMessageCounter:
         return _decode_counts(reply, store=self.alias, queue=queue)
 
     def ids(self, queue: str) -> set[str] | None:
-        """Return the ids of all messages in a queue, or None if there are too many."""
         keys = keys_of(queue)
         sizes = self._store.pipeline(
             [

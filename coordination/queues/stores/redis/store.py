@@ -78,7 +78,6 @@ class RedisQueues:
         replace: bool = False,
         deadline_ms: int | None = None,
     ) -> Declaration:
-        """Return the queue's saved options, creating the queue on first use."""
         initial = declarations.initial(name, given, defaults=defaults.default_fields())
         current = self._save_declaration(initial, deadline_ms=deadline_ms)
         if replace:
@@ -95,7 +94,6 @@ class RedisQueues:
         digest: str = "",
         deadline_ms: int | None = None,
     ) -> list[PublishResult]:
-        """Publish a batch atomically."""
         args: list[Any] = [result_ttl_ms, "" if queue.max_length is None else queue.max_length]
         args += (conf.current().queues.dedup_window_ms, op_id_digests.result_suffix(digest))
         dedup_keys: list[str] = []
@@ -125,9 +123,6 @@ class RedisQueues:
         result_ttl_ms: int,
         deadline_ms: int | None = None,
     ) -> ReserveResult:
-        """Lease up to `count` messages. A message whose previous lease expired is returned alone,
-        because it may have crashed its consumer.
-        """
         has_dead_letters = queue.dead_letter is not None
 
         def call() -> Any:
@@ -150,7 +145,6 @@ class RedisQueues:
         return ReserveResult(messages, 0 if messages else -(-int(reply[1]) // 1000))
 
     def cancel_wait(self, queue: Declaration, *, op: str) -> None:
-        """Unregister the consumer that is waiting for messages under the op id `op`."""
         self._run("cancel_wait", queue, op, f"{self._notifier(queue).channel} {op}")
 
     def settle(
@@ -162,9 +156,6 @@ class RedisQueues:
         result_ttl_ms: int,
         deadline_ms: int | None = None,
     ) -> list[bool]:
-        """Ack, retry, dead-letter or release each message. Return one bool per message: False if
-        its receipt is no longer valid.
-        """
         dead_letter = (
             any(each.action is SettleAction.DEAD for each in batch) and queue.dead_letter
         ) or ""
@@ -181,9 +172,6 @@ class RedisQueues:
         lease_ms: int,
         deadline_ms: int | None = None,
     ) -> list[bool]:
-        """Extend the leases of reserved messages. Return one bool per receipt: False if that
-        receipt is no longer valid.
-        """
         args: list[Any] = [lease_ms * 1000]
         for receipt in receipts:
             args += codec.parse_receipt(receipt)
@@ -191,38 +179,24 @@ class RedisQueues:
         return [digit == ord("1") for digit in reply]
 
     def wakeup(self, queue: Declaration, op: str) -> AbstractContextManager[Wakeup]:
-        """Return a context manager for the `Wakeup` that tells a consumer about new messages.
-
-        `op` is the id of the consumer's `reserve` call.
-        """
         return self._notifier(queue).register(op)
 
     def peek(self, queue: Declaration, *, state: MessageState, limit: int) -> list[PeekedMessage]:
-        """Return up to `limit` messages that are in `state`, without reserving them."""
         peeked = codec.decode_peeked(self._run("peek", queue, "", state, limit), state)
         return MessageDecryptor(self, queue.name).peeked(peeked)
 
     def last_seq(self, queue: Declaration) -> int:
-        """Return the sequence number of the last message that arrived in the queue."""
         return int(self._store.call("HGET", keys_of(queue.name)[0], "s") or 0)
 
     def scan(
         self, queue: Declaration, *, last_seq: int, cursor: str | None, bodies: bool
     ) -> ScanPage:
-        """Return a page of messages and the next page's cursor, without reserving the messages.
-
-        Only messages with a sequence number up to `last_seq` are included.
-        """
         args = (last_seq, cursor or "", SCAN_PAGE_SIZE, int(bodies))
         page = codec.decode_scanned(self._run("scan", queue, "", *args))
         return MessageDecryptor(self, queue.name).scanned(page)
 
     def first_cursor(self, last_seq: int) -> str:
-        """Return the cursor for the first step of a bulk move or purge.
-
-        The cursor limits the operation to messages with a sequence number up to `last_seq`. The
-        function `walk` in `messages.lua` parses it.
-        """
+        """Return a cursor for the function `walk` in `messages.lua`."""
         return f"{last_seq}:1:0:"
 
     def move(
@@ -237,9 +211,6 @@ class RedisQueues:
         metadata: Mapping[str, str],
         deadline_ms: int | None = None,
     ) -> BulkStepResult:
-        """Move up to `limit` messages from `source` to `to`, as one step of a bulk move or
-        redrive.
-        """
         if dead_letters_of is None:
             move_permits.permit_move(self, source.name, to.name)
         max_length = "" if to.max_length is None else to.max_length
@@ -270,7 +241,6 @@ class RedisQueues:
         metadata: Mapping[str, str],
         deadline_ms: int | None = None,
     ) -> BulkStepResult:
-        """Delete up to `limit` ready or delayed messages, as one step of a purge."""
         args = (RESULT_TTL_MS, limit, cursor or "", json.dumps(metadata))
         reply = self._run("purge", queue, op, *args, deadline_ms=deadline_ms)
         return result_codes.parse_step_result(reply.decode(), to=queue, store=self.alias)
@@ -286,10 +256,6 @@ class RedisQueues:
         metadata: Mapping[str, str],
         deadline_ms: int | None = None,
     ) -> bool:
-        """Move the message with the id `message` to the queue `to`, or delete it if `to` is None.
-
-        Return False if the message is missing or in flight.
-        """
         if to is not None and dead_letters_of is None:
             move_permits.permit_move(self, queue.name, to.name)
         max_length = "" if to is None or to.max_length is None else to.max_length
@@ -316,40 +282,26 @@ class RedisQueues:
     def pause(
         self, queue: Declaration, *, publishing: bool, consuming: bool, metadata: Mapping[str, str]
     ) -> None:
-        """Set whether publishing and consuming are paused."""
         self._run("pause", queue, "", int(publishing), int(consuming), json.dumps(metadata))
 
     def stats(self, queue: Declaration) -> QueueStats:
-        """Return the queue's current statistics."""
         dead_letter = keys_of(queue.dead_letter) if queue.dead_letter else ()
         reply = self._run("stats", queue, "", extra_keys=dead_letter)
         return codec.decode_stats(reply, queue, store=self.alias)
 
     def names(self) -> list[str]:
-        """Return the sorted names of the store's queues."""
         replies = self._store.pipeline([("SMEMBERS", names_key(each)) for each in range(SHARDS)])
         return sorted(name.decode() for names in replies for name in names)
 
     def permit_targets(self) -> list[str]:
-        """Return the names of all queues, because any of them may have permits.
-
-        A permit lets messages that were encrypted for one queue be decrypted in another.
-        """
+        """Return the names of all queues, because any of them may have permits."""
         return self.names()
 
     def permits(self, queue: str) -> dict[str, str]:
-        """Return the permits that are saved for `queue`, keyed by source queue.
-
-        A permit lets messages that were moved from the source queue be decrypted in `queue`.
-        """
         pairs = field_pairs(self._store.call("HGETALL", key_of(queue, "permits")))
         return {source.decode(): permit.decode() for source, permit in pairs}
 
     def save_permit(self, queue: str, source: str, permit: str) -> None:
-        """Save `permit`, which lets messages that are moved from `source` be decrypted in `queue`.
-
-        It replaces any earlier permit for the same source and target.
-        """
         self._store.call("HSET", key_of(queue, "permits"), source, permit)
 
     def _notifier(self, queue: Declaration) -> RedisNotifier:

@@ -41,7 +41,6 @@ class SqliteQueueHolds:
         branch: str,
         remaining_ms: Callable[[], int],
     ) -> HoldState:
-        """Reserve queue capacity for `batch`, unless the transaction's deadline has passed."""
         with self._queues.queue_transaction(queue, branch) as tx:
             if tx.db.execute(HOLD_EXISTS, (tx.id, branch)).fetchone() is not None:
                 return HoldState.HELD
@@ -57,7 +56,6 @@ class SqliteQueueHolds:
     def apply(
         self, queue: Declaration, batch: Sequence[OutgoingMessage], *, branch: str
     ) -> HoldState:
-        """Publish a committed transaction's messages, for which `hold()` reserved capacity."""
         window_ms = conf.current().queues.dedup_window_ms
         with self._queues.queue_transaction(queue, branch) as tx:
             if not tx.db.execute(DELETE_HOLD, (tx.id, branch)).fetchall():
@@ -69,7 +67,6 @@ class SqliteQueueHolds:
     def cancel(
         self, queue: Declaration, batch: Sequence[OutgoingMessage], *, branch: str
     ) -> HoldState:
-        """Release the queue capacity that `hold()` reserved for a transaction's messages."""
         with self._queues.queue_transaction(queue, branch) as tx:
             tx.db.execute(DELETE_HOLD, (tx.id, branch)).fetchall()
         return HoldState.CANCELLED
@@ -78,6 +75,5 @@ class SqliteQueueHolds:
         """Do nothing, because `apply` and `cancel` already delete the reservation's row."""
 
     def kept(self) -> list[ActiveHold]:
-        """Return the open capacity reservations of every queue."""
         with self._queues.read_transaction() as db:
             return [ActiveHold(*row) for row in db.execute(LIST_HOLDS)]

@@ -93,7 +93,6 @@ class SqliteQueues(SqlQueues):
         replace: bool = False,
         deadline_ms: int | None = None,
     ) -> Declaration:
-        """Return the queue's saved options, creating the queue on first use."""
         initial = declarations.initial(name, given, defaults=defaults.default_fields())
         with self._transaction(initial, deadline_ms=deadline_ms) as tx:
             current = operations.read_declaration(tx)
@@ -126,9 +125,6 @@ class SqliteQueues(SqlQueues):
         result_ttl_ms: int,
         deadline_ms: int | None = None,
     ) -> ReserveResult:
-        """Lease up to `count` messages. A message whose previous lease expired is returned alone,
-        because it may have crashed its consumer.
-        """
         if self._file.joined and not testcase.is_innermost(self._settings.using):
             raise NotSupportedByStore(
                 f"Store {self.alias!r} cannot reserve messages inside atomic() on "
@@ -155,7 +151,6 @@ class SqliteQueues(SqlQueues):
         return ReserveResult(result.messages, min(result.poll_after_ms, POLL_WITHOUT_PIPE_MS))
 
     def cancel_wait(self, queue: Declaration, *, op: str) -> None:
-        """Unregister the consumer that is waiting for messages under the op id `op`."""
         with self._transaction(queue, op) as tx:
             operations.cancel_wait(tx)
 
@@ -168,9 +163,6 @@ class SqliteQueues(SqlQueues):
         result_ttl_ms: int,
         deadline_ms: int | None = None,
     ) -> list[bool]:
-        """Ack, retry, dead-letter or release each message. Return one bool per message: False if
-        its receipt is no longer valid.
-        """
         with self._transaction(queue, op, deadline_ms) as tx:
             result = operations.settle(tx, queue, batch, result_ttl_ms=result_ttl_ms)
         return [digit == "1" for digit in result]
@@ -183,26 +175,18 @@ class SqliteQueues(SqlQueues):
         lease_ms: int,
         deadline_ms: int | None = None,
     ) -> list[bool]:
-        """Extend the leases of reserved messages. Return one bool per receipt: False if that
-        receipt is no longer valid.
-        """
         with self._transaction(queue, "", deadline_ms) as tx:
             return operations.extend(tx, receipts, lease_ms=lease_ms)
 
     @contextmanager
     def wakeup(self, queue: Declaration, op: str) -> Iterator[Wakeup]:
-        """Yield the `Wakeup` on which a consumer sleeps until messages arrive.
-
-        `op` is the id of the consumer's `reserve` call. This also starts listening on the pipe
-        through which this process receives notifications.
-        """
+        """Also start listening on the pipe through which this process is notified."""
         with self._wakeups.register(op) as wakeup:
             if self._pipe.start():
                 wakeup.notify()
             yield wakeup
 
     def last_seq(self, queue: Declaration) -> int:
-        """Return the sequence number of the last message that arrived in the queue."""
         with self._transaction(queue) as tx:
             return int(tx.db.execute(bulk_operations.LAST_SEQ, (tx.id,)).fetchone()[0])
 
@@ -229,12 +213,10 @@ class SqliteQueues(SqlQueues):
     def pause(
         self, queue: Declaration, *, publishing: bool, consuming: bool, metadata: Mapping[str, str]
     ) -> None:
-        """Set whether publishing and consuming are paused."""
         with self._transaction(queue) as tx:
             operations.pause(tx, publishing=publishing, consuming=consuming, metadata=metadata)
 
     def stats(self, queue: Declaration) -> QueueStats:
-        """Return the queue's current statistics."""
         with self._transaction(queue) as tx:
             params = {"name": queue.name, "dead_letter": queue.dead_letter, "now": tx.now_us}
             row = tx.db.execute(STATS, params).fetchone()

@@ -87,10 +87,9 @@ class DatabaseVersionStore:
         lift_deadline(self._using)
 
     def may_see_newer(self) -> bool:
-        """Return whether a retry after a conflict could read the other writer's changes.
+        """Return False inside an outer transaction that reads from a fixed snapshot.
 
-        The result is False inside an outer transaction that reads from a fixed snapshot, as under
-        REPEATABLE READ or on SQLite.
+        That is the case under REPEATABLE READ and on SQLite.
         """
         connection = connections[self._using]
         if len(connection.atomic_blocks) < 2:
@@ -101,7 +100,6 @@ class DatabaseVersionStore:
         return level not in SNAPSHOT_ISOLATION_LEVELS
 
     def read(self, name: str) -> VersionSnapshot:
-        """Return the current value and version."""
         try:
             rows = self._run(self._statements.read, name=name)
         except (StatementError, django.db.DatabaseError) as error:
@@ -112,10 +110,6 @@ class DatabaseVersionStore:
         return VersionSnapshot(version=version, value="null" if value is None else value)
 
     def write(self, name: str, snapshot: VersionSnapshot, value: str, *, call: str) -> bool:
-        """Store `value` as the next version, unless another writer has changed it since `snapshot`.
-
-        Return whether the value was stored.
-        """
         statements = self._statements.update if snapshot.version else self._statements.insert
         values = {"name": name, "value": value, "version": snapshot.version}
         return self._check(statements, **values, node=conf.current().node, bytes=len(value))

@@ -44,7 +44,6 @@ class RedisVersions:
         return True
 
     def read(self, name: str) -> VersionSnapshot:
-        """Return the current value and version."""
         key = f"{_shard(name)}value:{name}"
         value, version, writer = self._store.call("HMGET", key, "value", "version", "writer")
         if version is None:
@@ -52,10 +51,6 @@ class RedisVersions:
         return VersionSnapshot(version=int(version), value=value.decode(), writer=writer.decode())
 
     def write(self, name: str, snapshot: VersionSnapshot, value: str, *, call: str) -> bool:
-        """Store `value` as the next version, unless another writer has changed it since `snapshot`.
-
-        Return whether the value was stored. `call` is a unique id that makes retries idempotent.
-        """
         keys = _keys(name, call)
         arguments = (name, self._node, call, snapshot.version, snapshot.writer, value, RETRY_TTL_MS)
         written = retry_if_unknown(
@@ -65,7 +60,6 @@ class RedisVersions:
         return bool(written)
 
     def is_unchanged(self, name: str, snapshot: VersionSnapshot) -> bool:
-        """Return whether the value still matches `snapshot`."""
         now = self.read(name)
         return (now.version, now.writer) == (snapshot.version, snapshot.writer)
 

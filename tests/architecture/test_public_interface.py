@@ -1,29 +1,44 @@
-"""Programs written against the released commit keep working: its interface may only grow."""
+"""Programs written against a release keep working: its interface may only grow."""
 
 import json
 import os
 import subprocess
 import sys
-import textwrap
-from pathlib import Path
 
 import pytest
 
+from tests.released import RELEASES, ROOT
 from tests.released.interface import differences
 
-ROOT = Path(__file__).resolve().parents[2]
+SCRIPT = """
+import json
+from tests.released import interface
+
+with interface.project():
+    intact = interface.compare()
+
+    import celery, coordination, dashboard.urls
+    from coordination.membership import ring
+
+    Queue = type(coordination.queue("a"))
+    Queue.__name__ = "RenamedQueue"
+    Queue.added = lambda self: None
+    del Queue.peek, ring.slot_of, coordination.models.CacheDeadLetter.read_reason
+    coordination.barrier = lambda name, *, size, **options: None
+    celery.current_app.tasks.pop("coordination.counter.get")
+    dashboard.urls.urlpatterns[:] = [
+        each for each in dashboard.urls.urlpatterns if getattr(each, "name", "") != "login"
+    ]
+    print(json.dumps({"intact": intact, "damaged": interface.compare()}))
+"""
 
 
-def breaks_after(change=""):
-    """Return what the comparison reports in a new process that first runs the code `change`."""
-    script = (
-        "import json\nfrom tests.released import interface\nwith interface.project():\n"
-        + textwrap.indent(textwrap.dedent(change), "    ")
-        + "\n    print(json.dumps(interface.compare()))"
-    )
+@pytest.fixture(scope="module")
+def breaks():
+    """Return what the comparison reports for each release, before and after `SCRIPT`'s damage."""
     environment = {key: it for key, it in os.environ.items() if key != "DJANGO_SETTINGS_MODULE"}
     process = subprocess.run(
-        [sys.executable, "-c", script],
+        [sys.executable, "-c", SCRIPT],
         cwd=ROOT,
         env=environment,
         capture_output=True,
@@ -34,25 +49,13 @@ def breaks_after(change=""):
     return json.loads(process.stdout)
 
 
-def test_the_released_interface_is_intact():
-    assert breaks_after() == []
+@pytest.mark.parametrize("version", RELEASES)
+def test_the_released_interface_is_intact(breaks, version):
+    assert breaks["intact"][version] == []
 
 
-def test_removals_are_reported_and_a_renamed_class_is_not():
-    breaks = breaks_after("""
-        import celery, coordination, dashboard.urls
-        from coordination.membership import ring
-
-        Queue = type(coordination.queue("a"))
-        Queue.__name__ = "RenamedQueue"
-        Queue.added = lambda self: None
-        del Queue.peek, ring.slot_of
-        coordination.barrier = lambda name, *, size, **options: None
-        celery.current_app.tasks.pop("coordination.counter.get")
-        dashboard.urls.urlpatterns[:] = [
-            each for each in dashboard.urls.urlpatterns if getattr(each, "name", "") != "login"
-        ]
-    """)
+def test_removals_are_reported_and_a_renamed_class_is_not(breaks):
+    reported = breaks["damaged"]["0.1.0"]
 
     assert {
         "python: coordination.queue > peek: removed",
@@ -62,8 +65,14 @@ def test_removals_are_reported_and_a_renamed_class_is_not():
         "tasks: coordination.counter.get: removed",
         "task_responses: counter.get (ok) value: removed",
         "routes: dashboard.urls dashboard:login /login/: removed",
-    } <= set(breaks)
-    assert [each for each in breaks if "coordination.queue >" in each and "peek" not in each] == []
+    } <= set(reported)
+    assert [it for it in reported if "coordination.queue >" in it and "peek" not in it] == []
+
+
+def test_a_removal_is_reported_only_for_the_releases_that_had_the_name(breaks):
+    reported = {version for version, it in breaks["damaged"].items() if "read_reason" in str(it)}
+
+    assert reported == RELEASES.keys() - {"0.1.0"}
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,7 @@
-"""Data stored by the released commit opens with the working tree, in every store.
+"""Data stored by each release opens with the working tree, in every store.
 
-The project in `tests/released/project` runs on both versions; `scenarios.py` there lists the data.
+The project in `tests/released/project` runs on the release and on the working tree. `scenarios.py`,
+`security.py` and `monitoring.py` there describe the data.
 """
 
 import json
@@ -10,14 +11,14 @@ import shutil
 import signal
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
-from pathlib import Path
 
 import pytest
 import redis
 from kazoo.client import KazooClient
 
-from tests.released import COMMIT
+from tests.released import RELEASES, ROOT, extract
 from tests.support.connections.own_redis import OwnRedis
 from tests.support.consensus.fixtures import DURABLE
 from tests.support.scratch_databases import scratch_database
@@ -25,42 +26,65 @@ from tests.support.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(900)]
 
-ROOT = Path(__file__).resolve().parents[2]
-PHASES = ("write", "read", "overlap", "recover")
+PHASES = ("write", "read", "overlap", "consume", "recover")
 LOCKS = ("postgresql", "redis", "sqlite", "zookeeper")
 QUEUES = ("postgresql", "redis", "sqlite")
-VARIANTS = {
-    "Schema": ("all",),
-    "Counter": LOCKS,
-    "ShardedCounter": ("postgresql",),
-    "ReadyMessages": (*QUEUES, "rabbitmq"),
-    "DelayedMessages": (*QUEUES, "rabbitmq"),
-    "DeadLetter": (*QUEUES, "rabbitmq"),
-    "Receipt": QUEUES,
-    "MessageOrder": QUEUES,
-    "HeldLock": LOCKS,
-    "Continuation": ("postgresql", "redis"),
-    "Register": ("paxos", "postgresql", "zookeeper"),
-    "OptimisticValue": QUEUES,
-    "Fencing": ("all",),
-    "VersionedRow": ("postgresql",),
-    "CachedValues": ("default", "migrate"),
-    "UnflushedWrite": ("back",),
-    "TaskResults": ("default", "redis"),
-    "Transaction": ("committed", "undecided", "decided", "dispatched", "saga"),
-    "History": ("all",),
+CIPHERTEXTS = (
+    *(f"{store}_{it}" for store in QUEUES for it in ("messages", "errors", "optimistic")),
+    *("rabbitmq_messages", "outbox", "arguments", "argument_events", "then", "after_commit"),
+    *("continuation", "on_timeout", "fenced", "task_arguments", "task_values", "task_errors"),
+    *("notify_cache", "migrate_cache", "journal", "rejected_value", "rejected_reason"),
+)
+#: The oldest release that runs a scenario, its class and its variants, in the order of each phase.
+#: A change of settings closes the stores, so scenarios that write with other settings come first.
+KINDS = (
+    ("0.1.0", "Schema", ("all",)),
+    ("0.2.0", "OpenIncident", ("store",)),
+    ("0.2.0", "TypedValues", ("all",)),
+    ("0.2.0", "PeerRequest", ("saga",)),
+    ("0.2.0", "SignedCall", ("header", "encrypted", "link")),
+    ("0.2.0", "ReplayedCall", ("redis",)),
+    ("0.2.0", "EncryptedResponse", ("reserve",)),
+    ("0.2.0", "RejectedWrite", ("back",)),
+    ("0.1.0", "Counter", LOCKS),
+    ("0.1.0", "ShardedCounter", ("postgresql",)),
+    ("0.1.0", "ReadyMessages", (*QUEUES, "rabbitmq")),
+    ("0.1.0", "DelayedMessages", (*QUEUES, "rabbitmq")),
+    ("0.1.0", "DeadLetter", (*QUEUES, "rabbitmq")),
+    ("0.1.0", "MovedMessage", QUEUES),
+    ("0.1.0", "Outbox", ("redis",)),
+    ("0.1.0", "Receipt", QUEUES),
+    ("0.1.0", "MessageOrder", QUEUES),
+    ("0.1.0", "HeldLock", LOCKS),
+    ("0.1.0", "Continuation", ("postgresql", "redis")),
+    ("0.1.0", "TimedOutContinuation", ("redis",)),
+    ("0.1.0", "Register", ("paxos", "postgresql", "zookeeper")),
+    ("0.1.0", "OptimisticValue", QUEUES),
+    ("0.1.0", "Fencing", ("all",)),
+    ("0.1.0", "VersionedRow", ("postgresql",)),
+    ("0.1.0", "CachedValues", ("default", "migrate")),
+    ("0.1.0", "UnflushedWrite", ("back",)),
+    ("0.1.0", "TaskResults", ("default", "redis")),
+    ("0.1.0", "Transaction", ("committed", "undecided", "decided", "dispatched", "saga")),
+    ("0.2.0", "SignedBranches", ("prepare",)),
+    ("0.2.0", "Ciphertext", CIPHERTEXTS),
+    ("0.2.0", "AuditLog", ("all",)),
+    ("0.1.0", "History", ("all",)),
+    ("0.2.0", "HistoryRollUps", ("locks",)),
+    ("0.2.0", "EventBatches", ("lock", "counter", "queue", "optimistic")),
+    ("0.2.0", "Decryption", ("all",)),
+)
+SCENARIOS = {
+    version: [
+        f"{kind}-{variant}"
+        for since, kind, variants in KINDS
+        if list(RELEASES).index(since) <= index
+        for variant in variants
+    ]
+    for index, version in enumerate(RELEASES)
 }
-SCENARIOS = [f"{kind}-{variant}" for kind, variants in VARIANTS.items() for variant in variants]
 #: Its Redis database is flushed between the versions. It is written last, unseen by the observer.
 LOST = "Counter-flushed"
-
-
-def extract_release(folder):
-    if subprocess.run(["git", "cat-file", "-e", COMMIT], cwd=ROOT, check=False).returncode:
-        pytest.skip(f"this clone lacks the released commit {COMMIT}: run git fetch --unshallow")
-    archive = subprocess.check_output(["git", "archive", COMMIT, "coordination"], cwd=ROOT)
-    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
-    return folder
 
 
 def database(name):
@@ -118,18 +142,19 @@ class Version:
         return json.loads(path.read_text())
 
 
-@pytest.fixture(scope="module")
-def reports(tmp_path_factory, rabbitmq_url, zookeeper_hosts):
-    """Run the upgrade once, and return the report of each phase."""
-    release = extract_release(tmp_path_factory.mktemp("release"))
-    project, node = tmp_path_factory.mktemp("project"), f"upgrade{secrets.token_hex(4)}"
-    shutil.copytree(ROOT / "tests/released/project", project, dirs_exist_ok=True)
+def upgrade(version, folder, rabbitmq_url, zookeeper_hosts):
+    """Upgrade from one release, and return the report of each phase."""
+    release, project = extract(version, folder, "coordination"), folder / "project"
+    node = f"upgrade{secrets.token_hex(4)}"
+    (folder / "redis").mkdir()
+    shutil.copytree(ROOT / "tests/released/project", project)
     with ExitStack() as stack:
-        server = OwnRedis(tmp_path_factory.mktemp("redis"), *DURABLE)
+        server = OwnRedis(folder / "redis", *DURABLE)
         stack.callback(server.kill)
         servers = {
             "node": node,
-            "scenarios": [*SCENARIOS, LOST],
+            "version": version,
+            "scenarios": [*SCENARIOS[version], LOST],
             "default": stack.enter_context(database(f"{node}_default")),
             "shop": stack.enter_context(database(f"{node}_shop")),
             "redis": server.url.removesuffix("/0"),
@@ -144,10 +169,24 @@ def reports(tmp_path_factory, rabbitmq_url, zookeeper_hosts):
             client.flushdb()
         current = stack.enter_context(Version("current", ROOT, project))
         found["read"] = current.report("read")
-        for version, phase in ((released, "overlap"), (current, "recover")):
-            version.proceed()
-            found[phase] = version.report(phase)
-    return found
+        released.proceed()
+        found["overlap"] = released.report("overlap")
+        current.proceed()
+        return found | {phase: current.report(phase) for phase in ("consume", "recover")}
+
+
+@pytest.fixture(scope="module")
+def upgrades(tmp_path_factory, rabbitmq_url, zookeeper_hosts):
+    """Upgrade once from each release, and return the futures. Two overlap, as they often wait."""
+    for commit in RELEASES.values():
+        if subprocess.run(["git", "cat-file", "-e", commit], cwd=ROOT, check=False).returncode:
+            pytest.skip(f"this clone lacks the released commit {commit}: run git fetch --unshallow")
+    servers = (rabbitmq_url, zookeeper_hosts)
+    with ThreadPoolExecutor(2) as pool:
+        return {
+            version: pool.submit(upgrade, version, tmp_path_factory.mktemp("release"), *servers)
+            for version in RELEASES
+        }
 
 
 def errors_of(scenario, reports):
@@ -158,16 +197,20 @@ def errors_of(scenario, reports):
     ]
 
 
-@pytest.mark.parametrize("scenario", SCENARIOS)
-def test_released_data_survives_the_upgrade(reports, scenario):
+@pytest.mark.parametrize(
+    ("version", "scenario"), [(version, it) for version in RELEASES for it in SCENARIOS[version]]
+)
+def test_released_data_survives_the_upgrade(upgrades, version, scenario):
+    reports = upgrades[version].result()
     errors = errors_of(scenario, reports)
 
     assert not errors, "\n".join(errors)
-    assert scenario in reports["read"]["results"] | reports["recover"]["results"]
+    assert any(scenario in reports[phase]["results"] for phase in ("read", "consume", "recover"))
 
 
-def test_lost_data_is_reported(reports):
-    error = errors_of(LOST, reports)[0]
+@pytest.mark.parametrize("version", RELEASES)
+def test_lost_data_is_reported(upgrades, version):
+    error = errors_of(LOST, upgrades[version].result())[0]
 
     assert error.startswith("read: ")
     assert f"found (100, 0), expected ({98 + 2**40}, " in error

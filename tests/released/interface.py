@@ -1,6 +1,6 @@
-"""Record the public interface, and compare the importable Concord with the record.
+"""Record a release's public interface, and compare the working tree with every record.
 
-    python -m tests.released.interface record > tests/released/interface.json    # at a release
+    python -m tests.released.interface record 0.2.0    # writes interfaces/0.2.0.json
     python -m tests.released.interface compare
 
 Both run a project on SQLite and need no server.
@@ -17,9 +17,9 @@ from celery import Celery
 from django.conf import settings
 from django.core.management import call_command
 
-from tests.released import python_api, signatures
+from tests.released import RELEASES, extract, python_api, signatures
 
-RECORD = Path(__file__).with_suffix(".json")
+RECORDS = Path(__file__).with_name("interfaces")
 CONTRIB = ("admin", "auth", "contenttypes", "sessions", "messages", "staticfiles")
 
 
@@ -37,7 +37,8 @@ def project():
             COORDINATION={"NODE": "orders"},
         )
         django.setup()
-        call_command("migrate", "coordination", verbosity=0)
+        for app in ("auth", "coordination"):
+            call_command("migrate", app, verbosity=0)
         Celery("orders", broker="memory://", fixups=[]).autodiscover_tasks(apps, force=True)
         yield
 
@@ -48,20 +49,33 @@ def _project_sections():
     return {section.__name__: dict(section()) for section in project_api.SECTIONS}
 
 
-def record():
-    return {"python": python_api.record()} | _project_sections()
+def record(version):
+    """Write the record of a release, from its commit. Concord must not be imported yet."""
+    with TemporaryDirectory() as tree:
+        sys.path.insert(0, extract(version, tree))
+        with project():
+            assert Path(sys.modules["coordination"].__file__).is_relative_to(tree)
+            sections = {"python": python_api.record(Path(tree))} | _project_sections()
+    (RECORDS / f"{version}.json").write_text(json.dumps(sections, indent=1, sort_keys=True) + "\n")
 
 
 def compare():
-    """Return every difference from the record that could break a program. Additions pass."""
-    released, current = json.loads(RECORD.read_text()), _project_sections()
-    current["python"] = {route: python_api.follow(route) for route in released["python"]}
-    return [
-        f"{section}: {name}: {reason}"
-        for section, entries in released.items()
-        for name, description in entries.items()
-        for reason in differences(description, current[section].get(name))
-    ]
+    """Return, for each release, the differences that could break a program. Additions pass."""
+    python_api.members.cache_clear()
+    current, breaks = _project_sections(), {}
+    for version in RELEASES:
+        released = json.loads((RECORDS / f"{version}.json").read_text())
+        current["python"] = {
+            route: python_api.follow(route, constructor=bool(description))
+            for route, description in released["python"].items()
+        }
+        breaks[version] = [
+            f"{section}: {name}: {reason}"
+            for section, entries in released.items()
+            for name, description in entries.items()
+            for reason in differences(description, current[section].get(name))
+        ]
+    return breaks
 
 
 def differences(released, current):
@@ -78,6 +92,11 @@ def differences(released, current):
 
 
 if __name__ == "__main__":
-    action = {"record": record, "compare": compare}[sys.argv[1]]
-    with project():
-        print(json.dumps(action(), indent=1, sort_keys=True))
+    match sys.argv[1:]:
+        case ["record", version] if version in RELEASES:
+            record(version)
+        case ["compare"]:
+            with project():
+                print(json.dumps(compare(), indent=1))
+        case _:
+            sys.exit(f"usage: compare | record {{{','.join(RELEASES)}}}")

@@ -10,13 +10,14 @@ import re
 from contextlib import suppress
 from copy import deepcopy
 from datetime import UTC, datetime
-from functools import reduce
+from functools import partial
 from importlib import import_module
 from inspect import Parameter
 from pathlib import Path
 
 from celery import current_app
 from django.apps import apps
+from django.contrib.auth.models import Group
 from django.core.checks import run_checks
 from django.core.management import load_command_class
 from django.test import override_settings
@@ -27,6 +28,7 @@ from coordination.exceptions import CoordinationError
 from tests.released import signatures
 
 SECRET = "s" * 32
+BASE64_KEY = "A" * 43 + "="
 # The checks that are run read settings only, so nothing connects to these addresses.
 REDIS = "redis://127.0.0.1:1/1"
 TIMEOUTS = {"CONNECT": 1, "DEADLINE": 2}
@@ -42,6 +44,18 @@ REQUIRED = {
     "HTTP_PARTICIPANTS": {"pay.*": {"URL": "https://127.0.0.1:1/", "KEYS": {"a": SECRET}}},
     "HTTP_CALLERS": {"shop": {"KEYS": {"a": SECRET}, "PARTICIPANTS": ["pay.*"]}},
 }
+CALLER = {"KEYS": {"a": "c" * 32}, "TASKS": ["coordination.counter.*"], "NAMES": ["shop:*"]}
+WEBHOOK = {"URL": "https://127.0.0.1:1/", "SECRET": f"whsec_{BASE64_KEY}"}
+EMAIL = {"TO": ["ops@example.com"]}
+LOGIN = {"USERNAME": "ada", "PASSWORD": SECRET}
+# The required keys of optional tables.
+TABLES = {
+    ("SIGNING",): {"KEYS": {"a": "o" * 32}},
+    ("SIGNING", "CALLERS", "shop"): CALLER,
+    ("ENCRYPTION",): {"KEYS": {"a": BASE64_KEY}},
+    ("ALERTS",): {"EMAIL": EMAIL},
+    ("ALERTS", "WEBHOOK"): WEBHOOK,
+}
 SETTINGS = {
     (): {
         **REQUIRED,
@@ -52,12 +66,18 @@ SETTINGS = {
         "CONTINUATIONS": ["reports.*"],
         "METRICS_TOKEN": SECRET,
         "FAILPOINTS": False,
+        "REDACT": "password",
+        "READ_ONLY": True,
+        "AUDIT_KEYS": {"a": SECRET},
     }
     | {"OP_ID_TTL": 86400, "ENVELOPE_TTL": 3600, "HISTORY": 86400},
-    ("STORES", "redis", "OPTIONS"): TIMEOUTS,
+    ("STORES", "redis", "OPTIONS"): TIMEOUTS | LOGIN,
     ("STORES", "database", "OPTIONS"): TIMEOUTS | {"LOCATION": "locks.sqlite3"},
-    ("STORES", "zookeeper", "OPTIONS"): TIMEOUTS | {"SESSION": 10},
-    ("STORES", "rabbitmq", "OPTIONS"): TIMEOUTS,
+    ("STORES", "zookeeper", "OPTIONS"): TIMEOUTS
+    | LOGIN
+    | {"SESSION": 10, "AUTH": "digest", "ACL": ["sasl:ops"], "TLS": True}
+    | {"CA": __file__, "CERTIFICATE": __file__, "KEY": __file__},
+    ("STORES", "rabbitmq", "OPTIONS"): TIMEOUTS | LOGIN,
     ("LOCKS",): {"TTL": 30, "WAIT": None, "MAX_HOLD": 3600},
     ("QUEUES",): {"VISIBILITY": 30, "MAX_ATTEMPTS": 5, "BACKOFF": 1, "BACKOFF_MAX": 600}
     | {"DEDUP_WINDOW": 300, "BODY_BYTES_MAX": 1024},
@@ -66,6 +86,12 @@ SETTINGS = {
     | {"BRANCHES_PER_MESSAGE": 1, "ARGUMENTS_BYTES_MAX": 1024},
     ("CONSENSUS",): {"ACCEPTORS": ["redis", "database", "zookeeper"], "DEADLINE": 2},
     ("HTTP_PARTICIPANTS", "pay.*"): {"TIMEOUT": 5, "CA": "ca.pem", "PLAIN_HTTP": True},
+    ("SIGNING",): TABLES["SIGNING",] | {"UNSIGNED": "log"},
+    ("SIGNING", "CALLERS", "shop"): CALLER | {"ACTIONS": ["force_release_lock"]},
+    ("ENCRYPTION",): TABLES["ENCRYPTION",] | {"ENCRYPT": False, "PEERS": ["shop"]},
+    ("ALERTS",): {"DASHBOARD_URL": "https://127.0.0.1:1/", "TIMEOUT": 5, "MAX_ATTEMPTS": 3},
+    ("ALERTS", "WEBHOOK"): WEBHOOK | {"CA": "ca.pem", "PLAIN_HTTP": True},
+    ("ALERTS", "EMAIL"): EMAIL | {"FROM": "concord@example.com"},
 }
 CACHE_OPTIONS = {
     "WriteNotifyCache": TIMEOUTS
@@ -73,7 +99,12 @@ CACHE_OPTIONS = {
     | {"L1": {"MAX_ENTRIES": 10, "MAX_BYTES": 1024}, "MAX_ENTRIES": 10, "CULL_FREQUENCY": 3}
     | {"VALUE_BYTES_MAX": 1024, "LEASE": 10, "SERVE_STALE_FOR": 5, "PROTOCOL": 2}
     | {"SERIALIZER": "django_redis.serializers.json.JSONSerializer"}
-    | {"COMPRESSOR": "django_redis.compressors.zlib.ZlibCompressor"},
+    | {"COMPRESSOR": "django_redis.compressors.zlib.ZlibCompressor"}
+    | LOGIN
+    | {"SOCKET_TIMEOUT": 2, "SOCKET_CONNECT_TIMEOUT": 1, "PICKLE_VERSION": 4}
+    | {"IGNORE_EXCEPTIONS": True, "CLOSE_CONNECTION": True, "REPLICA_READ_ONLY": True}
+    | {"CLIENT_CLASS": "django_redis.client.DefaultClient", "REDIS_CLIENT_KWARGS": {}}
+    | {"CONNECTION_POOL_KWARGS": {"max_connections": 5}},
     "WriteBackCache": {
         "SOURCE": f"{__name__}.Source",
         "DURABILITY": "memory",
@@ -95,20 +126,35 @@ def _valid(**settings):
         return not INVALID_SETTINGS & {message.id for message in run_checks(tags=["concord"])}
 
 
+def _accepted(examples, is_valid):
+    """Return the accepted keys. The checks are slow, so all keys are first tried together."""
+    if is_valid(examples):
+        return list(examples)
+    return [key for key, value in examples.items() if is_valid({key: value})]
+
+
+def _valid_table(path, keys):
+    whole = table = deepcopy(REQUIRED)
+    for depth, part in enumerate(path, 1):
+        table = table.setdefault(part, deepcopy(TABLES.get(path[:depth], {})))
+    table.update(keys)
+    return _valid(COORDINATION=whole)
+
+
+def _valid_cache(backend, keys):
+    required = {key: it for key, it in CACHE_OPTIONS[backend].items() if key == "SOURCE"}
+    entry = {"BACKEND": f"coordination.caches.{backend}", "LOCATION": REDIS}
+    entry |= {"KEY_PREFIX": "-".join(keys), "OPTIONS": required | keys}
+    return _valid(CACHES={"default": entry})
+
+
 def settings():
     for path, examples in SETTINGS.items():
-        for key, value in examples.items():
-            whole = deepcopy(REQUIRED)
-            reduce(lambda table, part: table.setdefault(part, {}), path, whole)[key] = value
-            if _valid(COORDINATION=whole):
-                yield "/".join(("COORDINATION", *path, key)), ""
+        for key in _accepted(examples, partial(_valid_table, path)):
+            yield "/".join(("COORDINATION", *path, key)), ""
     for backend, examples in CACHE_OPTIONS.items():
-        required = {"SOURCE": examples["SOURCE"]} if "SOURCE" in examples else {}
-        entry = {"BACKEND": f"coordination.caches.{backend}", "LOCATION": REDIS}
-        for key, value in examples.items():
-            options = {"KEY_PREFIX": key, "OPTIONS": required | {key: value}}
-            if _valid(CACHES={"default": entry | options}):
-                yield f"{backend}/OPTIONS/{key}", ""
+        for key in _accepted(examples, partial(_valid_cache, backend)):
+            yield f"{backend}/OPTIONS/{key}", ""
 
 
 def options():
@@ -189,6 +235,8 @@ def commands():
     """Describe each subcommand as a signature, so that a new required flag counts as a break."""
     parser = load_command_class("coordination", "concord").create_parser("manage.py", "concord")
     (subparsers,) = [it for it in parser._actions if isinstance(it, argparse._SubParsersAction)]
+    # Django's options differ between its versions. Those that are kept stand for all.
+    django_options = {it.dest for it in parser._get_optional_actions()} - {"help", "settings"}
     for name, subparser in subparsers.choices.items():
         parameters = []
         for index, action in enumerate(subparser._get_positional_actions(), 1):
@@ -197,7 +245,7 @@ def commands():
             yield f"{name} arg{index}{'...' * (action.nargs in ('*', '+'))}", ""
             yield from ((f"{name} arg{index}={choice}", "") for choice in action.choices or ())
         for action in subparser._get_optional_actions():
-            for flag in action.option_strings:
+            for flag in () if action.dest in django_options else action.option_strings:
                 default = Parameter.empty if action.required else ...
                 keyword = flag.replace("-", "_")
                 parameters.append(Parameter(keyword, Parameter.KEYWORD_ONLY, default=default))
@@ -236,6 +284,8 @@ def permissions():
         meta = model._meta
         yield from ((f"{verb}_{meta.model_name}", "") for verb in meta.default_permissions)
         yield from ((codename, "") for codename, _ in meta.permissions)
+    for group, codename in Group.objects.values_list("name", "permissions__codename"):
+        yield f"{group}: {codename}", ""
 
 
 SECTIONS = (settings, options, tasks, task_responses, commands, routes, check_ids, permissions)

@@ -9,6 +9,7 @@ import dataclasses
 import enum
 import inspect
 import re
+import runpy
 import sys
 import typing
 from collections import deque
@@ -19,18 +20,15 @@ from pkgutil import resolve_name
 from tests.released import signatures
 
 STEP = " > "
-PUBLIC_MODULES = ("", ".caches", ".exceptions", ".models", ".testing")
+PACKAGES = ("coordination", "concord_dashboard")
+# Public, in addition to the names in the API reference.
+PUBLIC_MODULES = ("coordination", "coordination.models", "coordination.tasks")
 DOCUMENTED = """
-    caches.balance.balance caches.balance.dead_letters consensus.api.forget_before
-    consensus.api.register consensus.api.register_group django_tasks.QueueBackend
-    fencing.admin.FencedAdmin fencing.deleting.cascading fencing.operations.FenceTrigger
-    fencing.refusals.stale_tokens membership.api.Membership membership.ring.Ring
-    membership.ring.slot_of metrics.collector.Collector routers.CoordinationRouter
-    transactions.logs.TransactionFilter versions.admin.VersionedAdmin workers.beat.SharedScheduler
-    workers.database_beat.SharedDatabaseScheduler
+    coordination.alerts.delivery.send_test coordination.caches.balance.balance
+    coordination.metrics.collector.Collector coordination.routers.CoordinationRouter
+    coordination.queues.api.Queue coordination.transactions.api.DistributedTransaction
+    concord_dashboard.urls.urlpatterns
 """
-# Programs receive these objects and never construct them.
-PRIVATE_CONSTRUCTORS = {"coordination.Context", "coordination.Delivery", "coordination.Grant"}
 # These names are public, but the objects that they return are internal.
 OPAQUE = {"cascading", "enlisted", "made_of", "readable", "request", "steps_to", "store", "tiers"}
 PROTOCOLS = {
@@ -41,16 +39,16 @@ PROTOCOLS = {
 
 def is_concord(value):
     value = value.fget if isinstance(value, property) else value
-    return str(getattr(value, "__module__", "")).partition(".")[0] == "coordination"
+    return str(getattr(value, "__module__", "")).partition(".")[0] in PACKAGES
 
 
-def import_paths():
-    paths = {f"coordination.{path}" for path in DOCUMENTED.split()}
-    for suffix in PUBLIC_MODULES:
-        module = import_module(f"coordination{suffix}")
-        defined = [name for name, value in vars(module).items() if is_concord(value)]
-        names = getattr(module, "__all__", defined)
-        paths |= {f"{module.__name__}.{name}" for name in names if not name.startswith("_")}
+def import_paths(reference, defined_classes):
+    """Return the public import paths. `reference` is the text of the API reference."""
+    paths = set(DOCUMENTED.split())
+    for line in (*PUBLIC_MODULES, *re.findall(r"public-names:: (.+)", reference)):
+        path, *names = line.split()
+        names = names or getattr(import_module(path), "__all__", None) or defined_classes(path)
+        paths |= {f"{path}.{name}" for name in names}
     return sorted(paths)
 
 
@@ -98,10 +96,10 @@ def inspect_value(value, *, method=False):
     return "", annotated_classes(value if inspect.isclass(value) else type(value), None)
 
 
-def inspect_path(path):
+def inspect_path(path, *, constructor):
     value = resolve_name(path)
     description, classes = inspect_value(value)
-    if inspect.isclass(value) and path not in PRIVATE_CONSTRUCTORS:
+    if inspect.isclass(value) and constructor:
         description = inspect_value(value.__init__, method=True)[0] or "()"
     return description, classes
 
@@ -141,6 +139,7 @@ def _public(namespace):
             yield name, value
 
 
+@cache
 def _instance_attributes(cls):
     """Return the name and the annotation, if any, of each attribute that a method assigns."""
     try:
@@ -165,10 +164,19 @@ def _declared_members(cls):
     return found
 
 
-def record():
-    """Return route → description. Each class is listed once, under the shortest route to it."""
-    routes, seen = {}, set()
-    pending = deque((path, *inspect_path(path)) for path in import_paths())
+def record(tree):
+    """Return route → description. Each class is listed once, under the shortest route to it.
+
+    Like the API reference in `tree`, this leaves out internal members, and the constructors of
+    classes that programs only receive.
+    """
+    manual = runpy.run_path(tree / "docs/_ext/generated_references.py")
+    routes, seen, pending = {}, set(), deque()
+    reference = (tree / "docs/reference/api.md").read_text()
+    for path in import_paths(reference, manual["defined_classes"]):
+        is_constructed = path.rpartition(".")[2] in manual["CONSTRUCTED"]
+        is_constructed |= dataclasses.is_dataclass(resolve_name(path))
+        pending.append((path, *inspect_path(path, constructor=is_constructed)))
     while pending:
         route, routes[route], classes = pending.popleft()
         if re.split(r"[. ]", route)[-1] in OPAQUE:
@@ -177,16 +185,17 @@ def record():
             if cls not in seen:
                 seen.add(cls)
                 own = members(cls, inherited=False)
-                pending += [(route + STEP + name, *member) for name, member in own.items()]
+                names = [name for name in own if name not in manual["INTERNAL_MEMBERS"]]
+                pending += [(route + STEP + name, *own[name]) for name in names]
     return routes
 
 
-def follow(route):
+def follow(route, *, constructor):
     """Return the description of what a route reaches now, or None if it reaches nothing."""
     path, *steps = route.split(STEP)
     try:
-        description, classes = inspect_path(path)
-    except (ImportError, AttributeError):
+        description, classes = inspect_path(path, constructor=constructor)
+    except (ImportError, AttributeError, KeyError):  # the last is from the proxy of a Celery task
         return None
     for step in steps:
         matches = [it[step] for cls in classes if step in (it := members(cls, inherited=True))]

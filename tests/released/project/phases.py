@@ -7,7 +7,6 @@ import json
 import os
 import sys
 import traceback
-from contextlib import ExitStack
 from importlib import import_module
 from pathlib import Path
 
@@ -15,6 +14,8 @@ import django
 
 import coordination
 
+# A module is imported only if it is needed, because 0.1.0 cannot import the later ones.
+MODULES = ("scenarios", "security", "monitoring")
 FENCE_TRIGGER = """
 from django.db import migrations
 
@@ -48,7 +49,8 @@ def main(version):
     instances = {}
     for name in scenarios.settings.SERVERS["scenarios"]:
         kind, _, variant = name.partition("-")
-        instances[name] = getattr(scenarios, kind)(variant)
+        module = next(it for it in map(import_module, MODULES) if hasattr(it, kind))
+        instances[name] = getattr(module, kind)(variant)
     if version == "released":
         scenarios.manage("makemigrations", "shop")
         Path("shop/migrations/0002_trigger.py").write_text(FENCE_TRIGGER)
@@ -64,11 +66,11 @@ def main(version):
         ["celery", *(f"{node}.{it}" for it in ("prepare", "finish", "decide", "call"))]
     )
     quiet = ("--without-gossip", "--without-mingle", "--without-heartbeat")
-    with ExitStack() as stack:
-        stack.enter_context(scenarios.running("django", "concord", "sweep"))
-        worker = ("celery", "--app=shop:app", "worker", "--pool=solo", f"--queues={queues}", *quiet)
-        stack.enter_context(scenarios.running(*worker))
-        run("recover", instances)
+    worker = ("celery", "--app=shop:app", "worker", "--pool=solo", f"--queues={queues}", *quiet)
+    with scenarios.running(*worker):
+        run("consume", instances)
+        with scenarios.running("django", "concord", "sweep"):
+            run("recover", instances)
 
 
 if __name__ == "__main__":

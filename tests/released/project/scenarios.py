@@ -1,4 +1,4 @@
-"""Data that the released version writes and the current version must read, by public API only.
+"""Data that every release writes and the current version must read, by public API only.
 
 A scenario has a method for each phase in which it acts. `write` returns JSON, which the later
 phases receive as `saved`.
@@ -6,7 +6,8 @@ phases receive as `saved`.
     write     released   before the migration
     read      current    after the migration, while the released process still runs
     overlap   released   on the migrated tables
-    recover   current    with a sweeper and workers of the current version
+    consume   current    with a worker, but no sweeper that could replace the release's messages
+    recover   current    with a worker and a sweeper
 """
 
 import io
@@ -25,14 +26,17 @@ from celery import signature
 from django.conf import settings
 from django.core.cache import caches
 from django.core.management import call_command
-from django.db import connections
-from shop import app, tasks
+from django.db import connections, transaction
+from shop import tasks
 from shop.models import Account, Document, Product, Step
 
 from coordination import counter, distributed_transaction, fenced_value, lock, optimistic, queue
 from coordination.consensus.api import forget_before, register
 from coordination.exceptions import ConflictError, RegisterForgotten, StaleToken
 from coordination.metrics.collector import Collector
+from coordination.models import OutboxMessage
+from coordination.models import Transaction as TransactionRow
+from coordination.tasks import run_locked, status
 
 LONG = 900
 """Seconds. Leases and deadlines of this length outlast the test."""
@@ -49,18 +53,19 @@ def eventually(read, expected):
     expect(read(), expected)
 
 
-def manage(*arguments):
+def manage(*arguments, statuses=(0,)):
     with redirect_stdout(io.StringIO()) as output:
         try:
             call_command(*arguments)
         except SystemExit as error:
-            raise AssertionError(f"exit status {error.code}: {output.getvalue()}") from None
+            if error.code not in statuses:
+                raise AssertionError(f"exit status {error.code}: {output.getvalue()}") from None
     return output.getvalue()
 
 
 @contextmanager
-def running(*arguments):
-    with subprocess.Popen([sys.executable, "-m", *arguments]) as process:
+def running(*arguments, env=None):
+    with subprocess.Popen([sys.executable, "-m", *arguments], env=env) as process:
         try:
             yield
         finally:
@@ -92,9 +97,8 @@ def prepared_gids(using):
         return {gid.split(":")[1] for (gid,) in cursor.fetchall()}
 
 
-def celery_task(name, *args, **kwargs):
-    app.loader.import_default_modules()
-    return app.tasks[f"coordination.{name}"].apply(args, kwargs).get()
+def callback(scenario, name):
+    return signature("shop.record", (scenario, name), immutable=True)
 
 
 class Scenario:
@@ -198,6 +202,31 @@ class DeadLetter(Scenario):
         dead.ack()
 
 
+class MovedMessage(Scenario):
+    def write(self):
+        source = named_queue("source", self.variant)
+        source.publish("moved")
+        expect(source.move(named_queue("target", self.variant).name), 1)
+
+    def read(self, saved):
+        target = queue(named_queue("target", self.variant).name, using=self.variant)
+        expect([message.body for message in reserve(target, 1)], ["moved"])
+
+
+class Outbox(Scenario):
+    def write(self):
+        paused = named_queue("paused", self.variant)
+        paused.pause()
+        with transaction.atomic():
+            paused.publish("relayed")
+        expect(OutboxMessage.objects.count(), 1)
+
+    def recover(self, saved):
+        paused = named_queue("paused", self.variant)
+        paused.resume()
+        expect([message.body for message in reserve(paused, 1)], ["relayed"])
+
+
 class Receipt(Scenario):
     def write(self):
         named_queue("reserved", self.variant).publish("in flight")
@@ -250,10 +279,8 @@ class Continuation(Scenario):
         self.held = lock("continued", using=self.variant, ttl=LONG)
         token = self.held.acquire().token
         task = signature("shop.record_token", (f"continuation {self.variant}",))
-        expect(
-            celery_task("lock.run_locked", "continued", task, using=self.variant, wait=LONG)["ok"],
-            True,
-        )
+        options = {"using": self.variant, "wait": LONG}
+        expect(run_locked.apply(("continued", task), options).get()["ok"], True)
         return token
 
     def overlap(self, saved):
@@ -264,6 +291,17 @@ class Continuation(Scenario):
         eventually(lambda: len(steps(f"continuation {self.variant}")), 1)
         assert int(steps(f"continuation {self.variant}")[0]) > saved
         eventually(lambda: lock("continued", using=self.variant).info().holders, ())
+
+
+class TimedOutContinuation(Scenario):
+    def write(self):
+        lock("unreleased", ttl=LONG, renew=False).acquire()
+        options = {"wait": 0.1, "on_timeout": callback("timeout", "timed out")}
+        task = callback("timeout", "ran")
+        expect(run_locked.apply(("unreleased", task), options).get()["ok"], True)
+
+    def recover(self, saved):
+        eventually(lambda: set(steps("timeout")), {"timed out"})
 
 
 class Register(Scenario):
@@ -357,13 +395,13 @@ class CachedValues(Scenario):
 
 class UnflushedWrite(Scenario):
     def write(self):
-        caches["back"].set("product:7", {"name": "lamp"})
+        caches["back"].set("product:7", {"name": "desk lamp"})
 
     def read(self, saved):
         expect(Product.objects.count(), 0)
-        expect(caches["back"].get("product:7"), {"name": "lamp"})
+        expect(caches["back"].get("product:7"), {"name": "desk lamp"})
         manage("concord", "flush", "--once")
-        expect(list(Product.objects.values_list("pk", "name")), [(7, "lamp")])
+        expect(list(Product.objects.values_list("pk", "name")), [(7, "desk lamp")])
 
 
 class TaskResults(Scenario):
@@ -417,7 +455,8 @@ class Transaction(Scenario):
 
     def run(self):
         name, options = self.variant, self.OPTIONS.get(self.variant, {})
-        with distributed_transaction("checkout", key=name, deadline=LONG, **options) as tx:
+        options = options | {"key": name, "then": callback(f"after {name}", "then")}
+        with distributed_transaction("checkout", deadline=LONG, **options) as tx:
             for participant in self.PARTICIPANTS[name]:
                 tx.enlist(participant, scenario=name)
             for store in ("redis", "zookeeper"):
@@ -442,15 +481,21 @@ class Transaction(Scenario):
 
     def read(self, saved):
         if self.variant in self.KILLED_AT:
-            status = celery_task("transaction.status", saved)
+            found = status.apply((saved,)).get()
             outcome = "committed" if self.variant == "decided" else None
-            expect((status["outcome"], status["applied"]), (outcome, False))
+            expect((found["outcome"], found["applied"]), (outcome, False))
+
+    def consume(self, saved):
+        if self.variant == "dispatched":
+            eventually(lambda: steps(self.variant, "shop"), ["write"])
 
     def recover(self, saved):
         name, committed = self.variant, self.variant != "saga"
         expected = self.STEPS.get(name, (["write"], ["write"]))
         # Wait before repeating the call, which would restart a transaction that was lost.
         eventually(lambda: (steps(name), steps(name, "shop")), expected)
+        callbacks = {"then", "default", "shop"} if committed else {"then"}
+        eventually(lambda: set(steps(f"after {name}")), callbacks)
         repeated = self.run()
         expect(repeated.gid, saved)
         expect(repeated.result("applied", 60), "committed" if committed else "aborted")
@@ -477,4 +522,5 @@ class History(Scenario):
     def recover(self, saved):
         expect(set(saved) - self.series(), set())
         report = json.loads(manage("concord", "verify", "--json"))
-        expect((report["judged"], report["findings"]), (len(Transaction.PARTICIPANTS), []))
+        assert report["judged"] >= len(Transaction.PARTICIPANTS)
+        expect((report["judged"], report["findings"]), (TransactionRow.objects.count(), []))

@@ -1,6 +1,7 @@
 """A project with every kind of store. The test copies it and writes `servers.json` beside it."""
 
 import json
+import os
 from pathlib import Path
 
 import django
@@ -37,6 +38,17 @@ COORDINATION = {
     "CONTINUATIONS": ["shop.*"],
     "FAILPOINTS": True,
 }
+if SERVERS["version"] != "0.1.0":
+    ENCRYPTION_KEY_ID = "key-2026"
+    COORDINATION |= {
+        "ENCRYPTION": {"KEYS": {ENCRYPTION_KEY_ID: "A" * 43 + "="}},
+        "SIGNING": {"KEYS": {"own": "s" * 32}},
+        "PEERS": {"peer": {"shared": "p" * 32}},
+        "ALERTS": {"EMAIL": ["ops@example.com"]},
+    }
+if "ABSENT_STORE" in os.environ:
+    COORDINATION["STORES"]["absent"] = {"BACKEND": "redis", "LOCATION": f"unix://{FOLDER}/absent"}
+EMAIL_BACKEND, EMAIL_FILE_PATH = "django.core.mail.backends.filebased.EmailBackend", FOLDER / "mail"
 CACHES = {
     alias: {
         "BACKEND": f"coordination.caches.{backend}",

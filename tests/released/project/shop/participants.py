@@ -1,5 +1,7 @@
 """Participants named `caller.*` run in the calling process, and `worker.*` in a Celery worker."""
 
+from celery import signature
+
 from coordination import TCC, Saga, participant
 from shop.models import Step
 
@@ -12,6 +14,7 @@ def register(process, using):
     @participant(f"{process}.{using}", using=using)
     def write(ctx, scenario):
         record(using, scenario, "write")
+        ctx.after_commit(signature("shop.record", (f"after {scenario}", using)))
 
 
 for process in ("caller", "worker"):

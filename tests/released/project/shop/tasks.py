@@ -14,6 +14,11 @@ def record_token(self, scenario):
     Step.objects.create(scenario=scenario, name=self.request.headers["concord_token"])
 
 
+@shared_task(name="shop.record")
+def record(scenario, name):
+    Step.objects.create(scenario=scenario, name=name)
+
+
 @task
 def echo(*args, **kwargs):
     return [args, kwargs]

@@ -10,7 +10,7 @@ from bench.addresses import redis_url
 from coordination import counter
 
 DATABASE = 9
-"""An unused one, because a store that is in use keeps the first release's format for a day."""
+"""An unused one, because a store that is in use keeps the format of 0.1.0 for a day."""
 OP_IDS, NAMES = 20_000, 100
 
 

@@ -112,7 +112,7 @@ def test_router_gives_sqlite_the_table_of_task_results(project, tmp_path):
     project.settings["DATABASES"]["default"] = sqlite(tmp_path / "db")
     project.settings["DATABASE_ROUTERS"] = ["coordination.routers.CoordinationRouter"]
     del project.settings["COORDINATION"]["STORES"]["database"]
-    # The first release's router left the table out.
+    # The router of 0.1.0 left the table out.
     as_released = """
 call_command("migrate", "coordination", "0023", verbosity=0)
 call_command("migrate", "coordination", "0024", fake=True, verbosity=0)

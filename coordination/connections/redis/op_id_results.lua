@@ -17,7 +17,7 @@
 -- keeps Redis's compact listpack encoding at any call rate. Writes delete a bucket's expired
 -- results, and an idle bucket expires with its last result.
 --
--- Processes of the first release look only at `key`. A shard that they may have used, because it
+-- Processes of 0.1.0 look only at `key`. A shard that they may have used, because it
 -- has an event stream, therefore waits one TTL before it uses the hashes.
 local function open_result(key)
     local RESULT_BYTES_MAX, TTL_MS_MIN, MERGE_BELOW, SPLIT_ABOVE = 59, 120000, 12, 64

@@ -19,7 +19,7 @@ __all__ = ["sqlite_locks"]
 def database(sqlite_locks, tmp_path, settings, monkeypatch):
     """One file and a symlink to it in each of two releases; each path is a store.
 
-    The store "old" uses the sidecar path of the first release, as its processes do.
+    The store "old" uses the sidecar path of 0.1.0, as its processes do.
     """
     file = tmp_path / "shared.sqlite3"
     file.touch()

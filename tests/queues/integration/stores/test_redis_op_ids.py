@@ -14,7 +14,7 @@ __all__ = ["own", "own_redis"]
 
 PREFIX = shard_prefix(shard_of("a"))
 RELEASED_RESULT = "ok\nc2c0abf0690f8a0caf14fca8"
-"""What the first release saved for `publish("x", op_id=...)`."""
+"""What 0.1.0 saved for `publish("x", op_id=...)`."""
 
 
 def result_key(op_id: str) -> str:
@@ -57,7 +57,7 @@ def test_op_id_of_the_first_release_is_honoured(own: OwnRedis) -> None:
 def test_first_release_can_read_new_op_ids_on_a_shard_that_it_has_used(own: OwnRedis) -> None:
     q = queue("a")
     q.publish("earlier")
-    own.client().delete(f"{PREFIX}results")  # the first release did not create this key
+    own.client().delete(f"{PREFIX}results")  # 0.1.0 did not create this key
 
     q.publish("x", op_id="order-7")
 

@@ -322,7 +322,7 @@ class Grant:
         """Whether the lock is still held and `max_hold` has not passed."""
         return self.lost is None and clock.monotonic() < self._hold_until
 
-    # Aliases for the names in the first release
+    # Aliases for the names in 0.1.0
 
     given_back = released
     outlast = extend_for_reentry

@@ -191,7 +191,7 @@ BEGIN
         r := concord_lock_tell(r, 'lock.released', p_node,
             jsonb_build_object('id', p_call, 'token', mine.token, 'owner', mine.owner) || p_said);
     ELSE
-        -- There is no live claim. A retry gets the result of the first release.
+        -- There is no live claim. A retry gets the result of 0.1.0.
         r := concord_lock_clear(r, v_now, p_node);
         SELECT a.said INTO v_remembered FROM concord_lock_answer a
             WHERE a.lock_id = r.id AND a.call = p_call AND a.until_us + 0 > v_now;

@@ -175,7 +175,7 @@ def sidecar_path(store: StoreSettings) -> Path:
 
 
 def legacy_sidecar_path(store: StoreSettings) -> Path | None:
-    """Return where Concord's first release kept the SQLite lock file, if that path differs now.
+    """Return where Concord 0.1.0 kept the SQLite lock file, if that path differs now.
 
     It differs only if the database's NAME is a symlink. Otherwise return None.
     """

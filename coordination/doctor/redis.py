@@ -12,6 +12,8 @@ from coordination.doctor import Probe, failure_hint
 from coordination.exceptions import CoordinationError
 
 VERSION_MIN = (6, 2)
+# Asking first keeps a denial out of the server's ACL log. Redis 6.2 cannot be asked.
+_MAY_READ_CONFIG = "return not redis.acl_check_cmd or redis.acl_check_cmd('CONFIG', 'GET', '*')"
 
 
 def probe(alias: str) -> Probe:
@@ -113,6 +115,8 @@ def _check_log_repair(
     the next restart applies them.
     """
     try:
+        if not store.script(_MAY_READ_CONFIG)(["concord:doctor"]):
+            return
         replies = store.call_all("CONFIG", "GET", "aof-load-truncated")
     except CoordinationError as error:
         if not is_rejection(error):

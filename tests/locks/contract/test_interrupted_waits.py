@@ -13,7 +13,6 @@ from coordination.locks.core.types import Granted
 from tests.support.locks.store_requests import held
 from tests.support.waiting import DEADLINE_S, until
 
-WAIT_LOOP = (acquisition.wait_steps.__code__, acquisition._run_steps.__code__)
 TTL_S = 10 * DEADLINE_S
 
 
@@ -33,10 +32,13 @@ def assert_no_longer_monitored(store, resource):
 
 def acquire_with_interruption(waiter, holder, *, at_line):
     """Release `holder` when `waiter` starts to wait, and raise at the wait loop's nth line."""
-    lines, previous = count(), sys.gettrace()
+    lines, previous, own_steps = count(), sys.gettrace(), []
 
     def trace(frame, event, _argument):
-        if frame.f_code not in WAIT_LOOP:
+        if frame.f_code is acquisition._run_steps.__code__:
+            own_steps[:] = [frame.f_locals["steps"]]
+        # The garbage collector also enters `wait_steps`, to close an earlier wait's generator.
+        elif not own_steps or frame is not own_steps[0].gi_frame:
             return None
         if holder.grant is not None:
             holder.release()

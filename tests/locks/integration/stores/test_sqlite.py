@@ -165,7 +165,8 @@ def test_killed_waiter_is_skipped_and_its_pipe_removed() -> None:
 
 
 def pipes() -> list[Path]:
-    return list(sidecar().parent.glob(f"{sidecar().name}-bell-*"))
+    """Return the open pipes. One that is still being created has another ending."""
+    return list(sidecar().parent.glob(f"{sidecar().name}-bell-*[0-9a-f]"))
 
 
 @pytest.mark.usefixtures("without_polling")

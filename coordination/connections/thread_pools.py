@@ -71,7 +71,7 @@ def bind_worker(serve: Callable[[], T]) -> Callable[[], T]:
     """
     context = Context()
     for variable, value in copy_context().items():
-        if variable.name not in ("asgiref.local", "coordination_tasks"):
+        if variable.name not in ("asgiref.local", "coordination_deadline", "coordination_tasks"):
             context.run(variable.set, value)
     return partial(_run_bound, serve, context, tenants.current())
 

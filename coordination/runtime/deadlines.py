@@ -1,0 +1,76 @@
+"""One deadline for a call that takes several steps, possibly on several servers.
+
+The call sets its deadline with `run`. Each step keeps its own time limit, and the code that waits
+for a server shortens that limit with `cap` or `cap_ms`.
+
+These are functions instead of context managers because a signal handler can raise on entry to
+`__exit__`. The thread would then keep an expired deadline, and all its later calls would fail.
+"""
+
+import math
+from collections.abc import Callable
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import TypeVar
+
+from coordination.runtime import clock
+
+T = TypeVar("T")
+
+CLEANUP_S = 1.5
+"""Seconds that all clean-up of a call may take after its deadline. The manual promises two."""
+
+
+@dataclass(slots=True)
+class _Deadline:
+    at: float
+    """In monotonic seconds."""
+    cleanup_at: float | None = None
+    """When clean-up must end. The first clean-up step sets it."""
+
+
+_NONE = _Deadline(math.inf, math.inf)
+_current: ContextVar[_Deadline] = ContextVar("coordination_deadline", default=_NONE)
+
+
+def run(call: Callable[[], T], *, until: float) -> T:
+    """Run `call` with the monotonic time `until` as its deadline, unless an earlier one applies."""
+    return _run(call, _Deadline(until)) if until < _current.get().at else call()
+
+
+def run_cleanup(call: Callable[[], T]) -> T:
+    """Run `call` with `CLEANUP_S` more time. All clean-up steps of one call share that time.
+
+    It counts from the deadline, or from the first such step if the process was stalled past it.
+    """
+    deadline = _current.get()
+    if deadline.cleanup_at is None:
+        deadline.cleanup_at = max(deadline.at, clock.monotonic()) + CLEANUP_S
+    return _run(call, _Deadline(deadline.cleanup_at, deadline.cleanup_at))
+
+
+def run_unlimited(call: Callable[[], T]) -> T:
+    """Run `call` without the current deadline, because it is not a step of the current call."""
+    return _run(call, _NONE)
+
+
+def cap(until: float) -> float:
+    """Return the monotonic time `until`, or the current call's deadline if that is earlier."""
+    return min(until, _current.get().at)
+
+
+def cap_ms(limit_ms: int) -> int:
+    """Return `limit_ms`, or the time that the current call has left if that is less. At least 0."""
+    at = _current.get().at
+    if at == math.inf:
+        return limit_ms
+    return max(0, min(limit_ms, int((at - clock.monotonic()) * 1000)))
+
+
+def _run(call: Callable[[], T], deadline: _Deadline) -> T:
+    previous = _current.get()
+    try:
+        _current.set(deadline)
+        return call()
+    finally:
+        _current.set(previous)

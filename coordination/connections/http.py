@@ -10,7 +10,6 @@ import io
 import select
 import socket
 import ssl
-import threading
 from collections import deque
 from collections.abc import Mapping
 from contextlib import suppress
@@ -101,7 +100,7 @@ class _HttpPool:
     """A pool of this process's idle HTTP connections, grouped by scheme, host, port and CA file."""
 
     def __init__(self) -> None:
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
         self._idle: dict[Origin, deque[_HttpConnection]] = {}
 
     def take(self, origin: Origin) -> _HttpConnection | None:
@@ -135,7 +134,7 @@ class _HttpPool:
     def reset_after_fork(self) -> None:
         """Drop the inherited connections in a forked child. The parent continues to use them."""
         # Another thread of the parent may have held the mutex at the fork.
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
         self.close_all()
 
 

@@ -11,6 +11,7 @@ from typing import Final
 import django.db
 from django.db import connections
 
+from coordination import runtime
 from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.lifecycle import (
     close_old_connections,
@@ -32,7 +33,7 @@ class ResultMaintainer:
     def __init__(self, using: str) -> None:
         """Create a maintainer for the task results in the database alias `using`."""
         self.using = using
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
         self._running: dict[str, str] = {}
         self._stopped = threading.Event()
 

@@ -21,7 +21,7 @@ class _SharedMonitor:
         conf.when_changed(self.close)
 
     def _forget(self) -> None:
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
         self._monitor: HealthMonitor | None = None
         self._closing: list[threading.Thread] = []
 

@@ -4,7 +4,7 @@ import threading
 from collections.abc import Mapping
 from typing import Final
 
-from coordination import conf
+from coordination import conf, runtime
 from coordination.health import assessment
 from coordination.health.background_probe import HUNG_S, BackgroundProbe
 from coordination.health.facts import HealthFacts, ProjectNeeds, ServerOutage, ServerUse
@@ -34,7 +34,7 @@ class HealthMonitor:
     def __init__(self) -> None:
         self._needs = _read_needs()
         self._probes = [BackgroundProbe(check) for check in configured_checks()]
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
         self._recent: assessment.Sightings = {}
         self._health: Health | None = None
         self._assessed_at = float("-inf")

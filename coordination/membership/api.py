@@ -92,7 +92,7 @@ class Membership:
         self._watchers: list[_RingWatcher] = []
 
     def _replace_mutex(self) -> None:
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
 
     def ring(self) -> Ring:
         """Return the last known hash ring. While the store responds, it is at most a second old.

@@ -10,13 +10,12 @@ A batch is sent to the database as one message, so an observer that stalls canno
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Sequence
 from itertools import groupby
 from operator import attrgetter
 from typing import Final
 
-from coordination import failpoints
+from coordination import failpoints, runtime
 from coordination.connections.django_db.database import ConnectionLost, Statement
 from coordination.kernel.events import StoreEvent
 from coordination.observing import metric_totals
@@ -64,7 +63,7 @@ class EventCommitter:
         self.event_log, self.projections = event_log, ProjectionDispatcher(projections)
         self._publisher = None if feed is None else FeedPublisher(feed, event_log, self.projections)
         # Makes this process append to the feed in the order of its commits.
-        self._lock = threading.Lock()
+        self._lock = runtime.mutex()
 
     def commit(
         self,

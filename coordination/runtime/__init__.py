@@ -5,6 +5,7 @@ README.md explains how Concord's state stays valid in servers that fork or use g
 
 from coordination.runtime import greenlets, imports, uwsgi
 from coordination.runtime.hooks import check_fork, register
+from coordination.runtime.mutexes import mutex, reentrant_mutex
 from coordination.runtime.threads import (
     keeps_sessions,
     pausing,
@@ -16,7 +17,9 @@ from coordination.runtime.threads import (
 __all__ = [
     "check_fork",
     "keeps_sessions",
+    "mutex",
     "pausing",
+    "reentrant_mutex",
     "register",
     "start_thread",
     "thread_id",

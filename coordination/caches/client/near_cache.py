@@ -12,12 +12,12 @@ clocks.
 This module does no I/O.
 """
 
-import threading
 from collections import OrderedDict
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any
 
+from coordination import runtime
 from coordination.caches.core.pubsub_messages import ChangeNotification, ProbeReply
 from coordination.caches.core.staleness_measurement import StalenessTracker
 from coordination.caches.core.types import NEVER, LocalCopy, expiry_time
@@ -100,7 +100,7 @@ class NearCache:
         self._keep_stale = keep_stale
         self._numbers = [0] * shards
         self._pending_fills: dict[bytes, PendingFill] = {}
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
 
     def begin_fill(self, key: bytes) -> PendingFill:
         """Start tracking changes to a key, just before the key is read from or written to Redis.
@@ -263,7 +263,7 @@ class NearCache:
         """Reset the state in a forked child, where a thread of the parent may have left the mutex
         locked.
         """
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
         self.change_waiters = {}
         self.reset()
         self.staleness = StalenessTracker()

@@ -58,7 +58,7 @@ class ChangeListener:
 
     def _reset_after_fork(self) -> None:
         self._own = f"{self._values.channel}:{uuid.uuid4().hex}"
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
         self._is_closed = False
         self._stop = threading.Event()
         self._thread: threading.Thread | None = None

@@ -16,6 +16,8 @@ from django.apps import apps
 from django.db import connections, router
 from django.db.backends.base.base import BaseDatabaseWrapper
 
+from coordination import runtime
+
 # Commits and rollbacks
 
 
@@ -80,7 +82,7 @@ def restore_on_commit(connection: BaseDatabaseWrapper) -> None:
 
 
 _hooked_classes: set[type] = set()
-_hook_lock = threading.Lock()
+_hook_lock = runtime.mutex()
 
 
 def hook_backend_methods(

@@ -82,7 +82,7 @@ class PostgreSQLListener:
         runtime.register(reset=self._reset_after_fork)
 
     def _reset(self) -> None:
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
         self._thread: threading.Thread | None = None
         self._connection: PostgreSQLConnection | None = None
         self.is_receiving = False

@@ -6,10 +6,11 @@ never blocks the thread.
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Callable, Generator
 from concurrent.futures import Future
 from typing import Any, Generic, TypeVar
+
+from coordination import runtime
 
 T = TypeVar("T")
 ReplyCallback = Callable[[Any, Exception | None], None]
@@ -55,7 +56,7 @@ class RabbitMQCall(Generic[T]):
         self.future: Future[T] = Future()
         self._make_steps = steps
         self._steps: Steps[T] | None = None
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
         self._abandoned = False
         self.started = False
         """Whether any request of the call may have been sent."""

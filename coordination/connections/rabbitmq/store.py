@@ -118,7 +118,7 @@ class RabbitMQStore:
         runtime.register(reset=self._reset_after_fork, pause=self.close)
 
     def _reset(self) -> None:
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
         self._thread: threading.Thread | None = None
         self._wakeup_pipe: tuple[int, int] | None = None
         self._submitted: deque[tuple[ConnectionKey, RabbitMQCall[Any]] | Callable[[], None]] = (

@@ -68,7 +68,7 @@ class RedisNotifier:
     def _reset(self) -> None:
         _close(self._subscriptions)  # safe after a fork: redis-py sends nothing from the child
         self._wakeups = WakeupRegistry()
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
         self._thread: threading.Thread | None = None
         self._reader: dict[None, Wakeup] = {}
         """Identifies the thread that reads the Pub/Sub connection, by that thread's `Wakeup`

@@ -30,7 +30,7 @@ DJANGO_TIMEOUT_MS = 5_000
 """How long Python's sqlite3 waits for other writers, unless OPTIONS has a `timeout`."""
 
 
-_write_locks: defaultdict[str, threading.Lock] = defaultdict(lambda: threading.Lock())  # noqa: PLW0108 - gevent may patch it later
+_write_locks: defaultdict[str, threading.Lock] = defaultdict(runtime.mutex)
 """One mutex for each database alias, so that this process's threads write one at a time."""
 # In a forked child, a lock that another thread held would never be released.
 runtime.register(reset=_write_locks.clear)

@@ -10,7 +10,6 @@ Corrupt An SQLite Database File", section 2.6, on sqlite.org.
 
 import random
 import sqlite3
-import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -86,7 +85,7 @@ class Sidecar:
         # An RLock knows its owner, so a thread cannot release it without holding it. That matters
         # because a signal handler, such as Celery's soft time limit, may raise just before or after
         # acquiring.
-        self._mutex = threading.RLock()
+        self._mutex = runtime.reentrant_mutex()
         self._connection: sqlite3.Connection | None = None
         self._opened: tuple[Path, int, int] | None = None
         """The path, device and inode of the open file."""
@@ -263,7 +262,7 @@ class Sidecar:
             self._mutex.release()
 
     def _replace_mutex(self) -> None:
-        self._mutex = threading.RLock()
+        self._mutex = runtime.reentrant_mutex()
 
     def _after_fork_in_child(self) -> None:
         self._replace_mutex()

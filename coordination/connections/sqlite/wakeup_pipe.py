@@ -53,7 +53,7 @@ class WakeupPipe:
         runtime.register(reset=self._reset_after_fork)
 
     def _reset(self) -> None:
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
         self._thread: threading.Thread | None = None
         self._pipe: int | None = None
         self._path: Path | None = None

@@ -146,7 +146,7 @@ class ZooKeeperStore:
         runtime.register(reset=self._reset_after_fork, pause=self._pause)
 
     def _reset(self) -> None:
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
         self._client: _SessionClient | None = None
 
     def _pause(self) -> None:

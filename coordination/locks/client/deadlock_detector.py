@@ -63,7 +63,7 @@ class DeadlockDetector:
     def _reset(self) -> None:
         # Always enter the mutex, never the condition. If a signal handler raises while a condition
         # is being entered, the condition stays locked and every later wait would hang.
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
         self._changed = threading.Condition(self._mutex)
         self._waiters: dict[str, MonitoredWaiter] = {}
         self._thread: threading.Thread | None = None

@@ -7,7 +7,6 @@ earlier: it measures the lease on its monotonic clock, starting from before the 
 import logging
 import math
 import os
-import threading
 import weakref
 from collections.abc import Callable, Iterable
 from dataclasses import replace
@@ -77,7 +76,7 @@ class Grant:
         """Seconds that the caller waited for the lock."""
         self._store = store
         self._renewals = renewals
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
         self._lost_reason: str | None = None
         self._lost_callbacks: list[Callable[[str], None]] = []
         self._loss_confirmed = False
@@ -406,7 +405,7 @@ def _disown_after_fork() -> None:
 
 def _replace_mutexes() -> None:
     for grant in _all_grants():
-        grant._mutex = threading.Lock()
+        grant._mutex = runtime.mutex()
 
 
 runtime.register(

@@ -93,7 +93,7 @@ class Heartbeat:
 
     def _replace_mutex(self) -> None:
         # Reentrant, because the garbage collector can end an abandoned task's wait at any point.
-        self._mutex = threading.RLock()
+        self._mutex = runtime.reentrant_mutex()
         self._changed = threading.Condition(self._mutex)
 
     def _pause(self) -> None:

@@ -58,7 +58,7 @@ class LeaseRenewer:
 
     def _replace_mutex(self) -> None:
         # Reentrant, because the garbage collector can release a grant at any point.
-        self._mutex = threading.RLock()
+        self._mutex = runtime.reentrant_mutex()
         self._changed = threading.Condition(self._mutex)
 
     def _pause(self) -> None:

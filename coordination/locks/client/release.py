@@ -147,7 +147,7 @@ class _PendingRelease:
     def __init__(self, grant: Grant) -> None:
         self.grant = grant
         # Reentrant, because the garbage collector can run a finalizer in the middle of `finish()`.
-        self._mutex = threading.RLock()
+        self._mutex = runtime.reentrant_mutex()
         self._open: set[object] = {WITH_BLOCK}
 
     def enter(self) -> bool:

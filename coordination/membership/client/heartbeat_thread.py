@@ -57,7 +57,7 @@ class HeartbeatThread:
         return bool(self._pinned)
 
     def _replace_mutex(self) -> None:
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
 
     def _resume(self) -> None:
         for membership in list(self._registered):

@@ -7,6 +7,7 @@ import threading
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 
+from coordination import runtime
 from coordination.exceptions import CoordinationError, StaleReceipt
 from coordination.queues.client import acknowledgements
 from coordination.queues.client.delivery import Delivery
@@ -28,7 +29,7 @@ class MessageLeaseRenewer:
 
     def __init__(self, queue: QueueHandle) -> None:
         self._queue = queue
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
         self._deliveries: set[Delivery] = set()
         self._stop = threading.Event()
 

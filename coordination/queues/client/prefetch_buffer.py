@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Generic, TypeVar
 
+from coordination import runtime
 from coordination.queues.core.prefetch_rules import PREFETCH_MAX
 from coordination.runtime import clock
 
@@ -28,7 +29,7 @@ class PrefetchBuffer(Generic[M]):
 
     def __init__(self, *, workers: int, stop: threading.Event) -> None:
         self._workers, self._stop = workers, stop
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
         self._filled = threading.Condition(self._mutex)
         """Idle workers wait on this condition."""
         self._changed = threading.Condition(self._mutex)

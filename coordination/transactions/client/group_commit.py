@@ -75,7 +75,7 @@ class GroupCommit(Generic[Item]):
 
         The threads that were waiting exist only in the parent process.
         """
-        self._lock = threading.Lock()
+        self._lock = runtime.mutex()
         self._waiting: deque[_GroupMember[Item]] = deque()
         self._has_leader = False
         self._last_commit_at = 0.0

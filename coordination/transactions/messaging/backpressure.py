@@ -34,7 +34,7 @@ class WorkerBacklog:
 
         The old mutex may be held by a thread of the parent process, or may block gevent.
         """
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
 
     def is_long(self, queue: str) -> bool:
         """Return whether the queue has more than `WAITING_MAX` messages; False if unknown."""

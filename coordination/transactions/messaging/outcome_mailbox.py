@@ -128,7 +128,7 @@ class Mailbox:
         """
         address = f"concord:{{{self._node}}}:mailbox:{secrets.token_hex(8)}"
         self._address = address if self._store is not None else ""
-        self._lock = threading.Lock()
+        self._lock = runtime.mutex()
         self._waiters: dict[str, list[DecisionSubscription]] = {}
         self._reader: threading.Thread | None = None
         self._polling_only = self._store is None

@@ -12,7 +12,6 @@ checks (at most once a second) whether that timestamp is newer than the failures
 from __future__ import annotations
 
 import random
-import threading
 from collections import OrderedDict
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -78,7 +77,7 @@ class ParticipantBreakers:
         self._next_reset_poll_ms = -RESET_POLL_MS
 
     def _replace_lock(self) -> None:
-        self._lock = threading.Lock()
+        self._lock = runtime.mutex()
 
     @property
     def all_closed(self) -> bool:

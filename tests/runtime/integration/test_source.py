@@ -45,3 +45,21 @@ def test_only_the_runtime_package_registers_fork_hooks():
     }
 
     assert found == {"runtime/hooks.py", "runtime/uwsgi.py"}
+
+
+def test_locks_of_with_statements_come_from_the_runtime_package():
+    """`with threading.Lock():` stays locked on Python 3.14 if a signal handler raises."""
+    found = {
+        path
+        for path, node in nodes("threading.Lock()", "threading.RLock()")
+        if isinstance(node, ast.Call)
+        and ast.unparse(node) in ("threading.Lock()", "threading.RLock()")
+        and not path.startswith("runtime/")
+    }
+
+    # These use a lock as a gate or a flag, without `with`.
+    assert found <= {
+        "connections/zookeeper/pending_replies.py",
+        "locks/client/base_lock.py",
+        "transactions/client/group_commit.py",
+    }

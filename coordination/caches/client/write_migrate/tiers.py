@@ -5,7 +5,6 @@ the lease, without which that ownership expires.
 """
 
 import atexit
-import threading
 import weakref
 from collections.abc import Callable, Sequence
 from contextlib import suppress
@@ -196,7 +195,7 @@ class OwnerListener(ChangeListener):
         self._ownership.reset_after_fork()
         self._own = f"{self._owned_values.nodes}{self._ownership.node}"
         self._renew_at = 0.0
-        self._lease_mutex = threading.RLock()
+        self._lease_mutex = runtime.reentrant_mutex()
 
     def drain(self) -> None:
         """Give up all keys that this process owns, and own no others for as long as it runs.

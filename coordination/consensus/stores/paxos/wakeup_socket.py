@@ -2,7 +2,8 @@
 
 import contextlib
 import socket
-import threading
+
+from coordination import runtime
 
 
 class WakeupSocket:
@@ -12,7 +13,7 @@ class WakeupSocket:
     """
 
     def __init__(self) -> None:
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
         self._pair: tuple[socket.socket, socket.socket] | None = None
         self._notified = False
         self._closed = False

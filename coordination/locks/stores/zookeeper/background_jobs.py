@@ -34,7 +34,7 @@ class BackgroundJobs:
         """Drop all jobs and forget the worker thread, which does not survive a fork."""
         # Always enter the mutex, never the condition: a signal can leave a condition locked. The
         # mutex is reentrant because the garbage collector can release a grant at any point.
-        self._mutex = threading.RLock()
+        self._mutex = runtime.reentrant_mutex()
         self._changed = threading.Condition(self._mutex)
         self._due: dict[object, tuple[float, Job]] = {}
         self._thread: threading.Thread | None = None

@@ -4,10 +4,10 @@ It includes a cache of this process's claims: the ephemeral nodes of its holders
 """
 
 import random
-import threading
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from coordination import runtime
 from coordination.connections.zookeeper.errors import ZooKeeperRefused
 from coordination.connections.zookeeper.requests import (
     Delete,
@@ -105,7 +105,7 @@ class SharedStoreState:
     def reset(self) -> None:
         """Clear all state that belongs to the ZooKeeper session, for example after a fork."""
         # Reentrant, because the garbage collector can release a grant at any point.
-        self._mutex = threading.RLock()
+        self._mutex = runtime.reentrant_mutex()
         self._own_claims: dict[str, OwnClaim] = {}
         self._in_doubt: set[str] = set()
         self._busy: dict[Resource, float] = {}

@@ -12,6 +12,7 @@ import threading
 from collections import deque
 from collections.abc import Iterable, Sequence
 
+from coordination import runtime
 from coordination.connections.rabbitmq.store import (
     AmqpDelivery,
     AmqpReply,
@@ -53,8 +54,8 @@ class Inbox:
         self.queue = queue
         self._store = store
         self._wakeups = wakeups
-        self._mutex = threading.Lock()
-        self._prefetching = threading.Lock()
+        self._mutex = runtime.mutex()
+        self._prefetching = runtime.mutex()
         self._ready: deque[UnackedMessage] = deque()
         self._claimed: dict[str, tuple[float, list[UnackedMessage]]] = {}
         """By op id, the messages set aside for the retry of a `reserve` call whose outcome is

@@ -12,7 +12,6 @@ the copy is confirmed. A crash in between can duplicate the message, but cannot 
 
 from __future__ import annotations
 
-import threading
 import weakref
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
@@ -89,7 +88,7 @@ class RabbitMQQueues(UnsupportedOperations):
         runtime.register(reset=self._reset)
 
     def _reset(self) -> None:
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
         self._wakeups = WakeupRegistry()
         self._inboxes: dict[str, Inbox] = {}
 

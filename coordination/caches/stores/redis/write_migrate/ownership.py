@@ -9,11 +9,11 @@ value then, so reads go to Redis.
 """
 
 import itertools
-import threading
 import uuid
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
+from coordination import runtime
 from coordination.caches.core.types import NEVER
 from coordination.runtime.process_identity import identity
 
@@ -60,7 +60,7 @@ class NodeOwnership:
 
         A forked child must not act as the owner of its parent's keys.
         """
-        self._mutex = threading.Lock()
+        self._mutex = runtime.mutex()
         self._epochs = itertools.count(1)
         self.node = f"{identity()}:{uuid.uuid4().hex[:12]}"
         self.until = NEVER

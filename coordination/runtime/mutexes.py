@@ -1,0 +1,50 @@
+"""Thread locks that a `with` statement releases even if a signal handler raises.
+
+Python 3.14 runs signal handlers between a built-in `__enter__` and the start of the block. If one
+raises there, as Celery's soft time limit does, the lock stays held and later calls hang.
+"""
+
+import sys
+import threading
+from typing import Any, cast
+
+_IS_WITH_INTERRUPTIBLE = sys.version_info >= (3, 14)
+
+
+def mutex() -> threading.Lock:
+    """Return a replacement for `threading.Lock()`."""
+    return cast("threading.Lock", _guarded(threading.Lock()))
+
+
+def reentrant_mutex() -> "threading.RLock":
+    """Return a replacement for `threading.RLock()`."""
+    return cast("threading.RLock", _guarded(threading.RLock()))
+
+
+def _guarded(lock: object) -> object:
+    return _GuardedLock(lock) if _IS_WITH_INTERRUPTIBLE else lock
+
+
+class _GuardedLock:
+    """Wraps a lock with an `__enter__` in Python, after whose return no signal handler runs."""
+
+    # `__exit__` is the lock's own: a handler can run on entry to a Python function.
+    __slots__ = ("__exit__", "_lock", "acquire", "release")
+
+    def __init__(self, lock: Any) -> None:
+        self._lock, self.acquire, self.release = lock, lock.acquire, lock.release
+        self.__exit__ = lock.__exit__
+
+    def __enter__(self) -> bool:
+        acquired: list[bool] = []
+        try:
+            # `extend` stores the result in C, where an assignment would come after the handler.
+            acquired.extend(map(self.acquire, (True,)))
+        except BaseException:
+            if acquired:
+                self.release()
+            raise
+        return True
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._lock, name)

@@ -3,14 +3,22 @@
 Always wrap a call with `bind` or `abind` before moving it to another thread. The call then sees the
 caller's context variables and django-tenants tenant. Afterwards both are reset, and the thread
 returns any pooled database connection.
+
+Async code awaits a thread only through `StoreThreadPools` or `run_in_orm_thread`, because a thread
+cannot be cancelled. If the task is cancelled, even repeatedly, a call that has not started never
+starts, and a call that has started is awaited to its end before CancelledError propagates. A lock
+around the call therefore stays held for as long as the call can still commit.
 """
 
 import asyncio
+import logging
+import math
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
-from typing import Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from asgiref.sync import AsyncToSync, _restore_context, sync_to_async
 from django.db import connections
@@ -27,13 +35,13 @@ from coordination.connections.django_db.lifecycle import (
     release_connections,
 )
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
-from coordination.runtime import timeouts
+from coordination.runtime import clock, deadlines, timeouts
+
+logger = logging.getLogger(__name__)
 
 GRACE_S = 0.25
-"""Extra seconds for which asyncio waits for a threaded call after the call's deadline.
-
-This lets the call report its own timeout.
-"""
+"""Seconds by which an outer time limit exceeds a call's own, so that the call can time out."""
+_OVERRUN_S = deadlines.CLEANUP_S + GRACE_S
 
 T = TypeVar("T")
 
@@ -115,32 +123,92 @@ class StoreThreadPools:
         self._executors: dict[str, ThreadPoolExecutor] = {}
         runtime.register(after_fork=self._drop_executors, pause=self._shut_down)
 
-    async def run(self, call: Callable[[], T], *, store: StoreWithDeadline, calls: int = 1) -> T:
-        """Run the blocking `call` in the store's thread pool, and await its result.
+    async def run(
+        self,
+        call: Callable[[], T],
+        *,
+        store: StoreWithDeadline,
+        calls: int = 1,
+        undo: Callable[[T], object] | None = None,
+        is_cleanup: bool = False,
+    ) -> T:
+        """Like `run_until`, with time for `calls` requests to the store."""
+        until = clock.monotonic() + calls * store.deadline_ms / 1000 + GRACE_S
+        return await self.run_until(
+            call, alias=store.alias, until=until, undo=undo, is_cleanup=is_cleanup
+        )
 
-        `calls` is the number of store requests to allow time for: the time limit is that many times
-        the store's deadline.
+    async def run_until(
+        self,
+        call: Callable[[], T],
+        *,
+        alias: str,
+        until: float,
+        stop: Callable[[], object] | None = None,
+        undo: Callable[[T], object] | None = None,
+        is_cleanup: bool = False,
+    ) -> T:
+        """Run the blocking `call` in the thread pool of the store `alias`, and await its result.
 
-        Raises StoreUnavailable if no thread became free in time, OutcomeUnknown if the call did not
-        finish, and any error of the call itself.
+        Args:
+            call: the blocking function.
+            alias: selects the thread pool.
+            until: the call's deadline in monotonic seconds, which includes the wait for a thread.
+            stop: tells the running call that its caller is leaving. It must not block.
+            undo: releases what the call returned, if the caller is cancelled or has left by then.
+            is_cleanup: whether the call releases something. It then runs even if the task is
+                cancelled first, or if a thread becomes free only after `until`.
+
+        Raises StoreUnavailable if no thread became free in time, OutcomeUnknown if the call
+        outlasts its deadline and the time for its clean-up, and any error of the call itself.
         """
-        bound = await abind(call) if self._needs_tenant else bind(call)
-        future = self.executor(store.alias).submit(bound)
+        if is_cleanup:
+            bound = bind(partial(deadlines.run_cleanup, call))
+        else:
+            call = partial(deadlines.run, call, until=until)
+            bound = await abind(call) if self._needs_tenant else bind(call)
+        future = self.executor(alias).submit(bound)
+        waiter = _FutureWaiter(future)
         try:
-            async with timeouts.timeout(calls * store.deadline_ms / 1000 + GRACE_S):
-                return await asyncio.wrap_future(future)
-        except TimeoutError as error:
-            if future.cancelled():
-                raise StoreUnavailable(
-                    f"Store {store.alias!r}: all {self._max_workers} threads are busy with other "
-                    "calls, and none became free in time.",
-                    store=store.alias,
-                ) from error
-            if future.done():
-                raise  # the call itself raised TimeoutError
-            raise OutcomeUnknown(
-                f"Store {store.alias!r} did not answer in time.", store=store.alias
-            ) from error
+            if not await waiter.wait(until):
+                if not is_cleanup and future.cancel():
+                    raise StoreUnavailable(
+                        f"Store {alias!r}: all {self._max_workers} threads are busy with other "
+                        "calls, and none became free in time.",
+                        store=alias,
+                    )
+                # Counted from now: what delayed the event loop may also have delayed the call.
+                until = clock.monotonic()
+                if not await waiter.wait(until + _OVERRUN_S):
+                    raise OutcomeUnknown(f"Store {alias!r} did not answer in time.", store=alias)
+        except BaseException as error:
+            if is_cleanup or not future.cancel():
+                if stop is not None:
+                    stop()
+                last = future if undo is None else self._undo_when_done(future, undo, alias)
+                if not isinstance(error, GeneratorExit):  # a closed coroutine cannot wait
+                    await _FutureWaiter(last).outlast(until + _OVERRUN_S)
+            raise
+        return future.result()
+
+    def _undo_when_done(
+        self, future: "Future[T]", undo: Callable[[T], object], alias: str
+    ) -> "Future[None]":
+        """Pass the future's result to `undo` in a thread. Return a future for the end of that."""
+        undone: Future[None] = Future()
+
+        def run_undo() -> None:
+            try:
+                if future.exception() is None:
+                    deadlines.run_cleanup(partial(undo, future.result()))
+            except Exception:
+                logger.exception("Could not undo a call to store %r after its caller left.", alias)
+            finally:
+                undone.set_result(None)
+
+        bound = bind(run_undo)
+        future.add_done_callback(lambda _: self.executor(alias).submit(bound))
+        return undone
 
     def submit(self, call: Callable[[], T], *, store: StoreWithDeadline) -> "Future[T]":
         """Run `call` in a thread, without waiting for it."""
@@ -163,6 +231,66 @@ class StoreThreadPools:
                 alias, ThreadPoolExecutor(self._max_workers, thread_name_prefix=name)
             )
         return self._executors[alias]
+
+
+async def run_in_orm_thread(
+    call: Callable[[], T], *, stop: Callable[[], object] | None = None
+) -> T:
+    """Like `sync_to_async(call)()`, but a cancelled task waits for the call if it has started.
+
+    `stop` tells the running call that its caller is leaving. It must not block.
+    """
+    ended: Future[None] = Future()
+
+    def run() -> Any:
+        if not ended.set_running_or_notify_cancel():
+            return None
+        try:
+            return call()
+        finally:
+            ended.set_result(None)
+
+    try:
+        result: T = await sync_to_async(run)()
+    except BaseException as error:
+        if not ended.cancel() and not ended.done():
+            if stop is not None:
+                stop()
+            if not isinstance(error, GeneratorExit):
+                await _FutureWaiter(ended).outlast(math.inf)
+        raise
+    return result
+
+
+class _FutureWaiter:
+    """Lets an asyncio task wait for a thread's future, which it never cancels."""
+
+    def __init__(self, future: "Future[Any]") -> None:
+        self._future = future
+        loop, event = asyncio.get_running_loop(), asyncio.Event()
+        self._event = event
+
+        def notify(_: object) -> None:
+            with suppress(RuntimeError):  # the loop is closed
+                loop.call_soon_threadsafe(event.set)
+
+        future.add_done_callback(notify)
+
+    async def wait(self, until: float) -> bool:
+        """Wait for the future until the monotonic time `until`. Return whether it is done."""
+        await timeouts.wait(self._event, until - clock.monotonic())
+        return self._future.done()
+
+    async def outlast(self, until: float) -> None:
+        """Like `wait`, but delay a cancellation until the wait is over."""
+        cancelled = None
+        while not self._future.done() and clock.monotonic() < until:
+            try:
+                await self.wait(until)
+            except asyncio.CancelledError as error:
+                cancelled = error
+        if cancelled is not None:
+            raise cancelled
 
 
 def has_sync_caller() -> bool:

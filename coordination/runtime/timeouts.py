@@ -1,9 +1,9 @@
-"""Versions of `asyncio.timeout` and `asyncio.sleep` that work while freezegun stops the clock."""
+"""Timeouts for asyncio that also work while freezegun stops the clock."""
 
 import asyncio
 import math
 import threading
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 
 from coordination.runtime import clock
@@ -16,28 +16,59 @@ def timeout(seconds: float) -> AbstractAsyncContextManager[object]:
 
 async def sleep(seconds: float) -> None:
     """Like `asyncio.sleep`, but return after `seconds` even if a test has frozen the clock."""
-    with suppress(TimeoutError):
-        async with timeout(seconds):
-            await asyncio.get_running_loop().create_future()
+    await wait(asyncio.Event(), seconds)
+
+
+async def wait(event: asyncio.Event, seconds: float) -> bool:
+    """Wait up to `seconds` for `event`, and clear it. Return whether it was set in time.
+
+    Unlike `timeout`, this does not cancel the task, so it also works in the clean-up of a cancelled
+    task, where Python before 3.11.3 mistakes a timeout for another cancellation.
+    """
+    is_over = False
+
+    def expire() -> None:
+        nonlocal is_over
+        if not is_over and not event.is_set():
+            is_over = True
+            event.set()
+
+    timer = None if seconds == math.inf else _call_later(seconds, expire)
+    try:
+        await event.wait()
+        return not is_over
+    finally:
+        is_over = True
+        event.clear()
+        if timer is not None:
+            timer.cancel()
 
 
 @asynccontextmanager
 async def _timeout_by_thread(seconds: float) -> AsyncIterator[None]:
-    loop = asyncio.get_running_loop()
     async with asyncio.timeout(None) as scope:
 
         def expire() -> None:
             with suppress(RuntimeError):  # the block has ended
                 scope.reschedule(-math.inf)
 
-        def notify_loop() -> None:
-            with suppress(RuntimeError):  # the loop is closed
-                loop.call_soon_threadsafe(expire)
-
-        timer = threading.Timer(min(seconds, threading.TIMEOUT_MAX), notify_loop)
-        timer.daemon = True
-        timer.start()
+        timer = _call_later(seconds, expire)
         try:
             yield
         finally:
             timer.cancel()
+
+
+def _call_later(seconds: float, call: Callable[[], None]) -> asyncio.Handle | threading.Timer:
+    loop = asyncio.get_running_loop()
+    if not clock.is_frozen():
+        return loop.call_later(seconds, call)
+
+    def notify_loop() -> None:
+        with suppress(RuntimeError):  # the loop is closed
+            loop.call_soon_threadsafe(call)
+
+    timer = threading.Timer(min(seconds, threading.TIMEOUT_MAX), notify_loop)
+    timer.daemon = True
+    timer.start()
+    return timer

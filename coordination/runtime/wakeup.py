@@ -59,14 +59,7 @@ class Wakeup:
 
     async def wait_async(self, seconds: float) -> bool:
         """Suspend the task for up to `seconds`. Return whether it was notified."""
-        try:
-            async with timeouts.timeout(seconds):
-                await self._loop_event.wait()
-        except TimeoutError:
-            return False
-        finally:
-            self._loop_event.clear()
-        return True
+        return await timeouts.wait(self._loop_event, seconds)
 
 
 class WakeupRegistry:

@@ -3,9 +3,11 @@
 from collections.abc import Callable
 from typing import TypeVar
 
-from asgiref.sync import sync_to_async
-
-from coordination.connections.thread_pools import StoreThreadPools, StoreWithDeadline
+from coordination.connections.thread_pools import (
+    StoreThreadPools,
+    StoreWithDeadline,
+    run_in_orm_thread,
+)
 
 T = TypeVar("T")
 
@@ -19,5 +21,5 @@ async def in_thread(call: Callable[[], T], *, store: StoreWithDeadline) -> T:
     methods.
     """
     if getattr(store, "using", None) is not None:
-        return await sync_to_async(call, thread_sensitive=True)()
+        return await run_in_orm_thread(call)
     return await _threads.run(call, store=store)

@@ -10,6 +10,6 @@ T = TypeVar("T")
 lock_threads = StoreThreadPools("locks", max_workers=32)
 
 
-async def in_thread(call: Callable[[], T], *, store: LockStore) -> T:
+async def in_thread(call: Callable[[], T], *, store: LockStore, is_cleanup: bool = False) -> T:
     """Run `call` in the store's thread pool. Raises the errors of `StoreThreadPools.run`."""
-    return await lock_threads.run(call, store=store)
+    return await lock_threads.run(call, store=store, is_cleanup=is_cleanup)

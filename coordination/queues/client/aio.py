@@ -10,9 +10,11 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
-from asgiref.sync import sync_to_async
-
-from coordination.connections.thread_pools import StoreThreadPools, has_sync_caller
+from coordination.connections.thread_pools import (
+    StoreThreadPools,
+    has_sync_caller,
+    run_in_orm_thread,
+)
 from coordination.exceptions import CoordinationError
 from coordination.queues.client import acknowledgements
 from coordination.queues.client.reservation import (
@@ -105,7 +107,7 @@ async def in_thread(call: Callable[[], T], *, store: QueueStore) -> T:
     """Run `call()` in a thread. Raises the same errors as `StoreThreadPools.run`."""
     if store.database is not None and testmode.active() and has_sync_caller():
         # In an async test of a TestCase, the messages are in the test thread's transaction.
-        return await sync_to_async(call, thread_sensitive=True)()
+        return await run_in_orm_thread(call)
     # Allow time for two store calls, because the first use also fetches the declaration.
     return await _threads.run(call, store=store, calls=2)
 
@@ -115,5 +117,5 @@ async def publish(call: Callable[[], T], *, store: QueueStore) -> T:
     (`async_to_sync`), use that code's thread, so that the messages join its `atomic()` block.
     """
     if has_sync_caller():
-        return await sync_to_async(call, thread_sensitive=True)()
+        return await run_in_orm_thread(call)
     return await in_thread(call, store=store)

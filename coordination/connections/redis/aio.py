@@ -16,12 +16,13 @@ from redis.asyncio.connection import (
 from coordination.connections import tls
 from coordination.connections.redis.address import address_of
 from coordination.connections.redis.cluster import is_redirect
+from coordination.connections.redis.connection import NO_TIME_LEFT
 from coordination.connections.redis.errors import RedisReplyError, translate_reply
 from coordination.connections.redis.options import ConnectionOptions, parse_options
 from coordination.connections.redis.slots import key_of
 from coordination.connections.redis.store import CONNECT_MS, DEADLINE_MS, Argument
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
-from coordination.runtime import timeouts
+from coordination.runtime import deadlines, timeouts
 
 
 class _AbortingSSLConnection(SSLConnection):
@@ -78,8 +79,10 @@ class AsyncRedisConnection:
 
     async def call(self, *command: Argument, deadline_ms: int | None = None) -> Any:
         """Send one command and return its reply. Raises like ``RedisStore.call``."""
-        limit_ms = self.deadline_ms if deadline_ms is None else deadline_ms
         async with self._call_lock:
+            limit_ms = deadlines.cap_ms(self.deadline_ms if deadline_ms is None else deadline_ms)
+            if not limit_ms:
+                raise self._connection_error(TimeoutError(NO_TIME_LEFT), command, sent=False)
             sent = False
             try:
                 async with timeouts.timeout(limit_ms / 1000):

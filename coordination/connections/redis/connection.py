@@ -19,6 +19,7 @@ from coordination.connections.redis.commands import encode_commands
 from coordination.connections.redis.errors import RedisReplyError
 from coordination.runtime import clock
 
+NO_TIME_LEFT = "the call's deadline has passed"
 _READ_BYTES = 65_536
 _RECV_TIMEOUT_S = 0.25
 """The socket's receive timeout: how long one `recv` blocks in the kernel."""

@@ -4,7 +4,11 @@ from collections.abc import Sequence
 from typing import Any
 
 from coordination.connections.redis.commands import Command, encode_commands
-from coordination.connections.redis.connection import RedisConnection, RedisConnectionLost
+from coordination.connections.redis.connection import (
+    NO_TIME_LEFT,
+    RedisConnection,
+    RedisConnectionLost,
+)
 from coordination.connections.redis.errors import READONLY, RedisReplyError, translate_reply
 from coordination.connections.redis.pending_replies import PendingCommands
 from coordination.connections.redis.pool import RedisPool
@@ -132,6 +136,8 @@ class RedisServer:
     def _acquire(self, commands: Sequence[Command], until: float) -> RedisConnection:
         """Return a connection for `commands`, or raise an error that says they were not sent."""
         try:
+            if clock.monotonic() >= until:
+                raise RedisConnectionLost(NO_TIME_LEFT)
             return self.pool.acquire(until)
         except RedisConnectionLost as lost:
             raise self.connection_error(lost, commands, sent=False) from lost

@@ -31,7 +31,7 @@ from coordination.connections.redis.sentinel import make_pool
 from coordination.connections.redis.single_server_client import RedisServer
 from coordination.connections.redis.slots import slot_of, slot_of_key
 from coordination.exceptions import CoordinationError, InvalidArgument, StoreUnavailable
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 
 __all__ = ["Argument", "Command", "RedisStore", "Script"]
 
@@ -166,9 +166,11 @@ class RedisStore:
     def begin(self, commands: Sequence[Command]) -> PendingCommands | None:
         """Send the commands without waiting, and return an object from which to read the replies.
 
-        Return None, and send nothing, if no connection is idle. All commands go to the server of
-        the first command's key.
+        Return None, and send nothing, if no connection is idle or the current call has no time
+        left. All commands go to the server of the first command's key.
         """
+        if not deadlines.cap_ms(1):
+            return None
         if per_test_namespace.current is not None:
             commands = per_test_namespace.current.redis_commands(self, commands)
         cluster = self._cluster
@@ -222,7 +224,8 @@ class RedisStore:
         return f"<RedisStore {self.alias} at {self.address}>"
 
     def _until(self, deadline_ms: int | None) -> float:
-        return clock.monotonic() + (self.deadline_ms if deadline_ms is None else deadline_ms) / 1000
+        limit_ms = self.deadline_ms if deadline_ms is None else deadline_ms
+        return deadlines.cap(clock.monotonic() + limit_ms / 1000)
 
     def _single_reply(self, replies: Sequence[Any]) -> Any:
         (reply,) = replies

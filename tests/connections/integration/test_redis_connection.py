@@ -21,6 +21,7 @@ from coordination.exceptions import (
     OutcomeUnknown,
     StoreUnavailable,
 )
+from coordination.runtime import clock, deadlines
 from tests.support.connections.own_redis import CuttingProxy, OwnRedis, own_redis, tls_url
 from tests.support.deadlines import within
 from tests.support.runtime.forked_child import fork, succeeded
@@ -126,6 +127,33 @@ def test_refused_connection_raises_store_unavailable() -> None:
     assert caught.value.applied is False
     assert caught.value.store == "redis"
     assert "secret" not in str(caught.value)
+
+
+@pytest.mark.alone
+def test_a_command_ends_at_the_deadline_of_the_call_around_it(
+    store: RedisStore, own_redis: OwnRedis
+) -> None:
+    store.call("PING")
+    own_redis.freeze()
+
+    with times_out(OutcomeUnknown, after_s=0.2):
+        deadlines.run(lambda: store.call("INCR", "n"), until=clock.monotonic() + 0.2)
+
+
+def test_nothing_is_sent_after_the_deadline_of_the_call(
+    store: RedisStore, own_redis: OwnRedis
+) -> None:
+    store.call("PING")
+    connection = AsyncRedisConnection("redis", own_redis.url)
+
+    for send in (
+        lambda: store.pipeline([("INCR", "n"), ("INCR", "n")]),
+        lambda: asyncio.run(connection.call("INCR", "n")),
+    ):
+        with pytest.raises(StoreUnavailable, match="deadline has passed"):
+            deadlines.run(send, until=clock.monotonic())
+
+    assert store.call("GET", "n") is None
 
 
 @pytest.mark.alone

@@ -12,6 +12,7 @@ import django.db
 from django.db import connections
 
 from coordination.connections.django_db.database import StatementError
+from coordination.connections.django_db.deadlines import statement_deadlines
 from coordination.connections.django_db.lifecycle import return_pooled_connections
 from coordination.exceptions import CoordinationError
 from coordination.observing.cursors import CursorMoved
@@ -69,13 +70,14 @@ def run_loop(
     failures, periodic_due_at, pause_s = 0, 0.0, 0.0
     while not stop.is_set():
         try:
-            try:
-                done: int | None = step()
-            except CursorMoved:
-                done = None
-            if periodic is not None and clock.monotonic() >= periodic_due_at:
-                periodic()
-                periodic_due_at = clock.monotonic() + periodic_every_s
+            with statement_deadlines():
+                try:
+                    done: int | None = step()
+                except CursorMoved:
+                    done = None
+                if periodic is not None and clock.monotonic() >= periodic_due_at:
+                    periodic()
+                    periodic_due_at = clock.monotonic() + periodic_every_s
             failures = 0
             if done is None:
                 pause_s = LOST_RACE_PAUSE_S

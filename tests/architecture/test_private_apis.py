@@ -70,7 +70,7 @@ PRIVATE = {
         "psycopg.errors": "error_from_result",
         "psycopg.generators": "fetch_many",
         "psycopg.waiting": "Ready Wait",
-        "psycopg_pool:ConnectionPool": "self._closed",
+        "psycopg_pool:ConnectionPool": "self._check self._closed",
     },
     "redis": {
         "redis.asyncio.connection:AbstractConnection": "_writer redis_connect_func= driver_info=",

@@ -19,6 +19,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination import runtime
 from coordination.connections.django_db import tenants
+from coordination.connections.django_db.connecting import connect_by
 from coordination.connections.django_db.errors import (
     NOT_IN_PREREQUISITE_STATE,
     UNDEFINED_OBJECT,
@@ -36,8 +37,9 @@ from coordination.connections.django_db.pipeline import (
     log_unawaited_error,
     wait,
 )
+from coordination.connections.django_db.polling import NO_TIME_LEFT
 from coordination.exceptions import NotSupportedByStore, StoreUnavailable
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 
 __all__ = [
     "NOT_IN_PREREQUISITE_STATE",
@@ -54,6 +56,7 @@ __all__ = [
     "is_postgresql",
     "load_json",
     "require_postgresql",
+    "require_time_left",
     "run",
     "start",
     "translate_error",
@@ -69,7 +72,8 @@ def run(
 ) -> list[StatementResult]:
     """Run `statements` on the alias's connection in one round trip, stopping at the first error.
 
-    Outside a transaction, PostgreSQL runs them as one implicit transaction.
+    Outside a transaction, PostgreSQL runs them as one implicit transaction. The current call's
+    deadline (see `runtime.deadlines`) shortens `deadline_ms`.
 
     Raises:
         StatementError: the server rejected a statement.
@@ -96,7 +100,8 @@ def start(
     deadline = clock.monotonic() + deadline_ms / 1000
     connection = connections[using]
     try:
-        pipeline = _pipeline(connection)
+        require_time_left(using)
+        pipeline = _pipeline(connection, deadline)
     except StoreUnavailable as error:
         return StatementBatch(deadline=deadline, is_done=True, error=error)
     if using in tenants.aliases() and not (own_transaction and connection.in_atomic_block):
@@ -147,12 +152,22 @@ def _no_postgresql(connection: BaseDatabaseWrapper) -> NotSupportedByStore:
     )
 
 
-def _pipeline(connection: BaseDatabaseWrapper) -> Pipeline:
+def require_time_left(using: str) -> None:
+    """Raise StoreUnavailable if the current call's deadline has passed."""
+    if not deadlines.cap_ms(1):
+        raise StoreUnavailable(
+            f"nothing was sent to database {using!r}: {NO_TIME_LEFT}",
+            store=using,
+            reason=NO_TIME_LEFT,
+        )
+
+
+def _pipeline(connection: BaseDatabaseWrapper, deadline: float) -> Pipeline:
     """Return the `Pipeline` that sends batches of SQL on this connection. Connect if necessary."""
     if connection.vendor != "postgresql":
         raise _no_postgresql(connection)
     runtime.check_fork()
-    raw = _open(connection)
+    raw = _open(connection, deadline)
     # Prepared statements belong to the session, which Django's pool passes from thread to thread,
     # so the pipeline is stored on the session. Without a pool, that reference cycle would keep it
     # open.
@@ -163,7 +178,7 @@ def _pipeline(connection: BaseDatabaseWrapper) -> Pipeline:
     return pipeline
 
 
-def _open(connection: BaseDatabaseWrapper) -> psycopg.Connection[None]:
+def _open(connection: BaseDatabaseWrapper, deadline: float) -> psycopg.Connection[None]:
     if connection.in_atomic_block and connection.closed_in_transaction:
         raise StoreUnavailable(
             f"the connection to database {connection.alias!r} was closed inside atomic()",
@@ -172,7 +187,7 @@ def _open(connection: BaseDatabaseWrapper) -> psycopg.Connection[None]:
     if connection.connection is None:
         try:
             # Call the class's method: a pending pipeline has replaced the instance's attribute.
-            type(connection).ensure_connection(connection)
+            connect_by(connection, deadline, type(connection).ensure_connection)
         except (OperationalError, InterfaceError) as error:
             raise StoreUnavailable(
                 f"cannot connect to database {connection.alias!r}: {error}", store=connection.alias
@@ -180,7 +195,7 @@ def _open(connection: BaseDatabaseWrapper) -> psycopg.Connection[None]:
     raw: psycopg.Connection[None] = connection.connection
     if raw.closed:
         connection.close()
-        return _open(connection)
+        return _open(connection, deadline)
     return raw
 
 

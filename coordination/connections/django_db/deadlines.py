@@ -5,22 +5,42 @@ COMMIT of `atomic()`. The context managers here replace psycopg's `Connection.wa
 of a block. SQLite needs none of this: it gives up on a locked file after its own `timeout`.
 """
 
-import select
+import math
 from collections.abc import Callable, Generator, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
 import psycopg
+from django.core.exceptions import ImproperlyConfigured
+from django.db import Error as DjangoError
 from django.db import InterfaceError, InternalError, OperationalError, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 from psycopg.generators import fetch_many
 from psycopg.pq import TransactionStatus
 from psycopg.waiting import Ready, Wait
 
-from coordination.connections.django_db.database import in_transaction, translate_error
-from coordination.exceptions import OutcomeUnknown, StoreUnavailable
-from coordination.runtime import clock
+from coordination.connections.django_db import patches
+from coordination.connections.django_db.connecting import connect_by
+from coordination.connections.django_db.database import (
+    in_transaction,
+    require_time_left,
+    translate_error,
+)
+from coordination.connections.django_db.errors import (
+    CONNECTION_FAILURES,
+    DatabaseOutcomeUnknown,
+    DatabaseUnavailable,
+)
+from coordination.connections.django_db.polling import (
+    NO_TIME_LEFT,
+    StatementTimeout,
+    ready_by,
+    wait_until,
+)
+from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable
+from coordination.runtime import clock, deadlines
 
 STATEMENT_MS = 10_000
 """How long one statement may take, including any wait for other writers of the row."""
@@ -28,32 +48,40 @@ SLOW_AFTER_S = 0.5
 """Seconds a query waits before `custom_deadline` first calls its `on_slow` callback. Most waits are
 harmless, and the callback's check needs an extra connection.
 """
-
-
-class StatementTimeout(psycopg.OperationalError):
-    """The server did not respond in time, and the connection was closed."""
+CANCEL_S = 0.25
+"""Seconds that the server has to accept a request to cancel a query, and again to answer it."""
 
 
 @contextmanager
 def translate_timeouts(using: str) -> Iterator[None]:
-    """Limit each query in the block to `STATEMENT_MS`, and raise a Concord error on a timeout.
+    """Apply `statement_deadline`, and raise a Concord error on a timeout or a lost connection.
 
-    A timeout closes the connection and raises OutcomeUnknown, because the query may have committed.
-    Inside a transaction it raises StoreUnavailable instead, because closing the connection rolls
-    the transaction back. The time to connect is limited by `connect_timeout` in the alias's
-    OPTIONS.
+    The error is OutcomeUnknown, because the query may have committed. It is StoreUnavailable if
+    connecting failed, or inside a transaction, which the closed connection rolls back. Both are
+    also Django's OperationalError.
     """
+    connection, raw = connections[using], None
     in_outer_transaction = in_transaction(using)
+    require_time_left(using)
+    if connection.vendor != "postgresql":
+        yield
+        return
     try:
         with statement_deadline(using):
+            if not connection.in_atomic_block:  # inside atomic(), Django cannot reconnect
+                connection.close_if_health_check_failed()
+                connection.ensure_connection()
+            raw = connection.connection
             yield
-    except OperationalError as error:
-        if not isinstance(error.__cause__, StatementTimeout):
+    except (OperationalError, InterfaceError, InternalError) as error:
+        sqlstate = getattr(error.__cause__, "sqlstate", None) or ""
+        is_lost = raw is None or raw.closed or sqlstate.startswith(CONNECTION_FAILURES)
+        if not is_lost or isinstance(error, CoordinationError):
             raise
-        error_class = StoreUnavailable if in_outer_transaction else OutcomeUnknown
-        raise error_class(
+        is_unapplied = raw is None or in_outer_transaction
+        raise (DatabaseUnavailable if is_unapplied else DatabaseOutcomeUnknown)(
             f"database {using!r} did not answer: {error}", store=using, reason=str(error)
-        ) from error
+        ) from error.__cause__
 
 
 @contextmanager
@@ -68,6 +96,8 @@ def translate_connection_errors(using: str) -> Iterator[None]:
         with translate_timeouts(using):
             yield
     except (OperationalError, InterfaceError) as error:
+        if isinstance(error, DatabaseUnavailable | DatabaseOutcomeUnknown):
+            raise
         error_class = StoreUnavailable if in_outer_transaction else OutcomeUnknown
         raise error_class(
             f"database {using!r} failed: {error}", store=using, reason=str(error)
@@ -109,45 +139,103 @@ def atomic_with_commit_deadline(using: str) -> Iterator[None]:
 
 
 def statement_deadline(using: str) -> AbstractContextManager[None]:
-    """Limit each query on the database `using` to `STATEMENT_MS` during the block.
+    """Limit connecting and each query on the database `using` to `STATEMENT_MS` during the block.
 
-    A query that takes longer raises Django's OperationalError, as a lost connection does. The
-    error's cause is StatementTimeout.
+    The current call's deadline (see `runtime.deadlines`) shortens that limit. A query that takes
+    longer raises Django's OperationalError, as a lost connection does. The error's cause is
+    StatementTimeout.
     """
-    return _replace_wait(connections[using], _wait)
+    return _limited(connections[using])
 
 
 def custom_deadline(
-    connection: BaseDatabaseWrapper, limit_s: float, on_slow: Callable[[], object] | None = None
+    connection: BaseDatabaseWrapper,
+    limit_s: float,
+    on_slow: Callable[[], object] | None = None,
+    *,
+    until: float = math.inf,
 ) -> AbstractContextManager[None]:
     """Like `statement_deadline`, with a limit of `limit_s` seconds for each query.
 
     While a query is pending, the waiting thread calls `on_slow` after `SLOW_AFTER_S` seconds, and
-    again each time the total wait has doubled.
+    again each time the total wait has doubled. A query inside `atomic()` is cancelled at the
+    monotonic time `until`, or `CANCEL_S` after it started if that is later. A nested
+    `statement_deadline` keeps all three.
     """
-    return _replace_wait(connection, partial(_wait_with_limit, limit_s=limit_s, on_slow=on_slow))
+    return _limited(connection, limit_s, on_slow, until)
 
 
 @contextmanager
-def _replace_wait(connection: BaseDatabaseWrapper, wait: Callable[..., Any]) -> Iterator[None]:
+def statement_deadlines() -> Iterator[None]:
+    """Apply `statement_deadline` to every database, for one pass of a background loop."""
+    with ExitStack() as stack:
+        for using in connections:
+            with suppress(ImproperlyConfigured):  # its driver is missing, so nothing uses it
+                stack.enter_context(statement_deadline(using))
+        yield
+
+
+@dataclass(slots=True)
+class _Limit:
+    """The time limit of one block."""
+
+    custom_s: float | None
+    on_slow: Callable[[], object] | None
+    until: float
+    outer: "_Limit | None"
+    timed_out: bool = False
+
+    def next_deadline(self) -> float:
+        limit_s = STATEMENT_MS / 1000 if self.custom_s is None else self.custom_s
+        return deadlines.cap(clock.monotonic() + limit_s)
+
+
+@contextmanager
+def _limited(
+    connection: BaseDatabaseWrapper,
+    custom_s: float | None = None,
+    on_slow: Callable[[], object] | None = None,
+    until: float = math.inf,
+) -> Iterator[None]:
     if connection.vendor != "postgresql":
         yield
         return
-    if not connection.in_atomic_block:  # inside atomic(), a lost connection cannot be reopened
-        connection.ensure_connection()
-    raw: psycopg.Connection[Any] | None = connection.connection
-    if raw is None or "wait" in raw.__dict__:  # an outer block has already set a deadline
-        yield
-        return
-    raw.wait = partial(wait, raw)  # type: ignore[method-assign]
+    outer = _limit_of(connection)
+    if custom_s is None and outer is not None:
+        custom_s, on_slow, until = outer.custom_s, outer.on_slow, outer.until
     try:
+        _apply(connection, _Limit(custom_s, on_slow, until, outer))
         yield
-    except OperationalError as error:
-        if isinstance(error.__cause__, StatementTimeout) and connection.connection is raw:
-            connection.close()
+    except DjangoError:
+        if connection.connection is not None and connection.connection.closed:
+            connection.close()  # so that the next query reconnects
         raise
     finally:
-        raw.__dict__.pop("wait", None)
+        _apply(connection, outer)
+
+
+def _limit_of(connection: BaseDatabaseWrapper) -> _Limit | None:
+    return vars(connection).get("concord_limit")
+
+
+def _apply(connection: BaseDatabaseWrapper, limit: _Limit | None) -> None:
+    """Apply `limit` to the connection's current session, and to those that it opens later."""
+    vars(connection)["concord_limit"] = limit
+    patches.intercept_connect(connection, limit and partial(_connect, connection, limit))
+    if (raw := connection.connection) is None:
+        return
+    if limit is None:
+        vars(raw).pop("wait", None)
+    else:
+        raw.wait = partial(_wait, connection, raw)
+
+
+def _connect(connection: BaseDatabaseWrapper, limit: _Limit) -> None:
+    if limit.timed_out:  # `atomic()` reconnects after a failure, which would double the wait
+        raise StatementTimeout("the database sent no answer within the deadline")
+    until = min(limit.next_deadline(), clock.monotonic() + STATEMENT_MS / 1000)
+    connect_by(connection, until, type(connection).connect)
+    _apply(connection, limit)
 
 
 def cancel_running_statement(connection: BaseDatabaseWrapper) -> None:
@@ -177,114 +265,81 @@ def close_if_streaming(connection: BaseDatabaseWrapper) -> bool:
 def _cancel_statement(raw: psycopg.Connection[Any]) -> None:
     pgconn = raw.pgconn
     if pgconn.transaction_status == TransactionStatus.ACTIVE and not pgconn.pipeline_status:
-        with suppress(psycopg.Error):
-            raw.cancel_safe(timeout=STATEMENT_MS / 1000)
-            _wait(raw, fetch_many(pgconn))
+        limit_s = deadlines.run_cleanup(partial(deadlines.cap_ms, STATEMENT_MS)) / 1000
+        until = clock.monotonic() + limit_s
+        try:
+            raw.cancel_safe(timeout=max(limit_s, 0.001))  # 0 would mean no timeout
+            wait_until(raw, until, fetch_many(pgconn))
+        except psycopg.Error:
+            pgconn.finish()
 
 
 def lift_deadline(using: str) -> None:
-    """Remove the query deadline from the database `using`, before the block that set it ends.
+    """Remove the innermost query deadline from the database `using`, before its block ends.
 
     `atomic_with_deadline` calls this right after the commit, so that the deadline does not limit
     the project's `on_commit` callbacks.
     """
     connection = connections[using]
-    if connection.vendor == "postgresql" and connection.connection is not None:
-        connection.connection.__dict__.pop("wait", None)
+    if (limit := _limit_of(connection)) is not None:
+        _apply(connection, limit.outer)
 
 
 def _wait(
-    raw: psycopg.Connection[Any], generator: Generator[Wait, Ready, Any], *_: Any, **__: Any
-) -> Any:
-    """Run psycopg's I/O generator as `Connection.wait` does, with a timeout of `STATEMENT_MS`."""
-    return wait_until(raw, clock.monotonic() + STATEMENT_MS / 1000, generator)
-
-
-def wait_until(
+    connection: BaseDatabaseWrapper,
     raw: psycopg.Connection[Any],
-    deadline: float,
-    generator: Generator[Wait, Ready, Any],
-    *_: Any,
-    **__: Any,
-) -> Any:
-    """Run psycopg's I/O generator as `Connection.wait` does, but only until `deadline`.
-
-    `deadline` is in monotonic seconds. When it passes, close the connection and raise
-    StatementTimeout.
-    """
-    poll = select.poll()
-    try:
-        awaited = next(generator)
-        while True:
-            poll.register(raw.pgconn.socket, _events(awaited))
-            awaited = generator.send(_poll_until(raw, poll, deadline))
-    except StopIteration as stop:
-        return stop.value
-
-
-def _wait_with_limit(
-    raw: psycopg.Connection[Any],
-    generator: Generator[Wait, Ready | int, Any],
+    generator: Generator[Wait, Any, Any],
     *args: Any,
-    limit_s: float,
-    on_slow: Callable[[], object] | None,
     **kwargs: Any,
 ) -> Any:
-    """Call psycopg's own `wait` with a time limit, and cancel the statement on an interruption."""
+    """Run psycopg's I/O generator as `Connection.wait` does, within the connection's limit."""
+    limit = _limit_of(connection)
+    if limit is None or connection.connection is not raw:  # `raw` has gone back to its pool
+        return type(raw).wait(raw, generator, *args, **kwargs)
     try:
-        return type(raw).wait(raw, _with_limit(raw, generator, limit_s, on_slow), *args, **kwargs)
-    except BaseException:
-        _cancel_statement(raw)  # or Django could not roll the transaction back
+        if not deadlines.cap_ms(1):
+            raw.pgconn.finish()  # which rolls back an open transaction
+            raise StatementTimeout(NO_TIME_LEFT)
+        if limit.custom_s is None:
+            return wait_until(raw, limit.next_deadline(), generator)
+        # A cancelled COMMIT would report success without waiting for the synchronous standby.
+        until = limit.until if connection.in_atomic_block else math.inf
+        try:
+            return type(raw).wait(raw, _with_limit(raw, generator, limit, until), *args, **kwargs)
+        except BaseException:
+            _cancel_statement(raw)  # or Django could not roll the transaction back
+            raise
+    except StatementTimeout:
+        limit.timed_out = True
         raise
 
 
 def _with_limit(
     raw: psycopg.Connection[Any],
     generator: Generator[Wait, Ready | int, Any],
-    limit_s: float,
-    on_slow: Callable[[], object] | None,
+    limit: _Limit,
+    until: float,
 ) -> Generator[Wait, Ready | int, Any]:
-    """Wrap psycopg's I/O generator to enforce `limit_s` and call `on_slow` during a long wait.
+    """Wrap psycopg's I/O generator to enforce the limit and call `on_slow` during a long wait.
 
     psycopg resumes the generator every 0.1 s, even if the socket is not ready.
     """
-    started, slow_after_s = clock.monotonic(), SLOW_AFTER_S
+    started, deadline, slow_after_s = clock.monotonic(), limit.next_deadline(), SLOW_AFTER_S
     try:
         awaited = next(generator)
         while True:
             ready = yield awaited
             if not ready:
-                elapsed_s = clock.monotonic() - started
-                if elapsed_s >= limit_s:
-                    raise _close_on_timeout(raw)
-                if on_slow is not None and elapsed_s >= slow_after_s:
-                    on_slow()
+                now = clock.monotonic()
+                if now >= deadline:
+                    ready = ready_by(raw, awaited, deadline)
+                elif now >= max(until, started + CANCEL_S):
+                    until, deadline = math.inf, min(deadline, now + 2 * CANCEL_S)
+                    with suppress(psycopg.Error):
+                        raw.cancel_safe(timeout=CANCEL_S)
+                elif limit.on_slow is not None and now - started >= slow_after_s:
+                    limit.on_slow()
                     slow_after_s *= 2
             awaited = generator.send(ready)
     except StopIteration as stop:
         return stop.value
-
-
-def _poll_until(raw: psycopg.Connection[Any], poll: "select.poll", deadline: float) -> Ready:
-    try:
-        polled = poll.poll(max(0.0, deadline - clock.monotonic()) * 1000)
-    except BaseException:
-        # The reply is still to come, and would be mistaken for that of the next statement.
-        raw.pgconn.finish()
-        raise
-    if not polled:
-        raise _close_on_timeout(raw)
-    ((_, events),) = polled
-    readable = events & ~select.POLLOUT
-    if readable and events & select.POLLOUT:
-        return Ready.RW
-    return Ready.R if readable else Ready.W
-
-
-def _close_on_timeout(raw: psycopg.Connection[Any]) -> StatementTimeout:
-    raw.pgconn.finish()
-    return StatementTimeout("the database sent no answer within the deadline")
-
-
-def _events(awaited: Wait) -> int:
-    return (select.POLLIN if awaited & Wait.R else 0) | (select.POLLOUT if awaited & Wait.W else 0)

@@ -1,7 +1,7 @@
 """The errors of Concord's own SQL, and their translation from psycopg's and Django's errors."""
 
 import psycopg
-from django.db import DatabaseError, InterfaceError
+from django.db import DatabaseError, InterfaceError, OperationalError
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
@@ -24,6 +24,16 @@ They are not imported from `sqlite3`, because Python may have been built without
 class ConnectionLost(OutcomeUnknown):
     """The connection broke after the statement was sent, so it may or may not have been applied."""
 
+
+class DatabaseUnavailable(StoreUnavailable, OperationalError):
+    """An ORM query lost its connection, and was not applied. The cause is psycopg's error."""
+
+
+class DatabaseOutcomeUnknown(OutcomeUnknown, OperationalError):
+    """An ORM query lost its connection, and may have been applied. The cause is psycopg's error."""
+
+
+DatabaseUnavailable.code, DatabaseOutcomeUnknown.code = StoreUnavailable.code, OutcomeUnknown.code
 
 UNREACHABLE = (StoreUnavailable, ConnectionLost)
 """The errors for a server that did not respond, whether or not it received the statement."""

@@ -175,11 +175,39 @@ def set_backend_class(connection: BaseDatabaseWrapper, backend: type[BaseDatabas
 
 
 def set_driver(connection: BaseDatabaseWrapper, driver: object) -> None:
-    """Replace the driver module (`psycopg`) of a Django connection object that Concord created.
+    """Replace the driver module (`psycopg`) of a connection object, until `restore_driver`.
 
     The replacement, `driver`, opens the connection with a deadline.
     """
     connection.Database = driver  # type: ignore[attr-defined]
+
+
+def restore_driver(connection: BaseDatabaseWrapper) -> None:
+    """Undo `set_driver`, if it is in effect."""
+    connection.__dict__.pop("Database", None)
+
+
+def intercept_connect(connection: BaseDatabaseWrapper, connect: Callable[[], None] | None) -> None:
+    """Replace the connection's `connect()`, or restore it if `connect` is None.
+
+    Django reconnects by itself, as after a failed rollback, and a deadline must cover that too.
+    """
+    if connect is None:
+        connection.__dict__.pop("connect", None)
+    else:
+        connection.connect = connect  # type: ignore[method-assign]
+
+
+def hook_pool(pool: Any, *, getconn: Callable[..., Any], check: Callable[..., None]) -> None:
+    """Wrap two functions of Django's connection pool, once and permanently.
+
+    Django cannot pass a timeout to either. The pool then calls `getconn(pool, original, timeout)`
+    and `check(original, connection)`.
+    """
+    with _hook_lock:
+        if "getconn" not in vars(pool):
+            pool.getconn = partial(getconn, pool, pool.getconn)
+            pool._check = pool._check and partial(check, pool._check)
 
 
 # Migrations

@@ -14,7 +14,7 @@ import logging
 import math
 import select
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from dataclasses import dataclass, field
 from functools import cache, partial
 from typing import Any
@@ -35,8 +35,9 @@ from coordination.connections.django_db.errors import (
     translate_error,
 )
 from coordination.connections.django_db.lifecycle import is_pooled
+from coordination.connections.django_db.polling import poll_until
 from coordination.exceptions import CoordinationError
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 
 logger = logging.getLogger(__name__)
 
@@ -349,6 +350,8 @@ class Pipeline:
 def wait(*batches: StatementBatch) -> None:
     """Wait until each batch is done or past its deadline. The batches may use several connections.
 
+    The current call's deadline applies too. A reply that has arrived is read, however late.
+
     psycopg's own wait function is not used: it handles only one connection, has no deadline and
     costs 100 µs more per statement.
     """
@@ -361,8 +364,8 @@ def wait(*batches: StatementBatch) -> None:
             poll.register(pipeline.socket, _events(pipeline))
     while waiting:
         deadline = min(each.pipeline.deadline for each in waiting.values() if each.pipeline)
-        left_ms = (deadline - clock.monotonic()) * 1000
-        for socket, _ in poll.poll(max(0.0, left_ms)):
+        ready = dict(poll_until(poll, deadlines.cap(deadline)))
+        for socket in ready:
             batch = waiting[socket]
             assert batch.pipeline is not None
             batch.pipeline.pump()
@@ -371,21 +374,23 @@ def wait(*batches: StatementBatch) -> None:
                 del waiting[socket]
             else:
                 poll.modify(socket, _events(batch.pipeline))
-        if left_ms <= 0:
-            _expire(waiting, poll)
+        if waiting:
+            _expire(waiting, ready, poll)
 
 
 def _events(pipeline: Pipeline) -> int:
     return select.POLLIN | (select.POLLOUT if pipeline.has_unsent_data else 0)
 
 
-def _expire(waiting: dict[int, StatementBatch], poll: "select.poll") -> None:
+def _expire(waiting: dict[int, StatementBatch], ready: Container[int], poll: "select.poll") -> None:
+    """Fail the overdue batches, except on `ready` sockets, which may have more of the reply."""
     now = clock.monotonic()
     for socket, batch in list(waiting.items()):
-        if batch.pipeline is not None and batch.pipeline.deadline <= now:
+        pipeline = batch.pipeline
+        if socket not in ready and pipeline is not None and deadlines.cap(pipeline.deadline) <= now:
             poll.unregister(socket)
             del waiting[socket]
-            batch.pipeline.abort(
+            pipeline.abort(
                 psycopg.OperationalError("the database sent no answer within the deadline")
             )
 

@@ -2,6 +2,7 @@
 
 from django.db import connections
 
+from coordination.connections.django_db.deadlines import statement_deadline
 from coordination.connections.django_db.errors import close_if_standby
 from coordination.runtime import clock
 
@@ -28,7 +29,8 @@ def is_replica(using: str) -> bool:
         return False
     if clock.monotonic() < _replica_until.get(using, 0.0):
         return True
-    connection.ensure_connection()
+    with statement_deadline(using):
+        connection.ensure_connection()
     if connection.connection.closed or not close_if_standby(connection):
         return False
     _replica_until[using] = clock.monotonic() + RECHECK_S

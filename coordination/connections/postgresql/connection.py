@@ -14,9 +14,11 @@ import psycopg
 from psycopg import pq
 from psycopg.pq import ConnStatus, DiagnosticField, ExecStatus, TransactionStatus
 
+from coordination.connections.django_db.connecting import Host, one_line
 from coordination.connections.django_db.errors import CONNECTION_FAILURES, StatementError
 from coordination.connections.django_db.pipeline import STALE_PREPARED_STATES
-from coordination.connections.postgresql.session import ConnectFailed, Host, one_line, open_session
+from coordination.connections.django_db.polling import poll_until
+from coordination.connections.postgresql.session import ConnectFailed, open_session
 from coordination.runtime import clock
 
 PREPARED_MAX = 100
@@ -132,7 +134,7 @@ class PostgreSQLConnection:
         try:
             # A notification may have arrived together with the reply to a statement.
             notification = pgconn.notifies()
-            if notification is None and self._poll.poll(_left_ms(until)):
+            if notification is None and poll_until(self._poll, until):
                 pgconn.consume_input()
                 notification = pgconn.notifies()
             while notification is not None:
@@ -210,7 +212,7 @@ class PostgreSQLConnection:
             if unsent:
                 poll = select.poll()
                 poll.register(pgconn.socket, select.POLLIN | select.POLLOUT)
-            if not poll.poll(_left_ms(until)):
+            if not poll_until(poll, until):
                 self.close()
                 raise PostgreSQLConnectionLost("no answer in time")
             pgconn.consume_input()
@@ -236,7 +238,3 @@ def _rows(result: pq.abc.PGresult) -> list[Row]:
         )
         for row in range(result.ntuples)
     ]
-
-
-def _left_ms(until: float) -> float:
-    return max(0.0, until - clock.monotonic()) * 1000

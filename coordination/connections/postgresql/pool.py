@@ -10,16 +10,17 @@ from django.db.backends.base.base import NO_DB_ALIAS
 from django.db.backends.signals import connection_created
 
 from coordination import runtime
+from coordination.connections.django_db.connecting import Host
 from coordination.connections.django_db.errors import READ_ONLY, StatementError
+from coordination.connections.django_db.polling import NO_TIME_LEFT
 from coordination.connections.idle_pool import IdlePool
 from coordination.connections.postgresql.connection import (
     PostgreSQLConnection,
     PostgreSQLConnectionLost,
     Row,
 )
-from coordination.connections.postgresql.session import Host
 from coordination.exceptions import InvalidArgument, OutcomeUnknown, StoreUnavailable
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 from coordination.runtime.semaphore import SignalSafeSemaphore
 
 OPEN_MAX = 16
@@ -77,7 +78,7 @@ class PostgreSQLPool(IdlePool[PostgreSQLConnection, "PendingStatement"]):
             OutcomeUnknown: it was sent, but no reply arrived in time.
             StatementError: one of Concord's SQL functions raised its own error (SQLSTATE CL...).
         """
-        until = clock.monotonic() + deadline_ms / 1000
+        until = deadlines.cap(clock.monotonic() + deadline_ms / 1000)
         query, values = sql.encode(), [_encode(value) for value in params]
         for _ in range(TRIES):
             try:
@@ -100,7 +101,7 @@ class PostgreSQLPool(IdlePool[PostgreSQLConnection, "PendingStatement"]):
         if self._abandoned:
             self._collect_abandoned()
         slots = self._slots
-        if not slots.acquire():
+        if not deadlines.cap_ms(1) or not slots.acquire():
             return None
         connection = None
         try:
@@ -124,6 +125,8 @@ class PostgreSQLPool(IdlePool[PostgreSQLConnection, "PendingStatement"]):
 
     def _run(self, query: bytes, values: Sequence[bytes | None], until: float) -> list[Row]:
         runtime.check_fork()
+        if not deadlines.cap_ms(1):
+            raise self._not_sent(NO_TIME_LEFT)
         slots = self._slots
         if not slots.acquire(timeout=max(0.0, until - clock.monotonic())):
             raise self._not_sent(f"all {OPEN_MAX} connections are in use")

@@ -24,7 +24,7 @@ from coordination.connections.sqlite.sidecar import (
     retry_while_busy,
 )
 from coordination.exceptions import OutcomeUnknown, StoreUnavailable
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 
 DJANGO_TIMEOUT_MS = 5_000
 """How long Python's sqlite3 waits for other writers, unless OPTIONS has a `timeout`."""
@@ -105,6 +105,7 @@ class DjangoFile:
     def _connect(self) -> Any:
         runtime.check_fork()
         require_supported_version(self._store)
+        database.require_time_left(self._using)
         connection = connections[self._using]
         try:
             connection.ensure_connection()
@@ -118,6 +119,7 @@ class DjangoFile:
 
         Yield the milliseconds that are left of `deadline_ms` after waiting for the mutex.
         """
+        deadline_ms = deadlines.cap_ms(deadline_ms)
         lock, until = _write_locks[self._using], clock.monotonic() + deadline_ms / 1000
         if not lock.acquire(timeout=deadline_ms / 1000):
             raise self._unavailable(
@@ -132,7 +134,7 @@ class DjangoFile:
     def _busy_timeout(self, raw: sqlite3.Connection, deadline_ms: int) -> Iterator[int]:
         options = connections.settings[self._using]["OPTIONS"]
         default_ms = int(float(options.get("timeout", DJANGO_TIMEOUT_MS / 1000)) * 1000)
-        wait_ms = min(default_ms, deadline_ms)
+        wait_ms = deadlines.cap_ms(min(default_ms, deadline_ms))
         raw.execute(f"PRAGMA busy_timeout = {wait_ms}")
         try:
             yield wait_ms

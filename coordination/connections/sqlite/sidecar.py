@@ -18,7 +18,7 @@ from pathlib import Path
 from coordination import runtime
 from coordination.connections.sqlite.network_mounts import network_filesystem
 from coordination.exceptions import NotSupportedByStore, OutcomeUnknown, StoreUnavailable
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 
 DEADLINE_MS = 2_000
 FORK_TIMEOUT_S = 2.0
@@ -127,7 +127,9 @@ class Sidecar:
             raise self._unavailable(
                 "this thread is in the middle of another call to the SQLite file"
             )
-        until = clock.monotonic() + deadline_ms / 1000
+        if not deadlines.cap_ms(1):
+            raise self._unavailable("the call's deadline has passed")
+        until = deadlines.cap(clock.monotonic() + deadline_ms / 1000)
         try:
             if not self._mutex.acquire(timeout=max(0.0, until - clock.monotonic())):
                 raise self._unavailable("timed out while another thread is still using the file")

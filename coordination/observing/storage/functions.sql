@@ -56,10 +56,13 @@ END $$;
 -- batch to a row.
 -- Called by the trigger concord_event_write instead of each row's write, and by the trigger
 -- concord_event_written after each UPDATE or DELETE statement.
-CREATE OR REPLACE FUNCTION concord_event_write() RETURNS trigger LANGUAGE plpgsql AS $$
+CREATE OR REPLACE FUNCTION concord_event_write() RETURNS trigger LANGUAGE plpgsql
+SET search_path = '' AS $$
 DECLARE
     v_ids regclass;
 BEGIN
+    -- The SET clause undoes this on return. It names no schema, because schemas can be renamed.
+    PERFORM set_config('search_path', quote_ident(TG_TABLE_SCHEMA), true);
     IF TG_LEVEL = 'STATEMENT' THEN
         PERFORM concord_event_save_removed();
         RETURN NULL;
@@ -152,16 +155,22 @@ END $$;
 -- deferred, so that a long transaction locks the old rows only while it commits. 251 is prime, so
 -- that no periodic workload always gives these ids to transactions that roll back.
 CREATE OR REPLACE FUNCTION concord_event_cap_trigger() RETURNS trigger LANGUAGE plpgsql AS $$
+DECLARE
+    v_path text := current_setting('search_path');
 BEGIN
     -- These commands also run deferred triggers, but do not end the transaction. While it was in
     -- doubt, its locks on the dropped rows would stall the observer.
     IF current_query() ~* '(^|;)\s*(PREPARE\s+TRANSACTION|SET\s+CONSTRAINTS)' THEN
         RETURN NULL;
     END IF;
+    -- A restore, which has an empty search path, must load every event.
+    IF v_path = '' THEN RETURN NULL; END IF;
+    PERFORM set_config('search_path', quote_ident(TG_TABLE_SCHEMA), true);
     PERFORM concord_event_cap(NEW.id);
+    PERFORM set_config('search_path', v_path, true);
     RETURN NULL;
 EXCEPTION WHEN undefined_function OR insufficient_privilege THEN
-    -- The caller may have changed its search path or role since it wrote the event.
+    -- The caller may have changed its role since it wrote the event.
     RAISE WARNING 'Concord could not delete old events: %', SQLERRM;
     RETURN NULL;
 END $$;

@@ -148,14 +148,16 @@ def test_prepared_transaction_locks_no_old_rows(
         prepared.tpc_commit()
 
 
-def test_writer_commits_after_changing_its_search_path(
-    others: list[psycopg.Connection[Any]],
+@pytest.mark.parametrize(("path", "kept"), [("elsewhere", 0), pytest.param("", 10, id="restore")])
+def test_writer_caps_with_any_search_path_but_a_restore_does_not(
+    others: list[psycopg.Connection[Any]], path: str, kept: int
 ) -> None:
+    insert(1, 10)
     trigger(others[0])
-    others[0].execute("SET LOCAL search_path = elsewhere")
+    others[0].execute("SELECT set_config('search_path', %s, true)", [path])
     others[0].commit()
 
-    assert execute("default", "SELECT id FROM concord_event_row") == [(TRIGGER_ID,)]
+    assert execute("default", "SELECT count(*) FROM concord_event_row") == [(kept + 1,)]
 
 
 def test_locked_gap_table_blocks_no_writer(others: list[psycopg.Connection[Any]]) -> None:

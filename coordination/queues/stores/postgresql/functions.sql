@@ -1105,7 +1105,14 @@ $$;
 -- Called by the triggers concord_queue_depth_insert, _update, _delete and _truncate, after each
 -- statement on concord_queue_message.
 CREATE OR REPLACE FUNCTION concord_queue_track_depth() RETURNS trigger LANGUAGE plpgsql AS $$
+DECLARE
+    v_path text;
 BEGIN
+    -- A restore has an empty search path. A SET clause would slow down every other statement.
+    IF NOT pg_table_is_visible(TG_RELID) THEN
+        v_path := current_setting('search_path');
+        PERFORM set_config('search_path', quote_ident(TG_TABLE_SCHEMA), true);
+    END IF;
     CASE TG_OP
     WHEN 'INSERT' THEN
         INSERT INTO concord_queue_depth
@@ -1132,6 +1139,7 @@ BEGIN
         LOCK TABLE concord_queue_depth IN EXCLUSIVE MODE;
         DELETE FROM concord_queue_depth;
     END CASE;
+    IF v_path IS NOT NULL THEN PERFORM set_config('search_path', v_path, true); END IF;
     RETURN NULL;
 END $$;
 

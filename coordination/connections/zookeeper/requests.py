@@ -17,6 +17,7 @@ from coordination.connections.zookeeper.errors import CONNECTION_ERRORS, transla
 
 _EPHEMERAL, _SEQUENCE, _CONTAINER = 1, 2, 4
 _CREATE, _DELETE, _SET, _CHECK, _CREATE_2, _CREATE_CONTAINER, _ERROR = 1, 2, 5, 13, 15, 19, -1
+_ANY_VERSION = -1
 
 
 class WatchEvent(Protocol):
@@ -47,6 +48,7 @@ class Stat(NamedTuple):
     ctime_ms: int
     mtime_ms: int
     version: int
+    """Counts the node's writes in 32 bits, so it can be negative. Compare it only for equality."""
     cversion: int
     aversion: int
     owner: int
@@ -116,21 +118,22 @@ class Create:
 
 @dataclass(frozen=True, slots=True)
 class Delete:
-    """A `Multi` operation that deletes a node if it has the given version. -1 matches any."""
+    """A `Multi` operation that deletes a node if it has the given version, or any if None."""
 
     path: str
-    version: int = -1
+    version: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class SetData:
-    """A `Multi` operation that writes a node if it has the given version. It returns the new
-    Stat.
+    """A `Multi` operation that writes a node if it has the given version, or any if None.
+
+    Its result is the new Stat.
     """
 
     path: str
     data: bytes
-    version: int = -1
+    version: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,6 +172,9 @@ class _MultiRequest:
         for step in self._steps:
             code, body = _encode_step(step, self._acl)
             out += wire.MultiHeader(code, False, -1).serialize() + body.serialize()
+            if _needs_check(step):
+                out += wire.MultiHeader(_CHECK, False, -1).serialize()
+                out += wire.CheckVersion(step.path, _ANY_VERSION + 1).serialize()
         out += wire.MultiHeader(-1, True, -1).serialize()
         return out
 
@@ -183,6 +189,29 @@ class _MultiRequest:
             results.append(result)
 
 
+def _needs_check(step: Step) -> bool:
+    """Return whether `step` expects version -1, which the server would take for any version.
+
+    A node reaches that version after 2^32 - 1 writes. Such a write is followed by a check that it
+    produced version 0. `Delete` and `CheckVersion` only guard nodes that are rarely written.
+    """
+    return isinstance(step, SetData) and step.version == _ANY_VERSION
+
+
+def _without_checks(steps: Sequence[Step], raw: list[Any]) -> list[Any]:
+    """Merge the result of each check that `_needs_check` added into the result of its write."""
+    for index, step in enumerate(steps):
+        if _needs_check(step):
+            checked = raw.pop(index + 1)
+            if isinstance(raw[index], RolledBackError):
+                raw[index] = checked
+    return raw
+
+
+def _wire_version(version: int | None) -> int:
+    return _ANY_VERSION if version is None else version
+
+
 def _encode_step(step: Step, acl: Sequence[ACL]) -> tuple[int, Any]:
     match step:
         case Create():
@@ -194,9 +223,9 @@ def _encode_step(step: Step, acl: Sequence[ACL]) -> tuple[int, Any]:
             code = _CREATE_CONTAINER if step.container else _CREATE
             return code, wire.Create(step.path, step.data, acl, flags)
         case Delete():
-            return _DELETE, wire.Delete(step.path, step.version)
+            return _DELETE, wire.Delete(step.path, _wire_version(step.version))
         case SetData():
-            return _SET, wire.SetData(step.path, step.data, step.version)
+            return _SET, wire.SetData(step.path, step.data, _wire_version(step.version))
         case CheckVersion():
             return _CHECK, wire.CheckVersion(step.path, step.version)
 
@@ -227,7 +256,7 @@ def encode_request(request: Request, acl: Sequence[ACL]) -> Any:
         case Sync():
             return wire.Sync(request.path)
         case SetAcl():
-            return wire.SetACL(request.path, acl, -1)
+            return wire.SetACL(request.path, acl, _ANY_VERSION)
         case Multi():
             return _MultiRequest(request.steps, acl)
 
@@ -254,6 +283,8 @@ def decode_reply(request: Request, raw: Any, *, store: str) -> Any:
 def _multi_reply(steps: Sequence[Step], raw: Any, *, store: str) -> Any:
     if isinstance(raw, Exception):
         return translate_error(raw, store=store, path=steps[0].path)
+    if len(raw) > len(steps):
+        raw = _without_checks(steps, list(raw))
     failed = [index for index, result in enumerate(raw) if isinstance(result, Exception)]
     if not failed:
         return raw

@@ -64,7 +64,7 @@ from coordination.exceptions import (
 )
 from coordination.kernel.settings.zookeeper import ZooKeeperSecurity
 from coordination.kernel.urls import MALFORMED, redact
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 
 logger = logging.getLogger(__name__)
 logger.addFilter(has_no_credentials)
@@ -81,6 +81,8 @@ SILENCE_CHECKS = 8
 """How many times in each session timeout to check for an unresponsive server."""
 CONNECT_POLL_S = 0.01
 """How often a caller checks whether the client has connected."""
+CATCH_UP_S = 0.25
+"""How long a caller that was stalled past its deadline lets kazoo's thread read the reply."""
 RECONNECT = {"max_tries": -1, "delay": 0.05, "max_delay": 1.0}
 EXIT_TIMEOUT_S = 0.5
 """How long an exiting process waits for its sessions to close."""
@@ -196,13 +198,27 @@ class ZooKeeperStore:
             OutcomeUnknown: a write was sent, but not all replies arrived in time; or one request
                 was denied and another applied.
         """
+        return self.execute_until(self.deadline(deadline_ms), *requests, may_connect=may_connect)
+
+    def deadline(self, limit_ms: int | None = None) -> float:
+        """Return the monotonic time at which an operation that starts now must end."""
+        limit_ms = self.deadline_ms if limit_ms is None else limit_ms
+        return deadlines.cap(clock.monotonic() + limit_ms / 1000)
+
+    def execute_until(
+        self, until: float, *requests: Request, may_connect: bool = True
+    ) -> list[Any]:
+        """Like `execute`, for a step of an operation whose `deadline` is `until`."""
         if sys.is_finalizing():
             raise self._not_connected()  # the thread that reads replies is gone
-        until = (
-            clock.monotonic() + (self.deadline_ms if deadline_ms is None else deadline_ms) / 1000
-        )
         session_client = self._connected_client(until, may_connect=may_connect)
         sent_at = clock.monotonic()
+        if sent_at >= until:
+            raise StoreUnavailable(
+                f"ZooKeeper store {self.alias!r}: the call did not finish before its deadline.",
+                store=self.alias,
+                reason="deadline exceeded",
+            )
         pending = [BlockingReplySlot() for _ in requests]
         for request, each in zip(requests, pending, strict=True):
             session_client.send(request, each)
@@ -430,8 +446,11 @@ class _SessionClient:
         whether the server has stopped replying.
         """
         while not pending.wait(min(until - clock.monotonic(), self._session_s / SILENCE_CHECKS)):
+            overdue_s = clock.monotonic() - until
+            if pending.wait(min(overdue_s, CATCH_UP_S)):
+                break
             self._record_silence(sent_at)
-            if clock.monotonic() >= until:
+            if overdue_s >= 0:
                 raise KazooTimeoutError
         if pending.has_server_reply():
             self._record_reply(sent_at)

@@ -7,8 +7,9 @@ import pytest
 
 from coordination import counter, lock, registry
 from coordination.doctor import zookeeper_rabbitmq
-from coordination.exceptions import CoordinationError
+from coordination.exceptions import CoordinationError, StoreUnavailable
 from coordination.membership.stores.backends import member_store
+from coordination.runtime import clock, deadlines
 from tests.support.connections.own_zookeeper import OwnZooKeeper
 from tests.support.deadlines import within
 from tests.support.locks.zookeeper_store import frozen, root, use
@@ -48,6 +49,13 @@ def test_holder_learns_of_a_silent_server_before_the_granted_session_ends(server
             while grant.lost is None:
                 threads.submit(read)
                 pass_time(0.25)
+
+
+def test_deadline_of_the_enclosing_call_applies(server):
+    counter("stock").add(1)
+    with pytest.raises(StoreUnavailable):
+        deadlines.run(lambda: counter("stock").add(1), until=clock.monotonic())
+    assert counter("stock").get() == 1
 
 
 def test_member_lease_and_doctor_use_the_latest_granted_session_timeout(server):

@@ -26,6 +26,7 @@ from coordination.connections.zookeeper.requests import (
     Multi,
     Request,
     SetData,
+    Stat,
     Step,
 )
 from coordination.connections.zookeeper.store import ZooKeeperStore
@@ -73,13 +74,13 @@ CACHE_SIZE = 1_000
 
 
 class _RegisterNode(NamedTuple):
-    """A register's Paxos state and the version of its znode (-1 if the znode does not exist)."""
+    """A register's Paxos state and the version of its znode (None if there is no znode)."""
 
     state: AcceptorState
-    version: int
+    version: int | None
 
 
-MISSING_NODE = _RegisterNode(AcceptorState(), -1)
+MISSING_NODE = _RegisterNode(AcceptorState(), None)
 
 
 class ZooKeeperAcceptor:
@@ -150,16 +151,19 @@ class ZooKeeperAcceptor:
         if isinstance(reply, RejectedReply):
             return None
         requests = (Multi((check, _write_step(path, after, node))),)
-        return _PlannedRequest(path, requests, reply, _RegisterNode(after, node.version + 1))
+        return _PlannedRequest(path, requests, reply, after)
 
-    def cache_state(self, path: str, node: _RegisterNode) -> None:
+    def cache_state(self, path: str, state: AcceptorState, written: Stat | str) -> None:
         """Remember the Paxos state that was just written to the register at `path`.
 
-        The next request for that register then need not read it from ZooKeeper first.
+        The next request for that register then need not read it from ZooKeeper first. `written` is
+        the result of the write: a Stat, or the path of a new node.
         """
         if len(self._cache) >= CACHE_SIZE:
             self._cache.clear()
-        self._cache[path] = node
+        self._cache[path] = _RegisterNode(
+            state, written.version if isinstance(written, Stat) else 0
+        )
 
     def invalidate_cache(self, path: str) -> None:
         """Drop the cached state of the register at `path`, and the acceptor's cached identity.
@@ -275,11 +279,11 @@ class ZooKeeperAcceptor:
                 return reply
             (result,) = send(Multi((read.check, _write_step(path, after, node))))
             if not isinstance(result, ZooKeeperRefused):
-                self.cache_state(path, _RegisterNode(after, node.version + 1))
+                self.cache_state(path, after, result[-1])
                 return reply
             if result.index == 0:
                 self._identity.cached = None
-            elif result.error_code == "NoNode" and node.version < 0:
+            elif result.error_code == "NoNode" and node.version is None:
                 make_parents(path, send)
                 continue
             node = None
@@ -308,7 +312,7 @@ class _PlannedRequest(NamedTuple):
     """The ZooKeeper operations for one Paxos request, built from the register's cached state.
 
     The write succeeds only if the cached state is still current. In that case, `reply` is the
-    acceptor's reply and `node` is the register's new state.
+    acceptor's reply and `state` is the register's new state.
     """
 
     path: str
@@ -317,7 +321,7 @@ class _PlannedRequest(NamedTuple):
     """The acceptor's reply if the write succeeds. None for a read, whose reply comes from the
     server.
     """
-    node: _RegisterNode | None
+    state: AcceptorState | None
 
 
 class _PendingZooKeeperRequest:
@@ -352,16 +356,16 @@ class _PendingZooKeeperRequest:
         replies: list[AcceptorReply] = []
         response = iter(self._sent.replies())
         is_stale = False
-        for path, _, reply, node in self._plans:
+        for path, _, reply, state in self._plans:
             result = next(response)
             read = next(response) if reply is None else None
             if isinstance(result, ZooKeeperRefused):
                 is_stale = True
                 self._acceptor.invalidate_cache(path)
-            elif reply is None or node is None:
+            elif reply is None or state is None:
                 replies.append(ReadReply(_decode_node(read).state.accepted))
             else:
-                self._acceptor.cache_state(path, node)
+                self._acceptor.cache_state(path, state, result[-1])
                 replies.append(reply)
         return None if is_stale else replies
 
@@ -403,7 +407,7 @@ def _write_step(path: str, after: AcceptorState, node: _RegisterNode) -> Step:
 
     The operation fails if the register's node has changed since `node` was read.
     """
-    if node.version < 0:
+    if node.version is None:
         return Create(path=path, data=_encode_state(after))
     return SetData(path, _encode_state(after), node.version)
 

@@ -30,8 +30,6 @@ from coordination.connections.zookeeper.requests import (
 )
 from coordination.connections.zookeeper.store import ZooKeeperStore
 from coordination.consensus.stores.zookeeper.register_tree import SendRequests, make_parents
-from coordination.exceptions import StoreUnavailable
-from coordination.runtime import clock
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -147,22 +145,13 @@ class DeadlineSender:
 
     def __init__(self, store: ZooKeeperStore, deadline_ms: int) -> None:
         self._store = store
-        self._until = clock.monotonic() + deadline_ms / 1000
+        self._until = store.deadline(deadline_ms)
         self._has_sent = False
 
     def __call__(self, *requests: Any) -> list[Any]:
         """Send the requests and return their replies. Raises the store's errors."""
-        left_ms = int((self._until - clock.monotonic()) * 1000)
-        if left_ms <= 0:
-            raise StoreUnavailable(
-                f"ZooKeeper store {self._store.alias!r}: the call did not finish before its "
-                "deadline.",
-                store=self._store.alias,
-            )
         # Only the first request may connect. If the store was closed since then, a new connection
         # would never be closed.
-        replies = self._store.execute(
-            *requests, deadline_ms=left_ms, may_connect=not self._has_sent
-        )
+        replies = self._store.execute_until(self._until, *requests, may_connect=not self._has_sent)
         self._has_sent = True
         return replies

@@ -130,8 +130,8 @@ class _ZooKeeperRegisterCall:
     def __init__(
         self, registers: ZooKeeperRegisters, register: Register, deadline_ms: int | None
     ) -> None:
-        limit = registers.deadline_ms if deadline_ms is None else deadline_ms
-        self._until = clock.monotonic() + limit / 1000
+        limit_ms = registers.deadline_ms if deadline_ms is None else deadline_ms
+        self._until = registers._store.deadline(limit_ms)
         self._registers = registers
         self._register = register
         self._path = registers._tree.path(register)
@@ -153,8 +153,7 @@ class _ZooKeeperRegisterCall:
                     raise
                 if self._left_ms() <= 0:
                     raise unknown from error
-            if self._left_ms() <= 0:
-                assert unknown is not None
+            if unknown is not None and self._left_ms() <= 0:
                 raise unknown
             time.sleep(RETRY_DELAY_S)
 
@@ -186,13 +185,7 @@ class _ZooKeeperRegisterCall:
                 return None
 
     def _send(self, *requests: Any) -> list[Any]:
-        store, left_ms = self._registers._store, self._left_ms()
-        if left_ms <= 0:
-            raise StoreUnavailable(
-                f"ZooKeeper store {store.alias!r}: the call did not finish before its deadline.",
-                store=store.alias,
-            )
-        return store.execute(*requests, deadline_ms=left_ms)
+        return self._registers._store.execute_until(self._until, *requests)
 
     def _left_ms(self) -> int:
         return int((self._until - clock.monotonic()) * 1000)

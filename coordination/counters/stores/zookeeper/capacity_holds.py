@@ -169,13 +169,9 @@ class _HoldCall(CounterCall):
         while True:
             try:
                 hold_state = self._settle_once(decide)
-            except OutcomeUnknown as unknown:
-                if self._left_ms() <= 0:
-                    raise
-                hold_state, self._sent = None, self._sent or unknown.applied is None
+            except OutcomeUnknown:
+                hold_state, self._sent = None, True
             except ReplyLost:
-                if self._left_ms() <= 0:
-                    raise
                 hold_state = None
             except StoreUnavailable as error:
                 if self._sent:
@@ -200,7 +196,7 @@ class _HoldCall(CounterCall):
         branch = self._call.id
         if branch in snapshot.state.held:
             return HoldState.APPLIED if snapshot.state.held[branch] is None else None
-        stored = self._stored_result(self._call, snapshot) if snapshot.version >= 0 else None
+        stored = None if snapshot.version is None else self._stored_result(self._call, snapshot)
         if stored is None:
             return None
         return HoldState.APPLIED if stored.status is ChangeStatus.DONE else HoldState.CANCELLED

@@ -99,8 +99,8 @@ class CounterNodeSnapshot(NamedTuple):
     """The contents of a counter's ZooKeeper node at the time it was read."""
 
     state: CounterNode
-    version: int
-    """The node's ZooKeeper version, or -1 if the node does not exist."""
+    version: int | None
+    """The node's ZooKeeper version, or None if the node does not exist."""
     written_ms: int
 
 
@@ -139,7 +139,7 @@ class ZooKeeperCounter:
         """Apply the changes independently, one after the other."""
         results: list[ChangeResult | CoordinationError] = []
         # The whole batch shares one deadline. Changes after it are not sent.
-        until = clock.monotonic() + self._store.deadline_ms / 1000
+        until = self._store.zookeeper.deadline(self._store.deadline_ms)
         for change in changes:
             try:
                 call = CounterCall(self._store, self._rules, self._path, until=until)
@@ -176,7 +176,7 @@ class CounterCall:
         self._store = store
         self._rules = rules
         self._path = path
-        self._until = until or clock.monotonic() + store.deadline_ms / 1000
+        self._until = until or store.zookeeper.deadline(store.deadline_ms)
         self._in_doubt: dict[int, ChangeResult] = {}
         """The attempted writes that may have been applied although no reply arrived.
 
@@ -207,7 +207,7 @@ class CounterCall:
         """Read the counter's node. A counter that was never written has its initial value."""
         _, reply = self._execute(Sync(self._path), GetData(self._path))
         if isinstance(reply, ZooKeeperRefused):
-            return CounterNodeSnapshot(CounterNode(value=self._rules.initial), -1, 0)
+            return CounterNodeSnapshot(CounterNode(value=self._rules.initial), None, 0)
         data, stat = reply
         value, version, calls, since_ms, *holds = json.loads(data)
         held = holds[0] if holds else {}
@@ -275,7 +275,7 @@ class CounterCall:
         new: CounterNode,
         result: ChangeResult,
     ) -> list[Step]:
-        path, fresh = self._path, snapshot.version < 0
+        path, fresh = self._path, snapshot.version is None
         steps: list[Step] = [Create(path=path, data=new.packed())]
         if fresh:
             steps += [Create(path=f"{path}/e"), Create(path=f"{path}/o")]
@@ -364,14 +364,7 @@ class CounterCall:
         return [] if isinstance(listed, ZooKeeperRefused) else list(listed[0])
 
     def _execute(self, *requests: Any) -> list[Any]:
-        left_ms = self._left_ms()
-        if left_ms <= 0:
-            raise StoreUnavailable(
-                f"Store {self._store.alias!r}: the call on counter {self._rules.name!r} timed out.",
-                name=self._rules.name,
-                store=self._store.alias,
-            )
-        return self._store.zookeeper.execute(*requests, deadline_ms=left_ms)
+        return self._store.zookeeper.execute_until(self._until, *requests)
 
     def _pause(self, conflicts: int) -> None:
         wait_ms = pause_ms(conflicts, base_ms=BASE_MS, cap_ms=CAP_MS)

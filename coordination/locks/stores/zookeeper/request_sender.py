@@ -38,8 +38,7 @@ class ZooKeeperOperation:
         self._store = store
         self._tree = tree
         self.clock = clock
-        allowed_ms = store.deadline_ms if deadline_ms is None else deadline_ms
-        self._until = monotonic() + allowed_ms / 1000
+        self._until = store.deadline(deadline_ms)
         self._opens = opens
         self._applied = False
 
@@ -51,7 +50,7 @@ class ZooKeeperOperation:
         while True:
             sent_at = monotonic()
             try:
-                replies = self._execute(requests)
+                replies = self._store.execute_until(self._until, *requests, may_connect=self._opens)
             except ReplyLost:
                 # These requests were reads, so retry them. The connection may be back with the same
                 # session.
@@ -66,17 +65,6 @@ class ZooKeeperOperation:
                 self._applied = True
                 self._update_clock(reply, sent_at)
         return replies
-
-    def _execute(self, requests: Sequence[Request]) -> list[Any]:
-        left_ms = int((self._until - monotonic()) * 1000)
-        if left_ms <= 0:
-            raise StoreUnavailable(
-                f"Store {self._store.alias!r}: the lock operation did not finish within its "
-                "deadline.",
-                store=self._store.alias,
-                reason="deadline exceeded",
-            )
-        return self._store.execute(*requests, deadline_ms=left_ms, may_connect=self._opens)
 
     def send_one(self, request: Request) -> Any:
         """Send one request and return its reply. Unlike `send()`, raise the error if it is

@@ -27,7 +27,6 @@ from coordination.connections.zookeeper.requests import (
     with_ancestors,
 )
 from coordination.connections.zookeeper.store import SessionState, ZooKeeperStore
-from coordination.exceptions import StoreUnavailable
 from coordination.membership.core.types import HeartbeatReply, Member, MemberSnapshot
 from coordination.runtime import clock
 
@@ -86,7 +85,7 @@ class _RingOperation:
     def __init__(self, store: ZooKeeperStore, path: str, *, deadline_ms: int) -> None:
         self._store = store
         self._path = path
-        self._deadline = clock.monotonic() + deadline_ms / 1000
+        self._deadline = store.deadline(deadline_ms)
 
     def ensure_node(self, me: Member) -> bool:
         """Create or replace the member's ephemeral node, unless another process holds the name.
@@ -154,14 +153,7 @@ class _RingOperation:
         return f"{self._path}/{quote_node_name(me.name)}"
 
     def _send(self, *requests: Request) -> list[Any]:
-        remaining_ms = int((self._deadline - clock.monotonic()) * 1000)
-        if remaining_ms <= 0:
-            raise StoreUnavailable(
-                f"Store {self._store.alias!r}: the membership operation did not finish within "
-                "its deadline.",
-                store=self._store.alias,
-            )
-        return self._store.execute(*requests, deadline_ms=remaining_ms)
+        return self._store.execute_until(self._deadline, *requests)
 
 
 def _serialize_member(me: Member) -> bytes:

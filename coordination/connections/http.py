@@ -2,8 +2,8 @@
 
 It sends only POST, follows no redirects and keeps connections alive. Clients such as urllib3 and
 httpx apply their timeout to each socket read, so a server that trickles bytes can block their
-caller indefinitely. Here every wait ends at the request's deadline, except for the DNS lookup,
-which has the system's timeout. `http.client` is used only to parse the response.
+caller indefinitely. Here every wait ends at the request's deadline. `http.client` is used only
+to parse the response.
 """
 
 import io
@@ -12,21 +12,24 @@ import socket
 import ssl
 from collections import deque
 from collections.abc import Mapping
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from functools import lru_cache
 from http.client import HTTPException, HTTPResponse
-from typing import cast
+from typing import Any, cast
 from urllib.parse import SplitResult, urlsplit
 
 from coordination import runtime
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
+from coordination.runtime.wakeup import Wakeup
 
 REPLY_BYTES_MAX = 64 * 1024
 IDLE_MAX = 8
 """The most idle connections kept for one server."""
 IDLE_S = 30.0
 """How long an idle connection is reused. Many servers close theirs after a minute."""
+CATCH_UP_S = 0.25
+"""How long a caller that was stalled past its deadline may read a response that has arrived."""
 
 
 class NoHttpReply(Exception):
@@ -81,11 +84,14 @@ class _DeadlineReader(io.RawIOBase):
     def __init__(self, sock: socket.socket, until: float) -> None:
         self._socket, self._until = sock, until
         self.has_data = False
+        self._is_late = False
 
     def readable(self) -> bool:
         return True
 
     def readinto(self, buffer: memoryview) -> int:  # type: ignore[override]
+        if not self._is_late and (now := clock.monotonic()) >= self._until:
+            self._is_late, self._until = True, now + CATCH_UP_S
         self._socket.settimeout(_seconds_left(self._until))
         size = self._socket.recv_into(buffer)
         self.has_data = self.has_data or size > 0
@@ -160,6 +166,7 @@ def post(
     """
     parts = urlsplit(url)
     request = _request(parts, body, headers)
+    until = deadlines.cap(until)
     try:
         idle = _pool.take(_origin(parts, ca))
         if idle is not None:
@@ -251,20 +258,41 @@ def _connect(origin: Origin, until: float) -> socket.socket:
 def _connect_tcp(host: str, port: int, until: float) -> socket.socket:
     """Connect to the first of the host's addresses that accepts, within the deadline."""
     last_error: OSError | None = None
-    for family, kind, protocol, _name, address in socket.getaddrinfo(
-        host, port, type=socket.SOCK_STREAM
-    ):
-        sock = socket.socket(family, kind, protocol)
+    addresses = _resolve(host, port, until)
+    for index, (family, kind, protocol, _name, address) in enumerate(addresses):
         try:
-            sock.settimeout(_seconds_left(until))
-            sock.connect(address)
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            with ExitStack() as on_error:
+                sock = on_error.enter_context(socket.socket(family, kind, protocol))
+                # An address that drops packets must leave time for the others.
+                sock.settimeout(_seconds_left(until) / (len(addresses) - index))
+                sock.connect(address)
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                on_error.pop_all()
+                return sock
         except OSError as error:
-            sock.close()
             last_error = error
-        else:
-            return sock
     raise last_error or OSError(f"{host} has no address")
+
+
+def _resolve(host: str, port: int, until: float) -> list[Any]:
+    """Return the host's addresses. The lookup runs in a thread, because it takes no timeout."""
+    results: list[list[Any] | Exception] = []
+    done = Wakeup()
+
+    def look_up() -> None:
+        try:
+            results.append(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
+        except (OSError, ValueError) as error:
+            results.append(error)
+        done.notify()
+
+    left_s = _seconds_left(until)
+    runtime.start_thread(look_up, "concord-dns", joined=False)
+    if not done.wait(left_s):
+        raise TimeoutError("the DNS lookup timed out")
+    if isinstance(results[0], Exception):
+        raise results[0]
+    return results[0]
 
 
 def _seconds_left(until: float) -> float:

@@ -3,6 +3,7 @@
 Also applies backpressure when the journal (the changes not yet in the database) is full.
 """
 
+import logging
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any
@@ -21,6 +22,8 @@ from coordination.exceptions import (
 from coordination.runtime import clock
 from coordination.runtime.retry import pause_ms
 
+logger = logging.getLogger(__name__)
+
 RETRY_MS, RETRY_MS_MAX = 5, 200
 """The first and the longest retry delay of a write that waits for space in a full journal."""
 
@@ -38,8 +41,14 @@ def durability_errors(store: RedisStore, durability: Durability, *, at: str) -> 
     StoreUnavailable if the server does not respond.
     """
     facts = _read_config(store, at)
-    policy = facts.get("maxmemory-policy", "noeviction")
-    if policy.startswith("allkeys"):
+    policy = facts["maxmemory-policy"]
+    if policy.startswith("unknown"):
+        logger.warning(
+            "%s hides its maxmemory-policy. Make sure that it is noeviction or volatile-lru, or "
+            "Redis can evict a write-back cache's journal.",
+            store.address,
+        )
+    elif policy.startswith("allkeys"):
         yield (
             f"{store.address} can evict journal entries when it runs out of memory "
             f"(maxmemory-policy {policy}). Set the policy to noeviction or volatile-lru."
@@ -64,21 +73,25 @@ def durability_errors(store: RedisStore, durability: Durability, *, at: str) -> 
 
 def _read_config(store: RedisStore, at: str) -> Mapping[str, str]:
     config: dict[str, str] = {}
-    for name in ("maxmemory-policy", "appendonly", "appendfsync"):
+    names, reason = ("maxmemory-policy", "appendonly", "appendfsync"), "CONFIG GET omits it"
+    for name in names:
         try:
             reply = store.call_at_key(at, "CONFIG", "GET", name)
         except CoordinationError as error:
             if not is_rejection(error):
                 raise
-            # Hosted servers may deny CONFIG GET. INFO has two of the three settings.
-            return _config_from_info(server_info(store, at=at), f"unknown: {error}")
+            reason = str(error)
+            break
         config |= {reply[0].decode(): reply[1].decode()} if reply else {}
-    return config
+    if len(config) == len(names):
+        return config
+    # Hosted servers may deny CONFIG GET or hide settings from it. INFO has two of the three.
+    return {**_config_from_info(server_info(store, at=at), f"unknown: {reason}"), **config}
 
 
 def _config_from_info(facts: Mapping[str, str], unknown: str) -> Mapping[str, str]:
     return {
-        "maxmemory-policy": facts.get("maxmemory_policy", "noeviction"),
+        "maxmemory-policy": facts.get("maxmemory_policy", unknown),
         "appendonly": {"1": "yes", "0": "no"}.get(facts.get("aof_enabled", ""), unknown),
         "appendfsync": unknown,
     }

@@ -30,6 +30,7 @@ pytestmark = pytest.mark.django_db(transaction=True)
 
 @pytest.fixture(autouse=True)
 def row() -> None:
+    Group.objects.all().delete()  # a new database has the groups that migrations create
     Group.objects.create(pk=1, name="old")
 
 

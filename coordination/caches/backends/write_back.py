@@ -12,6 +12,7 @@ from typing import Any, ClassVar, TypeVar
 
 from django.core.cache.backends.base import default_key_func
 from django.db import Error as DatabaseError
+from django.db import connections
 
 from coordination.caches.backends.coherent import CoherentCache
 from coordination.caches.client.keys import base_prefix
@@ -197,24 +198,23 @@ class WriteBackTiers(Tiers):
         with tenants.activated({}):
             return (
                 run_outside_transaction(step, using=self.source_adapter.using)
-                if self._in_transaction()
+                if self._in_transaction(self.source_adapter.using)
                 else step()
             )
 
     def _load(self, keys: Sequence[bytes]) -> Mapping[bytes, bytes]:
-        # Uncommitted rows must not be cached, because other processes would read them.
+        # Neither uncommitted rows nor those of an old snapshot may be cached for other processes.
+        # A custom source may read any database.
         load = partial(self.source_adapter.load, keys)
         return (
             run_outside_transaction(load, using=self.source_adapter.using)
-            if self._in_transaction()
+            if any(self._in_transaction(each.alias) for each in connections.all(True))
             else load()
         )
 
-    def _in_transaction(self) -> bool:
+    def _in_transaction(self, using: str) -> bool:
         # Another connection would not see the rows of a TestCase, which never commits.
-        return in_transaction(self.source_adapter.using) and not is_innermost(
-            self.source_adapter.using
-        )
+        return in_transaction(using) and not is_innermost(using)
 
 
 class WriteBackCache(CoherentCache):

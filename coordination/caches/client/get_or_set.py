@@ -27,8 +27,10 @@ from coordination.caches.client.tiers import InFlightComputation, Tiers, uncance
 from coordination.caches.core.types import LocalCopy
 from coordination.caches.stores.redis.compute_leases import ComputeLease, LeaseStatus
 from coordination.caches.stores.redis.store import ABSENT
+from coordination.connections.django_db import snapshots
+from coordination.connections.thread_pools import has_sync_caller, run_in_orm_thread
 from coordination.exceptions import CoordinationError, DecryptionFailed, InvalidArgument
-from coordination.runtime import clock, timeouts
+from coordination.runtime import clock, deadlines, timeouts
 from coordination.security.encryption import for_logging
 
 logger = logging.getLogger(__name__)
@@ -43,6 +45,15 @@ DURATIONS_MAX = 50_000
 
 class RedisCall(NamedTuple):
     """A step that the `get_or_set` generator yields to have a blocking Redis call executed."""
+
+    call: Callable[[], Any]
+
+
+class TransactionCall(NamedTuple):
+    """A step that the `get_or_set` generator yields to inspect the caller's open transactions.
+
+    Its result is None if the caller cannot have any.
+    """
 
     call: Callable[[], Any]
 
@@ -62,7 +73,7 @@ class ComputeValue(NamedTuple):
     """
 
 
-GetOrSetSteps = Generator[RedisCall | WaitFor | ComputeValue, Any, Any]
+GetOrSetSteps = Generator[RedisCall | TransactionCall | WaitFor | ComputeValue, Any, Any]
 
 
 class FillRequest(NamedTuple):
@@ -84,6 +95,7 @@ class GetOrSet:
     def __init__(self, tiers: Tiers) -> None:
         self._tiers = tiers
         self._leases = tiers.leases
+        snapshots.track_transactions()
 
     def steps(self, request: FillRequest) -> GetOrSetSteps:
         """Yield the steps that read or compute a value, and return the value."""
@@ -175,7 +187,7 @@ class GetOrSet:
             lease = yield from self._acquire_lease(name, number)
             if lease.status in (LeaseStatus.ACQUIRED, LeaseStatus.BYPASS):
                 flight.is_stored = lease.status is LeaseStatus.ACQUIRED
-                return (yield from self._compute(request, lease.token))
+                return (yield from self._compute(request, lease.token, flight))
             if (previous := self._servable_copy(request)) is not None:
                 return self._value_of(previous)
             if lease.status is LeaseStatus.HELD_BY_OTHER:
@@ -210,7 +222,9 @@ class GetOrSet:
                 yield RedisCall(lambda: self._release_lease(name, acquired[0].token))
             raise
 
-    def _compute(self, request: FillRequest, token: str) -> GetOrSetSteps:
+    def _compute(
+        self, request: FillRequest, token: str, flight: InFlightComputation
+    ) -> GetOrSetSteps:
         name, previous = request.name, request.previous
         started_at = clock.monotonic()
         try:
@@ -227,9 +241,32 @@ class GetOrSet:
         if len(self._tiers.compute_durations) >= DURATIONS_MAX:
             self._tiers.compute_durations.clear()
         self._tiers.compute_durations[name] = clock.monotonic() - started_at
-        if token:
+        if not token:
+            return value
+        flight.is_stored = False
+        try:
+            flight.is_stored = yield from self._has_read_current_rows(name)
+        finally:
+            if not flight.is_stored:
+                yield RedisCall(lambda: self._release_lease(name, token))
+        if flight.is_stored:
             yield RedisCall(lambda: self._store_result(request, value, token))
         return value
+
+    def _has_read_current_rows(self, name: bytes) -> GetOrSetSteps:
+        """Return whether the caller's transactions saw the rows of the key's latest invalidation.
+
+        The lease detects only later invalidations, but a snapshot can be older than the lease.
+        """
+
+        def read_at() -> float | None:
+            is_uncommitted = has_pending_deletion(self._tiers, name)
+            return -math.inf if is_uncommitted else snapshots.oldest_snapshot()
+
+        since = yield TransactionCall(read_at)
+        if since is None:
+            return True
+        return not (yield RedisCall(lambda: self._leases.may_have_changed(name, since=since)))
 
     def _store_result(self, request: FillRequest, value: Any, token: str) -> None:
         name, previous = request.name, request.previous
@@ -249,7 +286,7 @@ class GetOrSet:
 
     def _release_lease(self, name: bytes, token: str) -> None:
         try:
-            self._leases.release(name, token)
+            deadlines.run_cleanup(lambda: self._leases.release(name, token))
         except CoordinationError as error:
             logger.warning(
                 "Could not release the get_or_set lease of %r; it will expire: %s", name, error
@@ -285,7 +322,7 @@ def run_steps(steps: GetOrSetSteps, default: Callable[[], Any]) -> Any:
         send = steps.send
         try:
             match step:
-                case RedisCall(call):
+                case RedisCall(call) | TransactionCall(call):
                     result = call()
                 case WaitFor(done, seconds):
                     result = wait([done], seconds)
@@ -312,6 +349,8 @@ async def arun_steps(
             match step:
                 case RedisCall(call):
                     result = await run_blocking(call)
+                case TransactionCall(call):
+                    result = await run_in_orm_thread(call) if has_sync_caller() else None
                 case WaitFor(done, seconds):
                     await _wait_for(done, seconds)
                     result = None

@@ -249,8 +249,8 @@ async def test_cancellation_during_the_lease_request_releases_the_lease(
     computing = asyncio.create_task(cache.aget_or_set("key", lambda: "never"))
     assert await asyncio.to_thread(taken.wait, 30)
     computing.cancel()
+    go_on.set()
     with pytest.raises(asyncio.CancelledError):
         await computing
-    go_on.set()
     async with asyncio.timeout(30):
         assert await elsewhere.aget_or_set("key", lambda: "new") == "new"

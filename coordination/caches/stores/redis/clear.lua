@@ -5,5 +5,6 @@
 redis.call('DEL', KEYS[3])   -- needs no memory; after one write, Redis allows the rest when out of memory
 --#next_version
 redis.call('SET', KEYS[3], number)
+redis.call('HSET', CHANGES, 'all', micros(clock))
 redis.call('PUBLISH', ARGV[3], ARGV[4] .. head .. '\n' .. ARGV[6])
 return number

@@ -11,6 +11,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from coordination.caches.stores.redis.store import RedisValueStore, lua_source
+from coordination.runtime import clock
 
 COMPUTE_MAX_MS = 600_000
 """The longest time that a `get_or_set` computation may take for its result to be cached."""
@@ -54,6 +55,7 @@ class ComputeLeaseStore:
         self._values = values
         self._acquire = values.store.script(lua_source("acquire_lease"))
         self._release = values.store.script(lua_source("release_lease"))
+        self._unchanged_for = values.store.script(lua_source("unchanged_for"))
 
     def acquire(self, key: bytes, *, lease_ms: int, previous: int | None) -> ComputeLease:
         """Request the lease that makes this caller the only one to compute the key's value.
@@ -72,6 +74,14 @@ class ComputeLeaseStore:
                 return ComputeLease(LeaseStatus.HELD_BY_OTHER, remaining_ms=details[0])
             case other:
                 return ComputeLease(other)
+
+    def may_have_changed(self, key: bytes, *, since: float) -> bool:
+        """Return whether the key may have been changed or deleted since a monotonic time.
+
+        Only durations are compared, so the clocks of this host and of Redis need not agree.
+        """
+        unchanged_us: int = self._unchanged_for(self._values.keys_of(key), (key,))
+        return clock.monotonic() - unchanged_us / 1_000_000 >= since
 
     def release(self, key: bytes, token: str) -> None:
         """Give up the lease to compute a key's value without storing a result.

@@ -9,6 +9,10 @@ local token, number = string.match(lease, '^(%S+) (%S+)')
 if token ~= ARGV[7] then return false end
 local cleared = redis.call('GET', KEYS[3])
 if cleared and tonumber(number) < tonumber(cleared) then return false end
+-- Redis may have evicted KEYS[3]. Unlike that key, a missing generation rejects the result.
+local granted_in = string.match(token, '@(%d+)$')
+--#change_times
+if granted_in and granted_in ~= redis.call('HGET', CHANGES, 'all') then return false end
 local function set()
 --#set
 end

@@ -7,3 +7,7 @@ end
 -- Reading the number back is faster than formatting it in Lua.
 local number = redis.call('GET', KEYS[2])
 local head = number .. ' ' .. clock[1] .. ' ' .. clock[2]
+--#change_times
+if redis.call('HSET', CHANGES, field_of(ARGV[6]), micros(clock)) == 1 then
+    redis.call('HSETNX', CHANGES, 'all', micros(clock))
+end

@@ -34,7 +34,7 @@ PAGE = 1_000
 HEADER_BYTES = 48
 """An upper limit on the size of the version header that starts each value in Redis."""
 ABSENT, PRESENT = "absent", "present"
-_FRAGMENTS = ("set", "delete", "current_value", "allow_when_oom", "next_version")
+_FRAGMENTS = ("set", "delete", "current_value", "allow_when_oom", "next_version", "change_times")
 _HERE = Path(__file__).parent
 
 

@@ -14,6 +14,7 @@ from django_redis.util import default_reverse_key
 from coordination.caches.backends.coherent import CoherentCache
 from coordination.caches.client.get_or_set import GetOrSetSteps
 from coordination.caches.client.ignore_exceptions import compute_despite_outage, ignorable
+from coordination.caches.client.legacy_keys import legacy_patterns
 from coordination.caches.client.tiers import Tiers
 from coordination.caches.client.unsupported_django_redis import reject_client
 from coordination.caches.stores.redis.django_redis_fallback import (
@@ -103,7 +104,6 @@ class WriteNotifyCache(CoherentCache):
     atouch = ignorable(CoherentCache.atouch)
     aincr = ignorable(CoherentCache.aincr)
     adecr = ignorable(CoherentCache.adecr)
-    clear = ignorable(CoherentCache.clear)
     aclear = ignorable(CoherentCache.aclear)
 
     def get_or_set_steps(
@@ -153,6 +153,15 @@ class WriteNotifyCache(CoherentCache):
     ) -> int:
         """Delete several values, 1,000 per round trip. Return how many existed."""
         return sum(self.tiers.delete_many([self._name(key, version) for key in keys]))
+
+    @ignorable
+    def clear(self) -> None:
+        """Delete every value of this cache, including the entries that django-redis left."""
+        super().clear()
+        values = self.tiers.values
+        patterns = legacy_patterns(self, has_django_redis_settings=values.has_django_redis_settings)
+        if patterns is not None:
+            values.remove_legacy(*patterns)
 
     @ignorable
     def incr(

@@ -448,7 +448,12 @@ class Tiers:
 
     def clear(self) -> None:
         """Delete every value of this cache from Redis, and drop this process's local copies."""
-        for shard, number in enumerate(self.values.clear()):
+        try:
+            numbers = self.values.clear()
+        except OutcomeUnknown:
+            self.near.clear()
+            raise
+        for shard, number in enumerate(numbers):
             self._advance_ticket(shard, number)
         self.near.clear()
 

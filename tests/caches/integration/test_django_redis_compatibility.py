@@ -5,7 +5,7 @@ import pickle
 import socket
 import zlib
 from datetime import timedelta
-from uuid import uuid4
+from uuid import NAMESPACE_OID, uuid4, uuid5
 
 import pytest
 from django.core.checks import run_checks
@@ -17,7 +17,7 @@ from redis.exceptions import LockError, LockNotOwnedError
 
 from coordination.caches import WriteNotifyCache
 from coordination.caches.stores.redis.store import RedisValueStore
-from coordination.exceptions import NotSupportedByStore, StoreUnavailable
+from coordination.exceptions import NotSupportedByStore, OutcomeUnknown, StoreUnavailable
 from tests.support.caches.backends import entry, location
 from tests.support.connections.own_redis import own_redis
 from tests.support.connections.redis_cluster import redis_cluster
@@ -194,6 +194,84 @@ def test_entries_of_django_redis_do_not_come_back(make):
 
     assert cache.get_many(keys) == {}
     assert cache.keys("*") == []
+
+
+def evict(cache, pattern="*"):
+    values = cache.tiers.values
+    for page in values.store.keys(f"{values.prefix}{pattern}"):
+        values.store.call("DEL", *page)
+
+
+def hashed(key, prefix, version):
+    return uuid5(NAMESPACE_OID, f"{prefix}:{version}:{key}").hex
+
+
+def test_cleared_entries_stay_gone_after_an_eviction_and_others_are_kept(make):
+    theirs, cache = make(RedisCache), make()
+    neighbor = make(RedisCache, KEY_PREFIX=f"{cache.key_prefix}:eu")
+    theirs.set_many({"text": "old", "number": 7})
+    theirs.set("text", "old", version=2)
+    neighbor.set("text", "kept")
+    locks = {token: cache.lock(f"lock:{token}", timeout=60) for token in (None, "worker-7")}
+    for token, lock in locks.items():
+        lock.acquire(token=token)
+
+    cache.clear()
+    evict(cache)
+
+    assert (cache.get_many(["text", "number"]), cache.get("text", version=2)) == ({}, None)
+    assert neighbor.get("text") == "kept"
+    assert all(lock.owned() for lock in locks.values())
+
+
+def test_entries_with_hashed_keys_stay_hidden_by_any_mark_and_can_be_deleted(make):
+    settings = {"KEY_FUNCTION": hashed, "options": CLIENT}
+    keys = [f"key:{number}" for number in range(20)]
+    make(RedisCache, **settings).set_many(dict.fromkeys(keys, "old"))
+    cache = make(**settings)
+
+    cache.clear()
+    evict(cache, "cleared:[1-9]*")
+    assert cache.get_many(keys) == {}
+
+    cache.delete_many(keys[:10])
+    cache.set_many(dict.fromkeys(keys[10:], "new"))
+    evict(cache)
+    with cache.reading("linearizable"):
+        assert cache.get_many(keys) == {}
+
+
+def test_clear_reports_values_that_an_eviction_can_bring_back(make, own_redis):
+    cache = make(at=own_redis.url)
+    with own_redis.client() as client:
+        client.config_set("maxmemory-policy", "allkeys-lru")
+        client.execute_command("ACL", "SETUSER", "default", "-scan")
+
+    with pytest.raises(OutcomeUnknown, match="could not be deleted"):
+        cache.clear()
+
+
+def test_result_computed_before_a_clear_is_not_stored_after_an_eviction(make):
+    cache = make()
+
+    def compute():
+        cache.clear()
+        evict(cache, "c*")
+        return "old"
+
+    cache.get_or_set("key", compute)
+
+    assert cache.get("key") is None
+
+
+def test_results_are_stored_after_the_eviction_of_sequence_numbers(make):
+    cache = make()
+    cache.clear()
+    evict(cache, "number:*")
+
+    cache.get_or_set("key", lambda: "new")
+
+    assert cache.get("key") == "new"
 
 
 def test_entries_are_ignored_in_a_cache_that_an_earlier_release_wrote_to(make):

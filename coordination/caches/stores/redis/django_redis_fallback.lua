@@ -16,22 +16,21 @@ local function change()
 --#change
 end
 
--- A release without this script left legacy entries in place when it deleted or wrote values.
--- They are outdated in a cache that it has written to, so only an unused cache takes them over.
-local function is_unused()
-    if redis.call('EXISTS', KEYS[2]) == 1 then return false end
-    local numbers = string.match(KEYS[2], '^(.*:)%d+$')
-    for shard = 0, 15 do
-        if redis.call('EXISTS', numbers .. shard) == 1 then return false end
-    end
-    return true
+local function exists_in_any_shard(key)
+    if redis.call('EXISTS', key) == 1 then return true end
+    local stem, keys = string.match(key, '^(.*:)%d+$'), {}
+    for shard = 0, 15 do keys[shard + 1] = stem .. shard end
+    return redis.call('EXISTS', unpack(keys)) > 0
 end
 
-local unused = is_unused()
+-- A release without this script left legacy entries in place when it deleted or wrote values.
+-- They are outdated in a cache that it has written to, so only an unused cache takes them over.
+local unused = not exists_in_any_shard(KEYS[2])
 local kind = redis.call('TYPE', LEGACY).ok
--- After clear(), no legacy entry is valid.
-local is_valid = kind ~= 'none' and redis.call('EXISTS', KEYS[3]) == 0
+local is_inherited = kind ~= 'none'
     and (unused or FROM_DJANGO_REDIS == '1' or redis.call('EXISTS', MARKER) == 1)
+-- After clear(), no legacy entry is valid. It marks every shard, but Redis may evict the marks.
+local is_valid = is_inherited and not exists_in_any_shard(KEYS[3])
 -- The token of cache.lock() is not a value: a copy would outlive the lock, and clear() keeps it.
 local is_lock = kind == 'string' and redis.call('STRLEN', LEGACY) == 32
     and string.match(redis.call('GET', LEGACY), '^%x+$') ~= nil
@@ -60,10 +59,12 @@ if payload and ttl ~= 0 and redis.call('EXISTS', KEYS[1]) == 0 then
 end
 
 local reply = change()
-if payload and reply and MODE ~= 'read' then redis.call('DEL', LEGACY) end
-if (is_valid or is_lock) and MODE == 'remove' then
+-- An entry that clear() has only hidden is deleted too, or it could come back after this change.
+if MODE == 'remove' then
+    if is_inherited or is_lock then redis.call('DEL', LEGACY) end
+    if is_valid or is_lock then reply = '1' .. string.sub(reply, 2) end
+elseif reply and MODE ~= 'read' and is_inherited and kind == 'string' and not is_lock then
     redis.call('DEL', LEGACY)
-    reply = '1' .. string.sub(reply, 2)
 end
 if (unused or is_valid) and redis.call('EXISTS', KEYS[2]) == 1 then redis.pcall('SET', MARKER, '') end
 return reply

@@ -5,6 +5,7 @@ read copies such a legacy entry with its expiry. The first write or deletion rem
 cannot come back. django_redis_fallback.lua decides which entries are still valid.
 """
 
+import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
@@ -83,6 +84,7 @@ class FallbackValueStore(RedisValueStore):
         self._unused_key = f"{self.prefix}nothing"
         self._copy_legacy = FallbackScript(self, "fetch", "read")
         self._read_ttl = FallbackScript(self, "fetch", "ttl")
+        self._remove_legacy = store.script(lua_source("remove_legacy"))
 
     def mutation_script(self, operation: str) -> Script:
         """Return the Lua script for an operation that changes values, such as "set".
@@ -127,6 +129,21 @@ class FallbackValueStore(RedisValueStore):
             for index, reply in zip(missing, copied, strict=True):
                 values[index] = None if reply is None else parse_stored(None, *reply)
         return values
+
+    def remove_legacy(self, glob: bytes, regex: re.Pattern[bytes]) -> None:
+        """Delete the entries of django-redis that `clear` has hidden and both patterns match."""
+        if not self.can_access_legacy_keys:
+            return
+        with self._deleting_hidden_values():
+            for page in self.store.keys(glob):
+                keys = [key for key in page if regex.fullmatch(key) and self.legacy_key(key) == key]
+                try:
+                    if keys:
+                        self._remove_legacy(keys)
+                except CoordinationError as error:
+                    if not _is_denied(error):
+                        raise
+                    return  # this cache cannot read the entries either
 
     def ttls_ms(self, keys: Sequence[bytes]) -> list[int]:
         """Return the PTTL of each key: milliseconds, `NO_EXPIRY` or `MISSING`."""

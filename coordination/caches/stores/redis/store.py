@@ -8,6 +8,7 @@ them.
 import logging
 import zlib
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -19,8 +20,9 @@ from coordination.caches.core.pubsub_messages import (
     notification_prefix,
 )
 from coordination.caches.core.types import StoredValue, ValueVersion
+from coordination.connections.redis.server_info import server_info
 from coordination.connections.redis.store import Argument, Command, RedisStore, Script
-from coordination.exceptions import CoordinationError
+from coordination.exceptions import CoordinationError, OutcomeUnknown
 
 logger = logging.getLogger(__name__)
 
@@ -240,8 +242,8 @@ class RedisValueStore:
         """Delete every value of this cache. Other keys in the Redis database are not affected.
 
         Each shard (group of keys) first records the sequence number of the clear, after which older
-        values count as missing. The values are then deleted to free the memory. Return those
-        sequence numbers, one for each shard.
+        values count as missing. The values are then deleted, because Redis may evict that record.
+        Return those sequence numbers, one for each shard.
         """
         calls = [
             (
@@ -256,18 +258,34 @@ class RedisValueStore:
             if isinstance(reply, CoordinationError):
                 raise reply
             cleared.append(reply)
-        try:
+        with self._deleting_hidden_values():
             for values in self.keys(self._value):
                 floors = [cleared[shard_of(value.removeprefix(self._value))] for value in values]
                 self._remove_cleared(values, floors)
+        return [int(number) for number in cleared]
+
+    @contextmanager
+    def _deleting_hidden_values(self) -> Iterator[None]:
+        """Log the block's error, or raise OutcomeUnknown if the hidden values can come back."""
+        try:
+            yield
         except CoordinationError as error:
-            # The values are already hidden, so the clear has succeeded.
+            policy = None
+            if not isinstance(error, OutcomeUnknown):  # do not wait for a silent server twice
+                with suppress(CoordinationError):
+                    policy = server_info(self.store, at=self.prefix).get("maxmemory_policy")
+            if policy is None or policy.startswith("allkeys"):
+                raise OutcomeUnknown(
+                    f"The values of {self.alias} are hidden, but could not be deleted, and come "
+                    f"back if Redis evicts the keys that hide them. Call clear() again: {error}",
+                    store=self.alias,
+                    reason=error.reason,
+                ) from error
             logger.warning(
                 "%s was cleared, but its old values could not be deleted and still use memory: %s",
                 self.alias,
                 error,
             )
-        return [int(number) for number in cleared]
 
     def keys_of(self, key: bytes) -> tuple[Argument, ...]:
         """Return the Redis keys that acquire_lease.lua and delete.lua need for one cache key."""

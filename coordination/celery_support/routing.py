@@ -9,13 +9,13 @@ from typing import Any
 
 from celery import Signature, current_app
 from celery.app.routes import Router
-from celery.exceptions import OperationalError, QueueNotFound
+from celery.exceptions import QueueNotFound
 
 from coordination import conf
-from coordination.celery_support import application, task_messages
+from coordination.celery_support import application, sending, task_messages
 from coordination.celery_support.default_routes import TASK_PREFIX
 from coordination.celery_support.task_messages import TaskCall
-from coordination.exceptions import InvalidArgument
+from coordination.exceptions import InvalidArgument, StoreUnavailable
 
 _DESTINATION = ("queue", "exchange", "exchange_type", "routing_key")
 
@@ -28,7 +28,7 @@ place of sending a message.
 
 
 def send_direct(name: str, kwargs: dict[str, Any], *, queue: str, **options: Any) -> None:
-    """Send an internal task to this queue and to no other. Raises OperationalError if that fails.
+    """Send an internal task to this queue and to no other. Raises as `sending.confirmed` does.
 
     If signing is on, the message is signed. A message for another project (a peer) is not signed
     again, because its content, `kwargs["sealed"]`, is signed already.
@@ -40,30 +40,17 @@ def send_direct(name: str, kwargs: dict[str, Any], *, queue: str, **options: Any
     if conf.current().signing is not None and "sealed" not in kwargs:
         call = TaskCall(args=(), kwargs=kwargs)
         options = task_messages.protect_message(name, call, options, encrypt=False)
-    try:
-        current_app.send_task(name, **options)
-    except _broker_errors() as error:
-        raise OperationalError(str(error)) from error
-
-
-def _broker_errors() -> tuple[type[Exception], ...]:
-    """Return the exception classes for connection and channel errors of the broker's client.
-
-    Celery does not wrap all of them in OperationalError. For example, it does not wrap the
-    NOT_FOUND error that RabbitMQ returns for a queue whose node is cut off from the cluster.
-    """
-    connection: Any = current_app.connection_for_write()
-    return (*connection.connection_errors, *connection.channel_errors)
+    sending.confirmed(lambda: current_app.send_task(name, **options), app=current_app)
 
 
 def direct_to(name: str) -> dict[str, Any]:
     """Return the `send_task` options that deliver a JSON message to the queue `name` only.
 
     The queue's definition comes from Celery's ``task_queues`` setting. A queue that is not listed
-    there gets Celery's defaults. Raises OperationalError if there is no broker.
+    there gets Celery's defaults. Raises StoreUnavailable if there is no broker.
     """
     if not can_reach_workers():
-        raise OperationalError(application.NO_BROKER)
+        raise StoreUnavailable(application.NO_BROKER)
     queues: Any = current_app.amqp.queues
     if not is_known(name):
         # Use a separate registry, so that the project's workers do not start consuming the queue.
@@ -109,17 +96,20 @@ def is_known(name: str) -> bool:
 
 
 def send_signature(payload: Mapping[str, Any], **options: Any) -> None:
-    """Send a stored Celery signature. A queue named in the signature overrides `task_routes`."""
+    """Send a stored Celery signature. Raises as `sending.confirmed` does.
+
+    A queue named in the signature overrides `task_routes`.
+    """
     runs_here = current_app.conf.task_always_eager and payload.get("task") in current_app.tasks
     if not runs_here and not _can_send_tasks():
-        raise OperationalError(application.NO_BROKER)
+        raise StoreUnavailable(application.NO_BROKER)
     signature: Signature[Any] = Signature.from_dict(dict(payload), app=current_app)
     # Chains and chords copy their options into the message, and a router is not serializable.
     if signature.options.get("queue") and not signature.get("subtask_type"):
         options["router"] = _named_queue_router()
     if str(signature.task).startswith(TASK_PREFIX) and task_messages.is_enabled():
         signature, options = _protected(signature.clone(options.pop("args", ())), options)
-    signature.apply_async(**options)
+    sending.confirmed(lambda: signature.apply_async(**options), app=current_app)
 
 
 def _protected(signature: Any, options: dict[str, Any]) -> tuple[Any, dict[str, Any]]:

@@ -1,12 +1,13 @@
 """Check that the Celery broker is reachable and is not a Redis Cluster."""
 
+from contextlib import closing
 from typing import Any
 
 from celery import current_app
-from celery.exceptions import OperationalError
 from django.core.checks import CheckMessage, Error, Warning  # noqa: A004
 
 from coordination.celery_support import application
+from coordination.connections.celery_broker import Broker
 from coordination.connections.redis.address import is_redis
 from coordination.doctor import Probe, failure_hint, failure_phrase
 from coordination.exceptions import CoordinationError
@@ -30,19 +31,20 @@ def probe(app: Any) -> Probe:
     """Open one connection to the app's broker. An unreachable broker is reported, not raised."""
     if application.has_malformed_broker_url(app):
         return Probe(name="broker", answered=False, detail=f"CELERY_BROKER_URL: {MALFORMED}")
-    with app.connection_for_write(connect_timeout=CONNECT_S) as connection:
-        address = connection.as_uri()
-        try:
-            connection.ensure_connection(max_retries=0, timeout=CONNECT_S)
-        except (OperationalError, OSError) as error:
-            reason = str(error) or type(error).__name__
-            message = Warning(
-                f"The broker {address} {failure_phrase(reason)}: {reason}",
-                hint=failure_hint(reason, "the broker", "CELERY_BROKER_URL"),
-                id="concord.W129",
-            )
-            return Probe(name="broker", answered=False, detail=reason, messages=(message,))
-        messages = (_cluster_error(address),) if _is_cluster(connection.as_uri(True)) else ()
+    template = app.connection_for_write()
+    address = template.as_uri()
+    try:
+        with closing(Broker(template)) as broker:
+            location = broker.read(lambda connection: connection.as_uri(True), timeout_s=CONNECT_S)
+    except CoordinationError as error:
+        reason = error.reason or str(error)
+        message = Warning(
+            f"The broker {address} {failure_phrase(reason)}: {reason}",
+            hint=failure_hint(reason, "the broker", "CELERY_BROKER_URL"),
+            id="concord.W129",
+        )
+        return Probe(name="broker", answered=False, detail=reason, messages=(message,))
+    messages = (_cluster_error(address),) if _is_cluster(location) else ()
     return Probe(name="broker", answered=True, detail=address, messages=messages)
 
 

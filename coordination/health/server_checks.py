@@ -4,7 +4,7 @@ Each check is cheap, has a deadline and reuses its connection.
 """
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -15,6 +15,7 @@ from django.db import connections
 
 from coordination import conf, registry
 from coordination.celery_support import application
+from coordination.connections.celery_broker import Broker
 from coordination.connections.django_db.errors import StatementError
 from coordination.connections.postgresql.pool import PostgreSQLPool
 from coordination.connections.redis.address import is_redis
@@ -238,45 +239,28 @@ class BrokerConnection:
 
     def __init__(self, app: Any) -> None:
         self._app = app
-        self._connection: Any = None
+        self._broker: Broker | None = None
         self.address = _address(str(app.conf.broker_write_url))
 
     def ping(self) -> None:
         """Ping a Redis or RabbitMQ broker. For any other broker, only open the connection."""
         if application.has_malformed_broker_url(self._app):
             raise StoreUnavailable(MALFORMED)
-        try:
-            if self._connection is None:
-                self._connect()
-            kind = self._connection.transport.driver_type
-            if kind == "redis":
-                client = self._connection.default_channel.client
-                client.ping()
-                with _only_write_rejections():
-                    client.set(_PROBE_KEY, "", xx=True)
-            elif kind == "amqp":
-                self._connection.channel().close()
-        except Exception:
-            self.close()
-            raise
-
-    def _connect(self) -> None:
-        limit_s = DEADLINE_MS / 1000
-        connection = self._connection = self._app.connection_for_write(connect_timeout=limit_s)
-        timeouts = {
-            "redis": {"socket_timeout": limit_s, "socket_connect_timeout": limit_s},
-            "amqp": {"read_timeout": limit_s, "write_timeout": limit_s},
-        }.get(connection.get_transport_cls().driver_type, {})
-        connection.transport_options = {**(connection.transport_options or {}), **timeouts}
-        # One attempt for each URL of a list of failover brokers.
-        others = max(0, len(connection.alt) - 1)
-        connection.ensure_connection(max_retries=others, interval_start=0, interval_step=0)
+        self._broker = self._broker or Broker(self._app.connection_for_write())
+        self._broker.read(_ping_broker, timeout_s=DEADLINE_MS / 1000)
 
     def close(self) -> None:
         """Close the connection. Never raises."""
-        connection, self._connection = self._connection, None
-        if connection is not None:
-            with suppress(Exception):  # each broker's client has its own errors
-                connection.release()
-            with suppress(Exception):
-                connection.collect()
+        if self._broker is not None:
+            self._broker.close()
+
+
+def _ping_broker(connection: Any) -> None:
+    kind = connection.transport.driver_type
+    if kind == "redis":
+        client = connection.default_channel.client
+        client.ping()
+        with _only_write_rejections():
+            client.set(_PROBE_KEY, "", xx=True)
+    elif kind == "amqp":
+        connection.channel().close()

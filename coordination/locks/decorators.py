@@ -15,6 +15,7 @@ from celery import Task, current_task
 from celery.exceptions import Reject, Retry
 from celery.local import Proxy
 
+from coordination.celery_support import sending
 from coordination.exceptions import InvalidArgument, InvalidName, LockTimeout
 from coordination.kernel.callables import layers, signature
 from coordination.kernel.names import Name, name_text
@@ -364,7 +365,7 @@ def _retry_later(task: Any, busy: LockTimeout) -> Exception:
         request, countdown=pause_s, retries=request.retries
     )
     try:
-        retry_signature.apply_async()
+        sending.confirmed(retry_signature.apply_async, app=task.app)
     except Exception as error:  # noqa: BLE001  whatever the broker's client raises
         return Reject(error, requeue=True)
     return Retry(exc=busy, when=pause_s, sig=retry_signature)

@@ -32,7 +32,7 @@ PRIVATE = {
         "celery._state": "_get_active_apps _tls default_app",
         "celery.app.amqp:AMQP": "Queues _producer_pool _rtable flush_routes",
         "celery.app.amqp:Queues": "create_missing= self.aliases",
-        "celery.app.base:Celery": "_pool _fixups builtin_fixups",
+        "celery.app.base:Celery": "_pool _fixups builtin_fixups producer_or_acquire",
         "celery.app.routes:Router": "create_missing= lookup_route route",
         "celery.beat:Scheduler": "self._heap",
         "celery.fixups.django:DjangoWorkerFixup": "close_cache on_task_postrun on_task_prerun",

@@ -3,7 +3,9 @@
 A duplicate of any of these messages is harmless.
 """
 
-from coordination.celery_support import routing
+from functools import partial
+
+from coordination.celery_support import routing, sending
 from coordination.locks.continuations import repository
 from coordination.locks.continuations.runner import run_granted
 from coordination.locks.continuations.tables import Continuation
@@ -31,7 +33,9 @@ def send(row: Continuation) -> None:
     if row.state == ContinuationState.GRANTED:
         # Use the task object, not its name: Celery applies the task's serializer and
         # CELERY_TASK_ALWAYS_EAGER only in a process that has imported the task.
-        run_granted.apply_async((row.id, row.attempt), ignore_result=True)
+        sending.confirmed(
+            partial(run_granted.apply_async, (row.id, row.attempt), ignore_result=True)
+        )
     elif row.on_timeout is not None:
         routing.send_signature(row.decrypted("on_timeout"), task_id=f"{row.id}-timeout")
     repository.mark_sent(row)

@@ -9,7 +9,6 @@ from datetime import timedelta
 from typing import Any
 
 from celery import Signature
-from celery.exceptions import OperationalError
 from django.db.models.functions import Now
 
 from coordination import conf
@@ -117,7 +116,7 @@ def _request_lock(row: Continuation) -> None:
     if isinstance(result, Granted):
         try:
             dispatch.mark_granted(row, result.token)
-        except (OperationalError, OSError) as error:
+        except CoordinationError as error:
             logger.warning(
                 "Could not start continuation %s (a Celery task that was granted its lock); "
                 "`concord sweep` will retry: %s",

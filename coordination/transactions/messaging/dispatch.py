@@ -9,9 +9,8 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from celery.exceptions import OperationalError
-
 from coordination.celery_support import routing
+from coordination.exceptions import CoordinationError
 from coordination.failpoints import hit
 from coordination.kernel import typed_values
 from coordination.transactions import spans
@@ -93,9 +92,8 @@ def send_signature(
     payload = typed_values.unwrap(payload)
     args = (result,) if result is not None else ()
     try:
-        # Try only once so that the caller is not delayed. The sweeper retries.
-        routing.send_signature(payload, args=args, task_id=task_id, retry=False)
-    except (OperationalError, OSError) as error:
+        routing.send_signature(payload, args=args, task_id=task_id)
+    except CoordinationError as error:
         logger.warning(
             "Could not send task %s; the sweeper will retry: %s", payload.get("task"), error
         )
@@ -131,12 +129,11 @@ def _send_task(
             kwargs,
             queue=queue,
             ignore_result=True,
-            retry=False,
             argsrepr="()",
             kwargsrepr=kwargs_repr,
             headers={spans.MESSAGE_HEADER: traceparents} if traceparents else None,
         )
-    except (OperationalError, OSError) as error:
+    except CoordinationError as error:
         logger.warning(
             "Could not send %s to queue %s; the sweeper will retry: %s", name, queue, error
         )

@@ -8,7 +8,6 @@ import pytest
 from celery import Celery
 from django.db import connections
 from django.db.models.functions import Now
-from redis import ResponseError
 
 from coordination import distributed_transaction
 from coordination.caches.observe.records import CacheRecord
@@ -18,6 +17,7 @@ from coordination.health.api import read_health, read_observer_progress, reset_h
 from coordination.health.queries import PENDING_EVENTS_MAX, ROWS_MAX
 from coordination.health.records import Incident
 from coordination.health.types import AffectedObject, Cause, HealthStatus
+from coordination.health.write_rejections import is_write_rejection
 from coordination.observing.records import Violation
 from coordination.observing.tables import Event
 from coordination.queues.observe.records import QueueBucket
@@ -394,8 +394,9 @@ def test_a_redis_broker_fails_its_ping_only_if_it_rejects_all_writes(own_redis, 
         client.execute_command("ACL", "SETUSER", "default", "allkeys")
         fault(own_redis)
 
-        with pytest.raises(ResponseError):
+        with pytest.raises(StoreUnavailable) as raised:
             broker.ping()
+        assert is_write_rejection(str(raised.value))
 
 
 def test_every_primary_of_a_redis_cluster_is_probed_for_writes(redis_cluster, clustered):

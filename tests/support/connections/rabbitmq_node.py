@@ -87,3 +87,13 @@ class Node:
             yield connection.channel()
         finally:
             connection.close()
+
+    @contextmanager
+    def alarm(self) -> Iterator[None]:
+        """Make the node block publishers during the block, as it does when short of memory."""
+        resource = "{resource_limit, memory, node()}"
+        self.control("eval", f"rabbit_alarm:set_alarm({{{resource}, []}}).")
+        try:
+            yield
+        finally:
+            self.control("eval", f"rabbit_alarm:clear_alarm({resource}).")

@@ -3,9 +3,9 @@
 import secrets
 
 from celery import Celery
-from kombu import pools
 
 from coordination.celery_support import routing
+from coordination.connections.celery_broker import broker_of
 from coordination.transactions.core.types import Phase
 from coordination.transactions.messaging import dispatch
 
@@ -23,7 +23,4 @@ def test_request_that_rabbitmq_rejects_is_left_to_the_sweeper(rabbitmq_url, monk
             channel.queue_delete(name)
             assert dispatch.send(Phase.PREPARE, {"gid": [1]}, node=node)
             assert channel.queue_declare(name, passive=True).queue == name
-        # kombu shares pools between all apps with this broker, so later tests need new ones.
-        for group in (pools.producers, pools.connections):
-            group[app.pool.connection].force_close_all()
-            del group[app.pool.connection]
+        broker_of(app).close()

@@ -7,12 +7,12 @@ from decimal import Decimal
 
 import pytest
 from celery import current_app, signature
-from celery.exceptions import OperationalError
 from django.conf import settings as django_settings
 from pytest_django import Settings
 
 from config.servers import Servers
 from coordination import lock
+from coordination.exceptions import StoreUnavailable
 from coordination.locks import tasks
 from coordination.locks.continuations import dispatch, runner
 from coordination.locks.continuations.tables import Continuation
@@ -182,11 +182,9 @@ def test_queue_position_survives_a_killed_scheduler(stack: Stack, name: str) -> 
     assert [who for _, who, _ in until_told(4)] == ["first", "first", "second", "second"]
 
 
-def test_eager_mode_runs_the_continuation_in_the_caller(
-    name: str, settings: Settings, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_eager_mode_runs_the_continuation_in_the_caller(name: str, settings: Settings) -> None:
     settings.COORDINATION = django_settings.COORDINATION | {"CONTINUATIONS": ["test.*"]}
-    monkeypatch.setitem(current_app.conf, "task_always_eager", True)
+    settings.CELERY_TASK_ALWAYS_EAGER = True
     with continuation_tasks.redis() as client:
         client.delete(continuation_tasks.TOLD)
 
@@ -203,7 +201,7 @@ def test_broker_outage_does_not_fail_a_queued_continuation(
     name: str, settings: Settings, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def away(_: Continuation) -> None:
-        raise OperationalError("Connection refused")
+        raise StoreUnavailable("Connection refused")
 
     settings.COORDINATION = django_settings.COORDINATION | {"CONTINUATIONS": ["test.*"]}
     monkeypatch.setattr(dispatch, "send", away)

@@ -1,0 +1,129 @@
+"""Sends Concord's Celery messages with the broker's confirm, and within a timeout.
+
+Celery still builds each message in the caller's thread, so the project's routes, serializers,
+signal receivers and task classes apply. Only the steps that wait for a server are diverted, and
+only during `confirmed`. Passing `producer=` would not do, because chains and chords drop it.
+"""
+
+import logging
+from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
+from contextvars import ContextVar, copy_context
+from functools import partial
+from typing import Any, Final, TypeVar
+
+from celery import current_app
+
+from coordination import runtime
+from coordination.connections.celery_broker import CONNECTIONS_MAX, BoundedCall, broker_of
+from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable, Unroutable
+from coordination.runtime.semaphore import SignalSafeSemaphore
+
+logger = logging.getLogger(__name__)
+
+T = TypeVar("T")
+
+_SUBSCRIPTIONS: Final = ("on_task_call", "add_pending_result")
+"""The result backend's methods that prepare the sender to wait for a result. Concord never does."""
+_CHORD_WRITES: Final = ("apply_chord", "set_chord_size")
+
+
+class _ConfirmingProducer:
+    """Stands in for kombu's producer, and for its connection, during one call of `confirmed`."""
+
+    serializer = None
+
+    def __init__(self, app: Any) -> None:
+        self._app, self._sender = app, app.current_task
+        self.connection = self
+        self.confirmed = 0
+
+    @property
+    def applies(self) -> bool:
+        """False within a task that runs eagerly, because its messages are the project's own."""
+        return not self._app.conf.task_always_eager or self._app.current_task is self._sender
+
+    def _reraise_as_library_errors(self) -> AbstractContextManager[None]:
+        return nullcontext()
+
+    def publish(self, body: Any, **options: Any) -> None:
+        """Publish a task, or the monitoring event that follows it, which need not arrive."""
+        if "correlation_id" in options:
+            # RabbitMQ's delayed-message exchange calls every message unroutable, yet delivers it.
+            mandatory = "x-delay" not in options["headers"]
+            broker_of(self._app).publish(body, **options | {"mandatory": mandatory})
+            self.confirmed += 1
+            return
+        try:
+            broker_of(self._app).publish(body, mandatory=False, **options)
+        except CoordinationError as error:
+            logger.info("Could not send Celery's task-sent event: %s", error)
+
+
+_producer: ContextVar[_ConfirmingProducer | None] = ContextVar("concord_producer", default=None)
+
+
+def confirmed(send: Callable[[], T], *, app: Any = current_app) -> T:
+    """Call `send`, which sends tasks of a Celery app, and wait until the broker has confirmed each.
+
+    Each message has `celery_broker.TIMEOUT_S`, or the rest of the current deadline if that is less.
+    Errors that are not the broker's, such as a serializer's, propagate unchanged.
+
+    Raises:
+        StoreUnavailable: no task was sent.
+        Unroutable: no task was sent, because its queue is missing or rejected it.
+        OutcomeUnknown: a task may have been sent, or only some tasks of a group were.
+    """
+    runtime.check_fork()
+    _divert(app, "producer_or_acquire", _acquire_producer)
+    for name in _SUBSCRIPTIONS:
+        _divert(app.backend, name, lambda *_, **__: None)
+    for name in _CHORD_WRITES:
+        _divert(app.backend, name, _chord_writer.write)
+    producer, previous = _ConfirmingProducer(app), _producer.get()
+    try:
+        _producer.set(producer)
+        return send()
+    except (StoreUnavailable, Unroutable) as error:
+        if not producer.confirmed:
+            raise
+        raise OutcomeUnknown(f"Only some of the tasks were sent. {error}") from error
+    finally:
+        _producer.set(previous)
+
+
+def _divert(owner: Any, name: str, replacement: Callable[..., Any]) -> None:
+    """Make a method of `owner` call `replacement`, with the original first, during `confirmed`."""
+    original = getattr(owner, name, None)
+    if original is None or name in vars(owner):
+        return
+
+    def method(*args: Any, **kwargs: Any) -> Any:
+        if (producer := _producer.get()) is None or not producer.applies:
+            return original(*args, **kwargs)
+        return replacement(original, *args, **kwargs)
+
+    setattr(owner, name, method)
+
+
+def _acquire_producer(original: Callable[..., Any], producer: Any = None) -> Any:
+    # A task class that brings its own producer may be sending to another broker.
+    return original(producer or _producer.get())
+
+
+class _ChordWriter:
+    """Registers chords with the result backend, within the timeout of a message."""
+
+    def __init__(self) -> None:
+        self._reset()
+        runtime.register(reset=self._reset)
+
+    def _reset(self) -> None:
+        self._slots = SignalSafeSemaphore(CONNECTIONS_MAX)
+
+    def write(self, original: Callable[..., T], *args: Any, **kwargs: Any) -> T:
+        work = partial(copy_context().run, original, *args, **kwargs)
+        return BoundedCall("Celery's result backend").run(work, slots=self._slots)
+
+
+_chord_writer = _ChordWriter()

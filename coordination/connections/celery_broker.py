@@ -1,0 +1,292 @@
+"""Concord's own connections to Celery's broker. Each call ends in time, and messages are confirmed.
+
+kombu has no timeout for a whole operation, and it blocks for good on a frozen RabbitMQ. Each call
+therefore runs in a thread of its own, which the caller stops waiting for. A call never starts to
+publish after that. The connections of the project's Celery app are neither used nor changed.
+"""
+
+import atexit
+import queue
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any, Final, TypeVar, cast
+
+from amqp.exceptions import ChannelError, MessageNacked
+from kombu import Producer, compression, serialization
+
+from coordination import runtime
+from coordination.exceptions import CoordinationError, OutcomeUnknown, StoreUnavailable, Unroutable
+from coordination.runtime import clock, deadlines
+from coordination.runtime.semaphore import SignalSafeSemaphore
+
+T = TypeVar("T")
+
+TIMEOUT_S = 5.0
+"""The longest time for one call, from connecting to the confirm."""
+CONNECTIONS_MAX: Final = 10
+"""The most calls at a time. A call that the caller has abandoned counts until its thread ends."""
+BLOCKED_S = 60.0
+"""How long a connection that RabbitMQ has blocked waits for the end of the alarm."""
+_NO_ROUTE: Final = 312
+_ALARM: Final = "RabbitMQ blocks publishers, because it is short of memory or disk space"
+
+
+class BoundedCall:
+    """One call to a blocking client library, which runs in a thread of its own."""
+
+    def __init__(self, server: str, timeout_s: float | None = None) -> None:
+        self._server = server
+        self._until = deadlines.cap(clock.monotonic() + (timeout_s or TIMEOUT_S))
+        self._mutex = runtime.mutex()
+        self._replies: queue.SimpleQueue[tuple[Any, Exception | None]] = queue.SimpleQueue()
+        self.writes = 0
+        """The number of messages that the broker may have received."""
+
+    @property
+    def left_s(self) -> float:
+        """The seconds for which the caller will still wait."""
+        return max(0.0, self._until - clock.monotonic())
+
+    def run(self, work: Callable[[], T], *, slots: SignalSafeSemaphore) -> T:
+        """Return the result of `work`, which runs once one of the `slots` is free.
+
+        Raises StoreUnavailable, Unroutable, or OutcomeUnknown if a message may have arrived.
+        """
+        if not self.left_s:
+            raise self._error(TimeoutError("the deadline has passed"))
+        try:
+            runtime.start_thread(lambda: self._work(work, slots), "concord-broker", joined=False)
+            result, error = self._replies.get(timeout=self.left_s)
+        except queue.Empty:
+            result, error = None, TimeoutError("timed out")
+        except RuntimeError as no_thread:
+            result, error = None, no_thread
+        finally:
+            with self._mutex:
+                self._until = 0.0
+        if error is not None:
+            raise self._error(error) from error
+        return result  # type: ignore[no-any-return]
+
+    def finish(self, result: object, error: Exception | None = None) -> None:
+        """Reply to the caller, who then does not wait for the rest of `work`, its clean-up."""
+        self._replies.put((result, error))
+
+    def begin_write(self) -> None:
+        """Count a message that is about to be sent. Raises TimeoutError if the caller has left."""
+        with self._mutex:
+            if not self.left_s:
+                raise TimeoutError("timed out")
+            self.writes += 1
+
+    def _work(self, work: Callable[[], object], slots: SignalSafeSemaphore) -> None:
+        if not slots.acquire(timeout=self.left_s):
+            return
+        try:
+            self.finish(work())
+        except Exception as error:  # noqa: BLE001 - each broker's client has its own errors
+            self.finish(None, error)
+        finally:
+            slots.release()
+
+    def _error(self, error: Exception) -> CoordinationError:
+        reason = (str(error) or type(error).__name__).rstrip(".")
+        if self.writes:
+            return OutcomeUnknown(f"{self._server} did not confirm: {reason}.", reason=reason)
+        kind = Unroutable if isinstance(error, Unroutable) else StoreUnavailable
+        return kind(f"{self._server}: {reason}.", reason=reason)
+
+
+class _Session:
+    """One connection to the broker. It is used by one thread at a time."""
+
+    def __init__(self, template: Any) -> None:
+        self.is_blocked = False
+        self._kind = template.get_transport_cls().driver_type
+        # A silent broker must leave time for the others in a list of failover URLs.
+        connect_s = min(template.connect_timeout or TIMEOUT_S, TIMEOUT_S / (len(template.alt) or 1))
+        options = {
+            "redis": {
+                "socket_timeout": TIMEOUT_S,
+                "socket_connect_timeout": connect_s,
+                "retry_on_timeout": False,
+            },
+            "amqp": {
+                "confirm_publish": True,
+                "on_blocked": lambda *_: setattr(self, "is_blocked", True),
+                "on_unblocked": lambda *_: setattr(self, "is_blocked", False),
+            },
+        }.get(self._kind, {})
+        self.connection: Any = template.clone(
+            connect_timeout=connect_s, transport_options=template.transport_options | options
+        )
+
+    def open(self) -> None:
+        """Connect, with one attempt for each failover URL."""
+        others = max(0, len(self.connection.alt) - 1)
+        self.connection.ensure_connection(max_retries=others, interval_start=0, interval_step=0)
+        if self._kind == "amqp":
+            # Unlike the option `read_timeout`, this also works under gevent and within a frame.
+            self.connection.connection.sock.settimeout(TIMEOUT_S)
+
+    def publish(self, call: BoundedCall, body: Any, options: Mapping[str, Any]) -> None:
+        """Declare the message's queue, publish the message, and wait for the broker's confirm."""
+        channel, writes = self.connection.default_channel, call.writes
+        producer: Any = Producer(channel, auto_declare=False)
+        exchange, key = options.get("exchange"), options.get("routing_key")
+        exchange = getattr(exchange, "name", exchange)
+        no_route = f"the exchange {exchange!r} has no queue for the routing key {key!r}"
+        try:
+            for entity in options.get("declare") or ():
+                producer.maybe_declare(entity)
+            # Redis has no mandatory flag, and kombu would drop the message.
+            if (
+                self._kind == "redis"
+                and options["mandatory"]
+                and channel.typeof(exchange).type != "fanout"
+                and not channel._lookup(exchange, key)
+            ):
+                raise Unroutable(no_route)
+            call.begin_write()
+            producer.publish(body, **{**options, "declare": None, "retry": False})
+        except MessageNacked as error:
+            call.writes = writes
+            raise Unroutable(f"the queue {key!r} rejected the message; it may be full") from error
+        except self.connection.channel_errors as error:
+            if self._kind in ("amqp", "redis"):  # where it is an error reply of the server
+                call.writes = writes
+            if self._kind == "amqp" and isinstance(error, ChannelError):
+                raise Unroutable(
+                    no_route if error.reply_code == _NO_ROUTE else str(error)
+                ) from error
+            raise
+
+    def close(self, *, is_healthy: bool = False) -> None:
+        """Close the connection. Never raises."""
+        if self.is_blocked:
+            # RabbitMQ does not notice that a blocked connection was closed, so each retry would
+            # leave it one more connection and one more copy of the message.
+            with suppress(Exception):
+                self.connection.drain_events(timeout=BLOCKED_S)
+        if self._kind == "amqp" and not is_healthy:
+            with suppress(Exception):
+                self.connection.collect()  # without the closing handshake
+        with suppress(Exception):
+            self.connection.release()
+
+
+class Broker:
+    """A pool of connections to one Celery broker. Thread-safe, and safe after a fork."""
+
+    def __init__(self, template: Any, *, idle_max: int = CONNECTIONS_MAX) -> None:
+        """Take the address and the options from `template`, an unopened kombu connection."""
+        template.get_transport_cls()  # imports the client library before any deadline starts
+        self._template, self._idle_max = template, idle_max
+        self._reset()
+        runtime.register(reset=self._reset)
+
+    def _reset(self) -> None:
+        self._idle: list[_Session] = []
+        self._busy: set[_Session] = set()
+        self._slots = SignalSafeSemaphore(CONNECTIONS_MAX)
+
+    def read(self, query: Callable[[Any], T], *, timeout_s: float) -> T:
+        """Return the result of `query` on a kombu connection. Raises StoreUnavailable."""
+        call = BoundedCall("The Celery broker", timeout_s)
+        return self._run(call, lambda session: query(session.connection))
+
+    def publish(self, body: Any, *, mandatory: bool, **options: Any) -> None:
+        """Publish a message, and return once the broker has confirmed it.
+
+        The options are those of kombu's `Producer.publish`. If a pooled connection breaks, the
+        message is sent once more, so it can arrive twice.
+
+        Raises:
+            StoreUnavailable: the broker is unreachable, or accepts no messages at all.
+            Unroutable: the queue rejected the message, or there is none for a `mandatory` one.
+            OutcomeUnknown: the message was sent, but no confirm arrived in time.
+        """
+        runtime.check_fork()
+        if any(session.is_blocked for session in list(self._busy)):
+            raise StoreUnavailable(f"The Celery broker: {_ALARM}.", reason=_ALARM)
+        # Encode here, because an error of the serializer is not an outage of the broker.
+        content_type, encoding, body = serialization.dumps(body, options.pop("serializer", None))
+        if method := options.pop("compression", None):
+            body, options["headers"]["compression"] = compression.compress(body, method)
+        options |= {"content_type": content_type, "content_encoding": encoding}
+        options |= {"mandatory": mandatory, "timeout": None, "confirm_timeout": None}
+        call = BoundedCall("The Celery broker")
+        self._run(call, lambda session: session.publish(call, body, options))
+
+    def close(self) -> None:
+        """Close the idle connections, without waiting long for a silent broker."""
+        runtime.check_fork()
+        if self._idle:
+            with suppress(CoordinationError):
+                call = BoundedCall("The Celery broker", deadlines.CLEANUP_S)
+                call.run(lambda: self._close_idle(are_healthy=True), slots=self._slots)
+
+    def _run(self, call: BoundedCall, work: Callable[[_Session], T]) -> T:
+        runtime.check_fork()
+        return cast("T", call.run(lambda: self._serve(call, work), slots=self._slots))
+
+    def _serve(self, call: BoundedCall, work: Callable[[_Session], object]) -> None:
+        pooled = self._take_idle()
+        session = pooled or _Session(self._template)
+        self._busy.add(session)
+        try:
+            if pooled is None:
+                session.open()
+            # If connecting took the caller's whole time, the connection serves the next caller.
+            reply = (work(session), None) if call.left_s else (None, TimeoutError("timed out"))
+        except Exception as error:
+            # A pooled connection may have died, or a queue that it declared may have been deleted.
+            # A full queue must not get a retry: RabbitMQ accepts a new channel's first message.
+            is_full = isinstance(error.__cause__, MessageNacked)
+            retry = pooled and not session.is_blocked and not is_full
+            if not retry:
+                call.finish(None, error)
+            self._close_idle()
+            session.close()
+            self._busy.discard(session)
+            if not (retry and call.left_s):
+                raise
+            self._serve(call, work)
+        else:
+            self._busy.discard(session)
+            if is_kept := not session.is_blocked and len(self._idle) < self._idle_max:
+                self._idle.append(session)
+            call.finish(*reply)
+            if not is_kept:
+                session.close(is_healthy=True)
+
+    def _take_idle(self) -> _Session | None:
+        try:
+            return self._idle.pop()
+        except IndexError:
+            return None
+
+    def _close_idle(self, *, are_healthy: bool = False) -> None:
+        while session := self._take_idle():
+            session.close(is_healthy=are_healthy)
+
+
+_brokers: dict[tuple[str, ...], Broker] = {}
+
+
+def broker_of(app: Any, *, reading: bool = False) -> Broker:
+    """Return this process's pool for a Celery app's broker: for publishing, or for `reading`."""
+    conf = app.conf
+    url = conf.broker_read_url if reading else conf.broker_write_url
+    key = tuple(map(repr, (reading, url, conf.broker_transport, conf.broker_transport_options)))
+    if key not in _brokers:
+        template = app.connection_for_read() if reading else app.connection_for_write()
+        _brokers.setdefault(key, Broker(template, idle_max=conf.broker_pool_limit or 0))
+    return _brokers[key]
+
+
+@atexit.register
+def _close_all() -> None:
+    runtime.check_fork()
+    for broker in list(_brokers.values()):
+        broker._close_idle()

@@ -20,12 +20,11 @@ from datetime import timedelta
 
 from coordination import runtime
 from coordination.exceptions import CoordinationError
-from coordination.locks.client import grant
+from coordination.locks.client import caller_context, grant
 from coordination.locks.core.deadlocks import DeadlockCycle, collect_waits, find_deadlocks
 from coordination.locks.core.types import Claimant, LockInfo, LockRequest
 from coordination.locks.stores.backends import aliases_in_use, lock_store
 from coordination.runtime import clock
-from coordination.runtime.process_identity import identity
 from coordination.runtime.wakeup import Wakeup
 
 logger = logging.getLogger(__name__)
@@ -162,10 +161,9 @@ class DeadlockDetector:
         them. They expire by themselves, so they cannot cause a deadlock.
         """
         active_ids = grant.held_request_ids() | self._waiters.keys()
-        local_prefixes = tuple(f"{each}:{identity()}:" for each in ("thread", "async"))
 
         def is_active(each: Claimant) -> bool:
-            return each.id in active_ids or not each.context.startswith(local_prefixes)
+            return each.id in active_ids or not caller_context.is_local(each.context)
 
         return replace(
             info,

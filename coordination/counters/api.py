@@ -187,7 +187,7 @@ class Counter:
             )
         return self._counter.history(limit)
 
-    # Async versions. A call may still be applied after its task is cancelled.
+    # Async versions. A call that has started is finished before a cancellation propagates.
 
     async def aget(self) -> int:
         """Async version of `get`."""

@@ -70,7 +70,7 @@ class Barrier:
         request = build_request(self.resource, self._options)
         acquired = acquisition.acquire(self._locks, request, wait_s=wait_s)
         held = self._require_granted(acquired, wait_s)
-        acquisition.cancel_request(self._locks, request)
+        acquisition.cancel_request(self._locks, request, deadline_ms=self._locks.deadline_ms)
         return held.index
 
     async def wait_async(self, wait: Seconds | None = DEFAULT) -> int:
@@ -79,7 +79,7 @@ class Barrier:
         request = build_request(self.resource, self._options)
         acquired = await async_acquisition.acquire(self._locks, request, wait_s=wait_s)
         held = self._require_granted(acquired, wait_s)
-        await async_acquisition.cancel(self._locks, request)
+        await async_acquisition.cancel(self._locks, request, deadline_ms=self._locks.deadline_ms)
         return held.index
 
     def info(self) -> LockInfo:

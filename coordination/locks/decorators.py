@@ -215,13 +215,21 @@ class _LockedFunction:
             if self._expected_wrapper is not deferred_results.enter:
                 return self._expected_wrapper(self._ascope(args, kwargs))
         held = self._lock(args, kwargs)
-        with ExitStack() as stack:
+        # Not an ExitStack: a signal handler can raise while one takes over or releases the lock.
+        try:
             try:
-                grant = stack.enter_context(held)
+                grant = held.__enter__()
             except LockTimeout as busy:
                 _handle_busy(self._on_busy, busy)
                 return None
-            return _locked_result(self._run(args, kwargs, grant), held, stack)
+            result = self._run(args, kwargs, grant)
+            if (wrapper := deferred_results.wrapper_for(result)) is not None:
+                return deferred_results.hand_over(held, result, wrapper)
+            held.__exit__(None, None, None)
+        except BaseException as error:
+            held.__exit__(type(error), error, error.__traceback__)
+            raise
+        return result
 
     async def _acall(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         held = self._lock(args, kwargs)
@@ -232,9 +240,12 @@ class _LockedFunction:
                 _handle_busy(self._on_busy, busy)
                 return None
             result = self._run(args, kwargs, grant)
-            return _locked_result(
-                await result if inspect.isawaitable(result) else result, held, stack
-            )
+            if inspect.isawaitable(result):
+                result = await result
+            if (wrapper := deferred_results.wrapper_for(result)) is None:
+                return result
+            stack.pop_all()
+            return deferred_results.hand_over(held, result, wrapper)
 
     @contextmanager
     def _scope(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Iterator[Any]:
@@ -274,18 +285,6 @@ class _LockedFunction:
         if self._pass_as is not None:
             kwargs = {**kwargs, self._pass_as: grant}
         return self._function(*args, **kwargs)
-
-
-def _locked_result(result: Any, held: Lock, stack: ExitStack | AsyncExitStack) -> Any:
-    """Return the result of a locked call.
-
-    A lazy result, such as a generator, is wrapped so that it releases the lock when it finishes.
-    `stack` then no longer releases the lock.
-    """
-    if (wrapper := deferred_results.wrapper_for(result)) is None:
-        return result
-    stack.pop_all()
-    return deferred_results.hand_over(held, result, wrapper)
 
 
 def _deferred_wrapper(

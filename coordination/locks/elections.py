@@ -78,7 +78,10 @@ class Election(BaseLock):
                 continue
             failures = 0
             if term is not None:
-                finished, result = self._lead(term, work, on_elected, on_deposed)
+                try:
+                    finished, result = self._lead(term, work, on_elected, on_deposed)
+                finally:
+                    self._step_down(term)
                 if finished:
                     return result
         return None
@@ -100,7 +103,7 @@ class Election(BaseLock):
         on_elected: Callable[[Grant], None] | None,
         on_deposed: Callable[[Grant, str], None] | None,
     ) -> tuple[bool, T | None]:
-        """Run `work` as the leader for one term, then step down.
+        """Run `work` as the leader for one term.
 
         Return `(True, result)` if `work` finished, or `(False, None)` if it raised LockLost because
         leadership was lost.
@@ -115,8 +118,6 @@ class Election(BaseLock):
             if term.lost is None:
                 raise  # a different lock was lost
             return False, None
-        finally:
-            self._step_down(term)
 
     def _step_down(self, term: Grant) -> None:
         self.grant = None

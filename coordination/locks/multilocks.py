@@ -1,15 +1,17 @@
 """The `multilock()` function: acquires several locks in name order, which prevents deadlocks."""
 
-import asyncio
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import partial
 from types import MappingProxyType, TracebackType
 from typing import Any, Never
 
+from coordination.connections.thread_pools import require_no_event_loop
 from coordination.exceptions import CoordinationError, InvalidArgument, LockTimeout, NotOwner
 from coordination.kernel.names import Name
 from coordination.locks.api import Lock
 from coordination.locks.client.grant import Grant
+from coordination.locks.client.lease_renewal import lease_renewer
 from coordination.locks.client.options import (
     DEFAULT,
     Seconds,
@@ -18,9 +20,16 @@ from coordination.locks.client.options import (
     validate_resource,
     wait_seconds,
 )
-from coordination.locks.client.release import arelease_grant, release_after_commit
+from coordination.locks.client.release import (
+    arelease_grants,
+    release_after_commit,
+    release_each,
+    release_unused,
+)
+from coordination.locks.client.thread_pool import lock_threads
 from coordination.locks.core.types import ResourceKind
 from coordination.runtime import clock
+from coordination.runtime.waits import clean_up_if_interrupted, cleanup_ms
 
 
 class MultiGrant:
@@ -56,25 +65,17 @@ class MultiGrant:
         """Release all locks in reverse order. Tries every lock, then raises the first error, if
         any.
         """
-        first_error: CoordinationError | None = None
-        for grant in reversed(self.grants):
-            try:
-                grant.release()
-            except CoordinationError as error:
-                first_error = first_error or error
-        if first_error is not None:
-            raise first_error
+        require_no_event_loop("release", "arelease")
+        try:
+            release_each(self.grants, Grant.release)
+        except BaseException as error:
+            clean_up_if_interrupted(error, partial(release_each, self.grants, Grant.release))
+            raise
 
     async def arelease(self) -> None:
-        """Async version of `release()`."""
-        first_error: CoordinationError | None = None
-        for grant in reversed(self.grants):
-            try:
-                await grant.arelease()
-            except CoordinationError as error:
-                first_error = first_error or error
-        if first_error is not None:
-            raise first_error
+        """Async version of `release()`. A cancellation does not stop it."""
+        store, calls = self.grants[0]._store, len(self.grants)
+        await lock_threads.run(self.release, store=store, calls=calls, is_cleanup=True)
 
     def __repr__(self) -> str:
         return f"<MultiGrant {', '.join(grant.name for grant in self.grants)}>"
@@ -109,13 +110,13 @@ class MultiLock:
             for lock in self._locks:
                 grant, lock.grant = lock._acquire(_seconds_left(until), reentrant=reentrant), None
                 if grant is None:
-                    self._release_quietly(grants)
+                    release_unused(grants, deadline_ms=cleanup_ms(None))
                     return None
                 grants.append(grant)
-        except BaseException:
-            self._release_quietly(grants)
+            return MultiGrant(tuple(grants))
+        except BaseException as error:
+            release_unused(grants, deadline_ms=cleanup_ms(error))
             raise
-        return MultiGrant(tuple(grants))
 
     async def aacquire(self, wait: Seconds | None = DEFAULT, **unknown: Never) -> MultiGrant | None:
         """Async version of `acquire()`."""
@@ -127,18 +128,22 @@ class MultiLock:
             for lock in self._locks:
                 grant, lock.grant = await lock.aacquire(wait=_seconds_left(until)), None
                 if grant is None:
-                    await _arelease_quietly(grants)
-                    return None
+                    break
                 grants.append(grant)
-        except BaseException:
-            await asyncio.shield(_arelease_quietly(grants))
+            else:
+                return MultiGrant(tuple(grants))
+        except BaseException as error:
+            await _arelease_unused(grants, error)
             raise
-        return MultiGrant(tuple(grants))
+        await _arelease_unused(grants, None)
+        return None
 
     def __enter__(self) -> MultiGrant:
         self._check_not_held()
-        self._grant = self._require_granted(self._acquire(self._wait_s, reentrant=True))
-        return self._grant
+        if (grant := self._acquire(self._wait_s, reentrant=True)) is None:
+            raise self._timeout_error()
+        self._grant = grant
+        return grant
 
     def __exit__(
         self,
@@ -146,19 +151,25 @@ class MultiLock:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        first_error: CoordinationError | None = None
-        for grant in reversed(self._pop_grant().grants):
-            try:
-                release_after_commit(grant)
-            except CoordinationError as lost:
-                first_error = first_error or lost
-        if first_error is not None and kind is None:
-            raise first_error
+        held, self._grant = self._grant, None
+        if held is None:
+            raise _not_held_error()
+        try:
+            release_each(held.grants, release_after_commit)
+        except CoordinationError:
+            if kind is None:
+                raise
+        except BaseException as interruption:
+            again = partial(release_each, held.grants, release_after_commit)
+            clean_up_if_interrupted(interruption, again)
+            raise
 
     async def __aenter__(self) -> MultiGrant:
         self._check_not_held()
-        self._grant = self._require_granted(await self.aacquire())
-        return self._grant
+        if (grant := await self.aacquire()) is None:
+            raise self._timeout_error()
+        self._grant = grant
+        return grant
 
     async def __aexit__(
         self,
@@ -166,8 +177,11 @@ class MultiLock:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
+        held, self._grant = self._grant, None
+        if held is None:
+            raise _not_held_error()
         try:
-            await asyncio.shield(_arelease_all(self._pop_grant()))
+            await arelease_grants(held.grants)
         except CoordinationError:
             if kind is None:
                 raise
@@ -183,45 +197,26 @@ class MultiLock:
                 "each thread needs its own lock object."
             )
 
-    def _pop_grant(self) -> MultiGrant:
-        grant, self._grant = self._grant, None
-        if grant is None:
-            raise NotOwner(
-                "This multilock is not held by this object: it was never acquired, or was already "
-                "released."
-            )
-        return grant
-
-    def _require_granted(self, grant: MultiGrant | None) -> MultiGrant:
-        if grant is None:
-            names = ", ".join(lock.name for lock in self._locks)
-            raise LockTimeout(
-                f"One of the locks {names} was still busy after {self._wait_s or 0:g} s."
-            )
-        return grant
-
-    @staticmethod
-    def _release_quietly(grants: list[Grant]) -> None:
-        for grant in reversed(grants):
-            with suppress(CoordinationError):  # a lost lock needs no release
-                release_after_commit(grant, did_work=False)
+    def _timeout_error(self) -> LockTimeout:
+        names = ", ".join(lock.name for lock in self._locks)
+        return LockTimeout(
+            f"One of the locks {names} was still busy after {self._wait_s or 0:g} s."
+        )
 
 
-async def _arelease_all(held: MultiGrant) -> None:
-    """Release all locks. Tries every lock, then raises LockLost for the first that was lost."""
-    first_error: CoordinationError | None = None
-    for grant in reversed(held.grants):
-        try:
-            await arelease_grant(grant)
-        except CoordinationError as error:
-            first_error = first_error or error
-    if first_error is not None:
-        raise first_error
+def _not_held_error() -> NotOwner:
+    return NotOwner(
+        "This multilock is not held by this object: it was never acquired, or was already released."
+    )
 
 
-async def _arelease_quietly(grants: list[Grant]) -> None:
-    with suppress(CoordinationError):  # a lost lock needs no release
-        await _arelease_all(MultiGrant(tuple(grants)))
+async def _arelease_unused(grants: list[Grant], cause: BaseException | None) -> None:
+    if isinstance(cause, GeneratorExit):  # a closed coroutine cannot wait
+        for grant in grants:
+            lease_renewer.release_later(grant)
+    elif grants:
+        with suppress(CoordinationError):  # a lost lock needs no release
+            await arelease_grants(grants, deadline_ms=cleanup_ms(cause))
 
 
 def _deadline(wait_s: float | None) -> float | None:

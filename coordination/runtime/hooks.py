@@ -10,6 +10,8 @@ from itertools import count
 from types import MethodType
 from typing import Literal
 
+from coordination.runtime.mutexes import reentrant_mutex
+
 logger = logging.getLogger(__name__)
 
 Callback = Callable[[], object]
@@ -127,7 +129,7 @@ def check_fork() -> None:
 def _reset_after_fork() -> None:
     global _pid, _resetting_pid  # noqa: PLW0603 - the state of the process
     pid = os.getpid()
-    with _reset_locks.setdefault(pid, threading.RLock()):
+    with _reset_locks.setdefault(pid, reentrant_mutex()):
         if _resetting_pid == pid:  # another thread has done it, or a callback called check_fork
             return
         _resetting_pid = pid

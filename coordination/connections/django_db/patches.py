@@ -100,7 +100,7 @@ def restore_on_commit(connection: BaseDatabaseWrapper) -> None:
     del connection.on_commit
 
 
-_hooked_classes: set[type] = set()
+_hooked_classes: set[tuple[type, str]] = set()
 _hook_lock = runtime.mutex()
 
 
@@ -109,21 +109,21 @@ def hook_backend_methods(
 ) -> None:
     """Wrap methods of a database backend's class, once and permanently.
 
-    Models that check a fencing token or a version must learn of rollbacks, for which Django has no
-    hook.
+    Locks, and models that check a fencing token or a version, must learn of rollbacks, for which
+    Django has no hook.
 
     `hooks` maps method names to replacements, and `attribute` names the connection attribute that
     switches them on. If that attribute is missing or None, the original method runs. Otherwise
     `hook(method, connection, value, *args, **kwargs)` runs instead, where `value` is the
     attribute's value.
     """
-    if backend in _hooked_classes:
+    if (backend, attribute) in _hooked_classes:
         return
     with _hook_lock:
-        if backend not in _hooked_classes:
+        if (backend, attribute) not in _hooked_classes:
             for name, hook in hooks.items():
                 setattr(backend, name, _with_hook(getattr(backend, name), hook, attribute))
-            _hooked_classes.add(backend)
+            _hooked_classes.add((backend, attribute))
 
 
 def _with_hook(

@@ -8,7 +8,6 @@ The wait loop is a generator of steps, so that `async_acquisition` shares it.
 """
 
 import logging
-import math
 import sys
 from collections.abc import Callable, Generator, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
@@ -39,18 +38,14 @@ from coordination.locks.core.types import (
     RequestFinished,
 )
 from coordination.locks.stores.protocol import LockStore
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 from coordination.runtime.retry import retry_if_unknown
+from coordination.runtime.waits import LAST_TRY_MS, TimedWait, clean_up_if_interrupted, cleanup_ms
 
 logger = logging.getLogger(__name__)
 
 WAITER_TTL_MS = 8_000
 """How long the store keeps a waiter's queue position without a heartbeat or poll."""
-CANCEL_DEADLINE_MS = 250
-"""The deadline for the call that removes a request from the lock's wait queue after an error.
-
-It is short because an abandoned queue entry expires anyway.
-"""
 
 WaitSteps = Generator[float | Callable[[int], object], Any, AcquiredLease | None]
 
@@ -77,8 +72,8 @@ def acquire(
     """
     if sys.is_finalizing():
         wait_s = 0  # no thread could wake the waiter, and starting one would hang
-    until = math.inf if wait_s is None else clock.monotonic() + wait_s
-    outage = None
+    wait = TimedWait(wait_s)
+    until, outage = wait.until, None
     sent_at = clock.monotonic()
     try:
         try:
@@ -105,10 +100,11 @@ def acquire(
         ):
             first = LastPoll(result, sent_at)
             steps = wait_steps(store, waiter, monitored, first, outage, accept_handover=auto_renew)
-            acquired = _run_steps(steps, store, waiter)
+            acquired = _run_steps(steps, store, waiter, wait)
         if acquired is not None:
             return acquired
-        cancel_request(store, request)
+        leave_ms = wait.request_ms(store.deadline_ms, at_least_ms=LAST_TRY_MS)
+        cancel_request(store, request, deadline_ms=leave_ms)
     except InvalidArgument:
         raise  # the store rejected the request, so there is nothing to cancel
     except BaseException as error:
@@ -163,14 +159,17 @@ def wait_steps(
     return None
 
 
-def _run_steps(steps: WaitSteps, store: LockStore, waiter: LockWaiter) -> AcquiredLease | None:
+def _run_steps(
+    steps: WaitSteps, store: LockStore, waiter: LockWaiter, wait: TimedWait
+) -> AcquiredLease | None:
     result: object
     try:
         step = next(steps)
         while True:
             try:
                 if callable(step):
-                    result = limits_of(store).polls.run(step, deadline_ms=store.deadline_ms)
+                    poll_ms = wait.request_ms(store.deadline_ms)
+                    result = limits_of(store).polls.run(step, deadline_ms=poll_ms)
                 else:
                     result = waiter.wakeup.wait(step)
             except (StoreUnavailable, OutcomeUnknown) as error:
@@ -225,18 +224,38 @@ def wait_span(
 
 
 def cancel_request(
-    store: LockStore, request: LockRequest, cause: BaseException | None = None
+    store: LockStore,
+    request: LockRequest,
+    cause: BaseException | None = None,
+    *,
+    deadline_ms: int | None = None,
 ) -> None:
     """Remove the request from the lock's wait queue, or release the lock if it was just granted.
 
-    Store errors are logged, not raised.
+    `cause` is the exception that ends the wait, if any. Store errors are logged, not raised.
     """
+    cancel = partial(
+        limits_of(store).polls.run,
+        partial(send_cancel, store, request, cause),
+        deadline_ms=deadline_ms or cleanup_ms(cause),
+    )
+    try:
+        with logging_cancel_errors(request):
+            deadlines.run_cleanup(cancel)
+    except BaseException as error:
+        clean_up_if_interrupted(error, cancel)
+        raise
+
+
+def send_cancel(
+    store: LockStore, request: LockRequest, cause: BaseException | None, deadline_ms: int
+) -> None:
+    """Call `store.release()`, retrying once if the reply is lost. The call is idempotent."""
     details = {"deadlock": {"cycle": cause.cycle}} if isinstance(cause, Deadlock) else {}
-    with logging_cancel_errors(request):
-        limits_of(store).polls.run(
-            lambda left_ms: store.release(request, details=details, deadline_ms=left_ms),
-            deadline_ms=store.deadline_ms if cause is None else CANCEL_DEADLINE_MS,
-        )
+    retry_if_unknown(
+        lambda left_ms: store.release(request, details=details, deadline_ms=left_ms),
+        deadline_ms=deadline_ms,
+    )
 
 
 @contextmanager

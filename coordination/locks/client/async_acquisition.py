@@ -4,7 +4,6 @@ Calls to the store are short and have a deadline, so they run in a thread pool. 
 calls can be long, and it occupies no thread.
 """
 
-import math
 from functools import partial
 from typing import cast
 
@@ -16,6 +15,7 @@ from coordination.locks.client.acquisition import (
     logging_cancel_errors,
     require_active,
     send_acquire,
+    send_cancel,
     wait_span,
     wait_steps,
 )
@@ -32,6 +32,7 @@ from coordination.locks.core.types import (
 )
 from coordination.locks.stores.protocol import LockStore
 from coordination.runtime import clock
+from coordination.runtime.waits import LAST_TRY_MS, TimedWait, cleanup_ms
 
 
 async def acquire(
@@ -42,13 +43,13 @@ async def acquire(
     Return the lease, or None if the lock is still busy. If the task is cancelled, its request
     leaves the wait queue, or releases the lock if the lock was just granted.
     """
-    until = math.inf if wait_s is None else clock.monotonic() + wait_s
-    outage = OutageTracker(request.resource, until=until)
+    wait = TimedWait(wait_s)
+    outage = OutageTracker(request.resource, until=wait.until)
     sent_at = clock.monotonic()
     try:
         try:
             join = partial(send_acquire, store, request, WAITER_TTL_MS if wait_s != 0 else 0)
-            reply, sent_at = await limits_of(store).joins.arun(join, store=store, until=until)
+            reply, sent_at = await limits_of(store).joins.arun(join, store=store, until=wait.until)
         except OutcomeUnknown as error:
             reply = outage.first_reply_lost(error, store, sent_at=sent_at)
         result = require_active(reply, request, store)
@@ -65,21 +66,21 @@ async def acquire(
             # a thread just as a poll does, and a cancelled task would leave its reply unread.
             first = LastPoll(result, sent_at)
             steps = wait_steps(store, waiter, monitored, first, outage, accept_handover=False)
-            acquired = await _run_steps(steps, store, waiter)
+            acquired = await _run_steps(steps, store, waiter, wait)
         if acquired is not None:
             return acquired
-        await cancel(store, request)
     except InvalidArgument:
         raise  # the store rejected the request, so there is nothing to cancel
     except BaseException as error:
-        # This is safe while the call is still in flight: a cancelled id is not granted later.
-        lock_threads.submit(partial(cancel_request, store, request, error), store=store)
+        await abandon(store, request, error)
         raise
+    leave_ms = wait.request_ms(store.deadline_ms, at_least_ms=LAST_TRY_MS)
+    await cancel(store, request, deadline_ms=leave_ms)
     return None
 
 
 async def _run_steps(
-    steps: WaitSteps, store: LockStore, waiter: LockWaiter
+    steps: WaitSteps, store: LockStore, waiter: LockWaiter, wait: TimedWait
 ) -> AcquiredLease | None:
     result: object
     try:
@@ -87,7 +88,10 @@ async def _run_steps(
         while True:
             try:
                 if callable(step):
-                    result = await limits_of(store).polls.arun(step, store=store)
+                    poll_ms = wait.request_ms(store.deadline_ms)
+                    result = await limits_of(store).polls.arun(
+                        step, store=store, deadline_ms=poll_ms
+                    )
                 else:
                     result = await waiter.wakeup.wait_async(step)
             except (StoreUnavailable, OutcomeUnknown) as error:
@@ -98,12 +102,29 @@ async def _run_steps(
         return cast("AcquiredLease | None", stop.value)
 
 
-async def cancel(store: LockStore, request: LockRequest) -> None:
+async def cancel(store: LockStore, request: LockRequest, *, deadline_ms: int) -> None:
     """Remove the request from the lock's wait queue, or release the lock if it was just granted.
 
-    This is the async version of `cancel_request()`.
+    This is the async version of `cancel_request()`. It waits for its turn without a thread.
     """
+    send = partial(send_cancel, store, request, None)
+    try:
+        with logging_cancel_errors(request):
+            await limits_of(store).polls.arun(send, store=store, deadline_ms=deadline_ms)
+    except BaseException as error:
+        await abandon(store, request, error)
+        raise
+
+
+async def abandon(store: LockStore, request: LockRequest, cause: BaseException) -> None:
+    """Like `cancel`, after the exception `cause`. Another cancellation does not stop it.
+
+    This is safe while a call is still in flight, because a cancelled id is not granted later.
+    """
+    call = partial(cancel_request, store, request, cause)
+    if isinstance(cause, GeneratorExit):  # a closed coroutine cannot wait
+        lock_threads.submit(call, store=store)
+        return
+    until = clock.monotonic() + cleanup_ms(cause) / 1000
     with logging_cancel_errors(request):
-        await limits_of(store).polls.arun(
-            lambda left_ms: store.release(request, deadline_ms=left_ms), store=store
-        )
+        await lock_threads.run_until(call, alias=store.alias, until=until, is_cleanup=True)

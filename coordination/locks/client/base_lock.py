@@ -1,8 +1,7 @@
 """The base class that locks, semaphores and elections share."""
 
-import asyncio
-import threading
 from collections.abc import Callable
+from functools import partial
 from types import TracebackType
 from typing import Never, NoReturn
 
@@ -19,7 +18,12 @@ from coordination.locks.client.options import (
     reject_unknown_options,
     wait_seconds,
 )
-from coordination.locks.client.release import arelease_grant, reenter, release_after_commit
+from coordination.locks.client.release import (
+    arelease_grants,
+    reenter,
+    release_after_commit,
+    release_unused,
+)
 from coordination.locks.client.request_builder import build_request
 from coordination.locks.client.waiter import never_cancelled
 from coordination.locks.core.types import (
@@ -31,6 +35,7 @@ from coordination.locks.core.types import (
 )
 from coordination.locks.stores.backends import lock_store
 from coordination.runtime import clock
+from coordination.runtime.waits import clean_up_if_interrupted
 
 
 class BaseLock:
@@ -45,7 +50,8 @@ class BaseLock:
         """The current grant, or None."""
         self._options = options
         self._locks = lock_store(self.store)
-        self._acquiring = threading.Lock()
+        self._acquiring: dict[str, LockRequest] = {}
+        """The requests in progress, by id. Unlike a mutex, a signal handler cannot leak one."""
 
     @property
     def name(self) -> str:
@@ -79,15 +85,17 @@ class BaseLock:
         such a grant from an earlier block in this thread instead of waiting for it.
         """
         require_no_event_loop("acquire", "aacquire")
-        self._start_acquire()
+        requested_at = clock.monotonic()
+        request = build_request(self.resource, self._options)
+        # A signal handler can raise in any call, so none may come between a grant and the `return`.
+        self._acquiring[request.id] = request
         try:
+            self._check_unused()
             if reentrant:
                 reused = reenter(self._locks, self.resource, self._options)
                 if reused is not None:
                     self.grant = reused
                     return reused
-            requested_at = clock.monotonic()
-            request = build_request(self.resource, self._options)
             acquired = acquisition.acquire(
                 self._locks,
                 request,
@@ -95,25 +103,37 @@ class BaseLock:
                 is_cancelled=is_cancelled,
                 auto_renew=self._options.renew,
             )
-            self.grant = self._make_grant(request, acquired, requested_at=requested_at)
-            return self.grant
+            try:
+                return self._hold(request, acquired, requested_at=requested_at)
+            except BaseException as error:
+                if self.grant is None or self.grant.request is not request:
+                    acquisition.cancel_request(self._locks, request, error)
+                else:
+                    release_unused([self.grant])
+                self.grant = None
+                raise
         finally:
-            self._acquiring.release()
+            del self._acquiring[request.id]
 
     async def aacquire(self, wait: Seconds | None = DEFAULT, **unknown: Never) -> Grant | None:
         """Async version of `acquire()`."""
         if unknown:
             reject_unknown_options("acquire", unknown, ("wait",))
         wait_s = wait_seconds(wait, default=self._options.wait_s)
-        self._start_acquire()
+        requested_at = clock.monotonic()
+        request = build_request(self.resource, self._options)
+        self._acquiring[request.id] = request
         try:
-            requested_at = clock.monotonic()
-            request = build_request(self.resource, self._options)
+            self._check_unused()
             acquired = await async_acquisition.acquire(self._locks, request, wait_s=wait_s)
-            self.grant = self._make_grant(request, acquired, requested_at=requested_at)
-            return self.grant
+            try:
+                return self._hold(request, acquired, requested_at=requested_at)
+            except BaseException as error:
+                self.grant = None
+                await async_acquisition.abandon(self._locks, request, error)
+                raise
         finally:
-            self._acquiring.release()
+            del self._acquiring[request.id]
 
     def renew(self) -> None:
         """Restart the lease. Raises NotOwner if no grant is held, or the errors of
@@ -158,7 +178,9 @@ class BaseLock:
         raise InvalidArgument(f"{self.resource} is not a decorator. {fix}", name=self.name)
 
     def __enter__(self) -> Grant:
-        return self._require_granted(self._acquire(self._options.wait_s, reentrant=True))
+        if (grant := self._acquire(self._options.wait_s, reentrant=True)) is None:
+            raise self._timeout_error()
+        return grant
 
     def __exit__(
         self,
@@ -175,9 +197,14 @@ class BaseLock:
             # An exception from the block is more informative than the loss of the lock.
             if kind is None:
                 raise
+        except BaseException as interruption:
+            clean_up_if_interrupted(interruption, partial(release_after_commit, grant))
+            raise
 
     async def __aenter__(self) -> Grant:
-        return self._require_granted(await self.aacquire())
+        if (grant := await self.aacquire()) is None:
+            raise self._timeout_error()
+        return grant
 
     async def __aexit__(
         self,
@@ -189,26 +216,26 @@ class BaseLock:
         if grant is None:
             return
         try:
-            # Shielded, so that the lock is released even if the task is cancelled here.
-            await asyncio.shield(arelease_grant(grant))
+            await arelease_grants([grant])
         except CoordinationError:
             if kind is None:
                 raise
 
-    def _start_acquire(self) -> None:
+    def _check_unused(self) -> None:
         """Raise InvalidArgument if this object is already acquiring or holding the lock."""
-        if not self._acquiring.acquire(blocking=False):
+        if len(self._acquiring) > 1:
             raise self._reentry_error("being acquired")
         if (held := self.grant) is not None and held.lost is None and not held.released:
-            self._acquiring.release()
             raise self._reentry_error("held")
 
-    def _make_grant(
+    def _hold(
         self, request: LockRequest, acquired: AcquiredLease | None, *, requested_at: float
     ) -> Grant | None:
+        """Make the acquired lease this object's grant, and start renewing it."""
         if acquired is None:
+            self.grant = None
             return None
-        grant = Grant(
+        self.grant = grant = Grant(
             request,
             acquired,
             store=self._locks,
@@ -217,22 +244,15 @@ class BaseLock:
             renewals=lease_renewer if self._options.renew else None,
         )
         if self._options.renew:
-            try:
-                lease_renewer.start_renewing(grant)
-            except BaseException:  # the renewal thread could not be started
-                acquisition.cancel_request(self._locks, request)
-                raise
+            lease_renewer.start_renewing(grant)
         return grant
 
-    def _require_granted(self, grant: Grant | None) -> Grant:
-        if grant is None:
-            waited_s = self._options.wait_s or 0
-            raise LockTimeout(
-                f"{self.resource} was still busy after {waited_s:g} s.",
-                name=self.name,
-                store=self.store,
-            )
-        return grant
+    def _timeout_error(self) -> LockTimeout:
+        return LockTimeout(
+            f"{self.resource} was still busy after {self._options.wait_s or 0:g} s.",
+            name=self.name,
+            store=self.store,
+        )
 
     def _clear_grant(self, grant: Grant) -> None:
         if self.grant is grant:

@@ -71,13 +71,18 @@ class CallLimit:
             turns.release()
 
     async def arun(
-        self, call: Callable[[int], T], *, store: LockStore, until: float = math.inf
+        self,
+        call: Callable[[int], T],
+        *,
+        store: LockStore,
+        deadline_ms: int | None = None,
+        until: float = math.inf,
     ) -> T:
         """Wait until the concurrency limit allows another call, then run `call` in a thread pool.
 
-        This is the async version of `run()`, with `store.deadline_ms` as the timeout.
+        This is the async version of `run()`, with `store.deadline_ms` as the default timeout.
         """
-        since, left_ms = clock.monotonic(), store.deadline_ms
+        since, left_ms = clock.monotonic(), deadline_ms or store.deadline_ms
         turns = self._tasks.setdefault(
             asyncio.get_running_loop(), asyncio.Semaphore(self._tasks_max)
         )

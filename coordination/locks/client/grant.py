@@ -29,6 +29,7 @@ from coordination.locks.stores.protocol import LockStore
 from coordination.locks.stores.session_loss import on_session_lost
 from coordination.runtime import clock
 from coordination.runtime.retry import retry_if_unknown
+from coordination.runtime.waits import clean_up_if_interrupted
 
 logger = logging.getLogger(__name__)
 
@@ -212,7 +213,11 @@ class Grant:
         the store does not respond; it is then safe to call this again.
         """
         require_no_event_loop("release", "arelease")
-        self._release()
+        try:
+            self._release()
+        except BaseException as error:
+            clean_up_if_interrupted(error, self._release)
+            raise
 
     def _release(self, *, deadline_ms: int | None = None) -> None:
         if self._released:
@@ -241,8 +246,8 @@ class Grant:
         await thread_pool.in_thread(self._renew, store=self._store)
 
     async def arelease(self) -> None:
-        """Async version of `release()`."""
-        await thread_pool.in_thread(self._release, store=self._store)
+        """Async version of `release()`. A cancellation does not stop it."""
+        await thread_pool.in_thread(self._release, store=self._store, is_cleanup=True)
 
     def when_lost(self, call: Callable[[str], None]) -> None:
         """Register a callback that receives the reason as soon as the lock is known to be lost.

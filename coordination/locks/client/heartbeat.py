@@ -150,8 +150,8 @@ class Heartbeat:
 
     def _wake_by(self, due_at: float) -> None:
         if due_at < self._sleeps_until:
+            self._changed.notify()  # first, in case a signal handler raises in between
             self._sleeps_until = due_at
-            self._changed.notify()
 
     def _run(self) -> None:
         while (due := self._await_due()) is not None:

@@ -105,8 +105,8 @@ class LeaseRenewer:
         # Most locks are released before they need renewal, so wake the thread only if it must run
         # sooner.
         if due < self._sleeps_until:
+            self._changed.notify()  # first, in case a signal handler raises in between
             self._sleeps_until = due
-            self._changed.notify()
 
     def _run(self) -> None:
         while self._run_once():

@@ -1,8 +1,7 @@
 """Releases a lock at the end of a `with` block, or after the surrounding transactions finish.
 
 The next holder must see this holder's writes, so inside `atomic()` the release is delayed until
-every open transaction has finished. A commit is detected with an `on_commit` callback. Django has
-no rollback hook, so a rollback is detected when Django discards that callback.
+every open transaction has finished.
 
 While the release is delayed, the same thread may enter the lock again. Otherwise the thread would
 deadlock with itself.
@@ -11,14 +10,16 @@ deadlock with itself.
 import logging
 import threading
 import weakref
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from django.db import connections, transaction
+from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from coordination import runtime
+from coordination.connections.django_db.transaction_end import on_transaction_end
 from coordination.exceptions import (
     CoordinationError,
     LockLost,
@@ -32,6 +33,7 @@ from coordination.locks.client.lease_renewal import lease_renewer
 from coordination.locks.client.options import LockOptions
 from coordination.locks.core.types import LockMode, Resource
 from coordination.locks.stores.protocol import LockStore
+from coordination.runtime import clock, deadlines
 
 logger = logging.getLogger(__name__)
 
@@ -47,7 +49,7 @@ def release_after_commit(grant: Grant, *, did_work: bool = True) -> None:
     """
     # Check only initialized connections: the driver of an unused alias may not be installed.
     used = connections.all(initialized_only=True) if did_work else ()
-    open_blocks = [connection.alias for connection in used if _has_open_block(connection)]
+    open_blocks = [connection for connection in used if _has_open_block(connection)]
     pending = _pending_releases.by_key.get(_release_key(grant))
     if pending is None or pending.grant is not grant:
         if not open_blocks:
@@ -69,10 +71,11 @@ def reenter(store: LockStore, resource: Resource, options: LockOptions) -> Grant
     OutcomeUnknown if that extension fails.
     """
     pending = _pending_releases.by_key.get((store, resource, options.mode, options.limit))
-    if pending is None or not pending.enter():
+    if pending is None or not pending.can_enter():
         return None
     grant = pending.grant
     try:
+        pending.enter()
         grant.extend_for_reentry(
             ttl_ms=options.ttl_ms,
             max_hold_ms=options.max_hold_ms,
@@ -89,7 +92,9 @@ def reenter(store: LockStore, resource: Resource, options: LockOptions) -> Grant
 
 def _has_open_block(connection: BaseDatabaseWrapper) -> bool:
     """Return whether an `atomic()` block is open, ignoring those that Django's `TestCase` opens."""
-    return any(not getattr(block, "_from_testcase", False) for block in connection.atomic_blocks)
+    return not connection.closed_in_transaction and any(
+        not getattr(block, "_from_testcase", False) for block in connection.atomic_blocks
+    )
 
 
 def release_grant(grant: Grant) -> None:
@@ -120,12 +125,42 @@ def release_grant(grant: Grant) -> None:
         )
 
 
-async def arelease_grant(grant: Grant) -> None:
-    """Async version of `release_grant()`."""
+def release_each(
+    grants: Sequence[Grant], release: Callable[[Grant], None], *, deadline_ms: int | None = None
+) -> None:
+    """Pass each grant to `release` in reverse order, then raise the first error, if any.
+
+    An unresponsive store gets `deadline_ms`, or its own deadline, only once for all its grants.
+    """
+    first_error: CoordinationError | None = None
+    until: dict[str, float] = {}
+    for grant in reversed(grants):
+        limit_s = (deadline_ms or grant._store.deadline_ms) / 1000
+        at = until.setdefault(grant.store, clock.monotonic() + limit_s)
+        try:
+            deadlines.run(partial(release, grant), until=at)
+        except CoordinationError as error:
+            first_error = first_error or error
+        if grant.released:
+            del until[grant.store]
+    if first_error is not None:
+        raise first_error
+
+
+def release_unused(grants: Sequence[Grant], *, deadline_ms: int | None = None) -> None:
+    """Release grants that never reached the caller. A lost lock needs no release."""
+    with suppress(CoordinationError):
+        release_each(grants, partial(release_after_commit, did_work=False), deadline_ms=deadline_ms)
+
+
+async def arelease_grants(grants: Sequence[Grant], *, deadline_ms: int | None = None) -> None:
+    """Async version of `release_grant()` for several grants. A cancellation does not stop it."""
+    release = partial(release_each, grants, release_grant, deadline_ms=deadline_ms)
     try:
-        await thread_pool.in_thread(partial(release_grant, grant), store=grant._store)
-    except (StoreUnavailable, OutcomeUnknown) as busy:  # no thread of the pool was free in time
-        _release_in_background(grant, busy)
+        await thread_pool.in_thread(release, store=grants[0]._store, is_cleanup=True)
+    except OutcomeUnknown as busy:  # no thread of the pool was free in time
+        for grant in grants:
+            _release_in_background(grant, busy)
 
 
 def _release_in_background(grant: Grant, error: CoordinationError) -> None:
@@ -146,72 +181,40 @@ class _PendingRelease:
 
     def __init__(self, grant: Grant) -> None:
         self.grant = grant
-        # Reentrant, because the garbage collector can run a finalizer in the middle of `finish()`.
-        self._mutex = runtime.reentrant_mutex()
         self._open: set[object] = {WITH_BLOCK}
 
-    def enter(self) -> bool:
-        """Reuse the grant in a new `with` block, and delay its release until that block ends.
+    def can_enter(self) -> bool:
+        """Return whether the grant is still held, and no `with` block is using it."""
+        is_held = not self.grant.released and self.grant.lost is None
+        return is_held and bool(self._open) and WITH_BLOCK not in self._open
 
-        Return False, and do nothing, if the grant has ended or another block is using it.
-        """
-        if self.grant.released or self.grant.lost is not None:
-            return False
-        with self._mutex:
-            if not self._open or WITH_BLOCK in self._open:
-                return False
-            self._open.add(WITH_BLOCK)
-            return True
+    def enter(self) -> None:
+        """Reuse the grant in a new `with` block, and delay its release until that block ends."""
+        self._open.add(WITH_BLOCK)
 
-    def wait_for(self, aliases: Iterable[str]) -> None:
-        """Delay the release until the current transactions of these database aliases finish."""
-        for alias in aliases:
-            hook = _CommitHook(self)
-            with self._mutex:
-                self._open.add(hook.transaction)
-            # Only Django refers to the hook, so a rollback triggers the finalizer. The finalizer
-            # also keeps the grant alive.
-            weakref.finalize(hook, self._on_hook_dropped, hook.transaction).atexit = False
-            transaction.on_commit(hook, using=alias, robust=True)
-
-    def on_commit(self, transaction: object) -> None:
-        """Handle a commit, and release the lock if no other transaction or `with` block is open."""
-        if self.finish(transaction):
-            try:
-                release_grant(self.grant)
-            except CoordinationError as error:
-                # The commit cannot be undone, and the remaining on_commit callbacks must still run.
-                logger.warning("Could not release %r after the commit: %s", self.grant, error)
+    def wait_for(self, used: Iterable[BaseDatabaseWrapper]) -> None:
+        """Delay the release until the current transactions of these connections finish."""
+        for connection in used:
+            transaction = object()
+            on_transaction_end(connection, partial(self._on_transaction_end, transaction))
+            self._open.add(transaction)
 
     def finish(self, blocker: object) -> bool:
         """Record that `blocker`, a `with` block or transaction that delays the release, has
         finished.
 
-        Return True if it was the last blocker, so that the lock can now be released.
+        Return True if no blocker is left, so that the lock can now be released.
         """
-        with self._mutex:
-            was_open = blocker in self._open
-            self._open.discard(blocker)
-            return was_open and not self._open
+        self._open.discard(blocker)
+        return not self._open
 
-    def _on_hook_dropped(self, transaction: object) -> None:
-        # A finalizer can run anywhere, so it must not wait for the network.
+    def _on_transaction_end(self, transaction: object) -> None:
         if self.finish(transaction):
-            lease_renewer.release_later(self.grant)
-
-
-class _CommitHook:
-    """An `on_commit` callback that tells a delayed lock release that one database has committed."""
-
-    def __init__(self, pending: _PendingRelease) -> None:
-        self.transaction = object()
-        """A marker for this hook's database transaction, which the pending release can store
-        without keeping the hook itself alive.
-        """
-        self._pending = pending
-
-    def __call__(self) -> None:
-        self._pending.on_commit(self.transaction)
+            try:
+                release_grant(self.grant)
+            except CoordinationError as error:
+                # The commit cannot be undone, and the remaining on_commit callbacks must still run.
+                logger.warning("Could not release %r after its transaction: %s", self.grant, error)
 
 
 class _ThreadReleases:

@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
 import pytest
-from django.db import connections, transaction
+from django.db import DatabaseError, connections, transaction
 
 from coordination import lock, multilock
 from coordination.locks.api import Lock
@@ -116,3 +116,94 @@ def test_lost_lock_does_not_block_other_on_commit_callbacks(
 
     assert ran == ["after"]
     assert grant.lost is not None
+
+
+def after_a_failed_hook(block: Callable[[], None]) -> None:
+    with transaction.atomic():
+        transaction.on_commit(lambda: 1 / 0)
+        block()
+
+
+def after_a_rollback(block: Callable[[], None]) -> None:
+    with transaction.atomic():
+        block()
+        _ = 1 / 0
+
+
+def after_a_failed_commit(block: Callable[[], None]) -> None:
+    with transaction.atomic(), connections["default"].cursor() as cursor:
+        cursor.execute("CREATE TEMP TABLE once (n int UNIQUE DEFERRABLE INITIALLY DEFERRED)")
+        cursor.execute("INSERT INTO once VALUES (1), (1)")
+        block()
+
+
+def on_a_closed_connection(block: Callable[[], None]) -> None:
+    with transaction.atomic():
+        block()
+        connections["default"].close()
+        block()
+        _ = 1 / 0
+
+
+def after_a_manual_commit(block: Callable[[], None]) -> None:
+    transaction.set_autocommit(False)
+    with transaction.atomic():
+        block()
+    transaction.commit()
+    _ = 1 / 0
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("using", ["redis"], indirect=True)
+@pytest.mark.parametrize(
+    "end",
+    [
+        after_a_failed_hook,
+        after_a_rollback,
+        after_a_failed_commit,
+        on_a_closed_connection,
+        after_a_manual_commit,
+    ],
+)
+def test_lock_is_free_as_soon_as_its_transaction_ends(
+    made: Callable[..., Lock], end: Callable[[Callable[[], None]], None]
+) -> None:
+    hooks = []  # keeps finalizers from releasing the lock, as a traceback can
+
+    def block() -> None:
+        with made():
+            pass
+        hooks.extend(connections["default"].run_on_commit)
+
+    with pytest.raises((ZeroDivisionError, DatabaseError)):
+        end(block)
+    holders = made().info().holders
+    connections["default"].close()
+
+    assert holders == ()
+
+
+@pytest.mark.django_db(transaction=True)
+def test_lock_is_free_after_its_savepoint_is_rolled_back(made: Callable[..., Lock]) -> None:
+    with transaction.atomic():
+        with pytest.raises(ZeroDivisionError), transaction.atomic(), made():
+            _ = 1 / 0
+        assert made().info().holders == ()
+
+
+@pytest.mark.django_db(transaction=True)
+@pytest.mark.parametrize("using", ["redis"], indirect=True)
+def test_lock_is_held_for_earlier_hooks_only(made: Callable[..., Lock]) -> None:
+    seen = []
+
+    def look() -> None:
+        with transaction.atomic():
+            pass
+        seen.append(len(made().info().holders))
+
+    with transaction.atomic():
+        with made():
+            transaction.on_commit(look)
+        transaction.on_commit(look)
+
+    assert seen == [1, 0]

@@ -6,23 +6,23 @@ from itertools import count
 
 import pytest
 
+from coordination import locked, locks, multilock, runtime
 from coordination.locks.client import acquisition
 from coordination.locks.client.deadlock_detector import deadlock_detector
 from coordination.locks.client.heartbeat import heartbeat_of
 from coordination.locks.core.types import Granted
+from coordination.runtime import deadlines, waits
 from tests.support.locks.store_requests import held
+from tests.support.runtime.interrupted_calls import Interrupted, cancel_until_done, interruptions
 from tests.support.waiting import DEADLINE_S, until
 
 TTL_S = 10 * DEADLINE_S
 
 
-class Interrupted(BaseException):
-    """Stands for an exception from a signal handler."""
-
-
 @pytest.fixture(autouse=True)
 def generous_cancel_deadline(monkeypatch):
-    monkeypatch.setattr(acquisition, "CANCEL_DEADLINE_MS", DEADLINE_S * 1000)
+    monkeypatch.setattr(waits, "CLEANUP_MS", DEADLINE_S * 1000)
+    monkeypatch.setattr(deadlines, "CLEANUP_S", DEADLINE_S)
 
 
 def assert_no_longer_monitored(store, resource):
@@ -54,14 +54,14 @@ def acquire_with_interruption(waiter, holder, *, at_line):
 
 
 def test_exception_at_any_line_of_the_wait_loop(made, store):
-    interruptions = []  # their tracebacks keep the garbage collector from cleaning up
+    errors = []  # their tracebacks keep the garbage collector from cleaning up
     for line in count():
         holder = made(ttl=TTL_S)
         held(holder.acquire(wait=0))
         try:
             grant = acquire_with_interruption(made(ttl=TTL_S), holder, at_line=line)
         except Interrupted as error:
-            interruptions.append(error)
+            errors.append(error)
         else:
             break
         info = holder.info()
@@ -69,7 +69,7 @@ def test_exception_at_any_line_of_the_wait_loop(made, store):
         assert_no_longer_monitored(store, holder.resource)
 
     held(grant).release()
-    assert len(interruptions) > 10
+    assert len(errors) > 10
 
 
 async def test_task_cancelled_just_after_its_poll_was_granted(made, store, monkeypatch):
@@ -91,3 +91,48 @@ async def test_task_cancelled_just_after_its_poll_was_granted(made, store, monke
         await waiter
     assert_no_longer_monitored(store, holder.resource)
     await asyncio.to_thread(until, lambda: not holder.info().holders)
+
+
+@pytest.mark.parametrize("using", ["redis"], indirect=True)
+@pytest.mark.parametrize("form", ["with", "decorator", "multilock"])
+def test_exception_at_any_point_of_a_locked_block(made, name, using, form):
+    one, options = made(wait=0), {"wait": 0, "using": using}
+
+    def block():
+        with one if form == "with" else multilock(name, f"{name}:2", **options):
+            pass
+
+    call = locked(name, **options)(list) if form == "decorator" else block
+    call()
+    for error in interruptions(call, locks, runtime):
+        assert one.info().holders == (), error
+
+
+@pytest.mark.one_store
+async def test_task_cancelled_repeatedly_has_left_the_queue_and_released_its_locks(
+    made, name, using
+):
+    first, busy = made(), multilock(f"{name}:2", using=using)
+    grant = held(await busy.aacquire())
+    waiter = asyncio.create_task(multilock(name, f"{name}:2", using=using, wait=60).aacquire())
+    await asyncio.to_thread(until, lambda: busy._locks[0].info().waiters)
+
+    await cancel_until_done(waiter)
+
+    assert first.info().holders == busy._locks[0].info().waiters == ()
+    await grant.arelease()
+
+
+@pytest.mark.one_store
+@pytest.mark.parametrize("how", ["exit", "release"])
+async def test_release_of_a_cancelled_task_is_finished(made, name, using, how):
+    both = multilock(name, f"{name}:2", using=using)
+    grant = await both.__aenter__()
+    task = asyncio.create_task(
+        both.__aexit__(None, None, None) if how == "exit" else grant.arelease()
+    )
+    await asyncio.sleep(0)
+
+    await cancel_until_done(task)
+
+    assert [each.released for each in grant.grants] == [True, True]

@@ -13,6 +13,7 @@ from tests.support.databases import ALIASES
 from tests.support.deadlines import within
 from tests.support.locks.frozen_stores import DEADLINE_S, Freeze
 from tests.support.locks.store_requests import held
+from tests.support.waiting import until
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=ALIASES)
 
@@ -46,3 +47,13 @@ def test_frozen_store_raises_within_the_deadline(freeze: Freeze, verb: str) -> N
             CALLS[verb](grant)
 
     assert told.value.applied is (None if isinstance(told.value, OutcomeUnknown) else False)
+
+
+@pytest.mark.alone
+@pytest.mark.parametrize("technology", ["redis"], indirect=True)
+def test_multilock_waits_once_for_a_frozen_store(freeze: Freeze) -> None:
+    many = multilock(*"abcdef")
+    many.__enter__()
+    with freeze(), within(DEADLINE_S):
+        many.__exit__(None, None, None)
+    until(lambda: lock("a").info().holders == ())

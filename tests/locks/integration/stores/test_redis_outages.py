@@ -149,6 +149,23 @@ def test_outage_raises_when_the_wait_ends(
 
 
 @pytest.mark.alone
+@pytest.mark.sample(1)
+@pytest.mark.parametrize("acquire", [waits, waits_in_loop])
+def test_wait_on_a_frozen_store_ends_within_the_grace(
+    own: OwnRedis, settings, acquire: Callable[[float], object]
+) -> None:
+    as_only_store(own, settings, deadline_s=3)
+    held(lock("a", renew=False).acquire())
+    with ThreadPoolExecutor(1) as thread, within(1.5 + 2):
+        waiter = thread.submit(acquire, 1.5)
+        until(lambda: len(lock("a").info().waiters) == 1)
+        own.freeze()
+        error = waiter.exception(20)
+    own.thaw()
+    assert isinstance(error, OutcomeUnknown | StoreUnavailable)
+
+
+@pytest.mark.alone
 def test_new_request_during_an_outage_fails_at_once(own: OwnRedis) -> None:
     own.kill()
     with within(SHORT_S), pytest.raises(StoreUnavailable):

@@ -1,0 +1,49 @@
+"""Interrupts a call at every point at which a signal handler can raise or a task be cancelled."""
+
+import asyncio
+import os
+import sys
+from itertools import count
+from pathlib import Path
+
+
+class Interrupted(BaseException):
+    """Stands for an exception from a signal handler."""
+
+
+def interruptions(call, *packages):
+    """Run `call` repeatedly, and yield after each run that was interrupted one point later.
+
+    The points are in `packages`: the start of each function, and the return of each built-in one.
+    No Python code can guard against an exception at the start of `__exit__`.
+    """
+    folders = tuple(f"{Path(each.__file__).parent}{os.sep}" for each in packages)
+    errors = []  # their tracebacks keep finalizers from cleaning up
+    for point in count():
+        points = count()
+
+        def profile(frame, event, _argument, point=point, points=points):
+            code = frame.f_code
+            is_point = event == "c_return" or (event == "call" and code.co_name != "__exit__")
+            if is_point and code.co_filename.startswith(folders) and next(points) == point:
+                raise Interrupted
+
+        try:
+            sys.setprofile(profile)
+            call()
+        except Interrupted as error:
+            errors.append(error)
+        else:
+            assert point > 3
+            return
+        finally:
+            sys.setprofile(None)
+        yield errors[-1]
+
+
+async def cancel_until_done(task):
+    """Cancel the task at every turn of the event loop, so also during its clean-up."""
+    while not task.done():
+        task.cancel()
+        await asyncio.sleep(0)
+    assert task.cancelled()

@@ -32,7 +32,7 @@ from coordination.queues.client.message import (
 from coordination.queues.client.message_iterator import consume
 from coordination.queues.client.options import OMITTED, Omitted, Seconds
 from coordination.queues.client.publisher import publish
-from coordination.queues.client.reservation import ReservedBatch, reserve
+from coordination.queues.client.reservation import Reservation, ReservedBatch
 from coordination.queues.core.capability_errors import unsupported
 from coordination.queues.core.op_id_digests import digest_of
 from coordination.queues.core.types import (
@@ -48,6 +48,7 @@ from coordination.queues.core.types import (
 from coordination.queues.stores.backends import queue_store
 from coordination.queues.stores.declaration_cache import get_declaration, redeclare
 from coordination.queues.stores.protocol import QueueStore
+from coordination.runtime.waits import clean_up_if_interrupted
 
 __all__ = ["Delivery", "Queue", "Receipts", "decode_body", "queue"]
 
@@ -192,9 +193,14 @@ class Queue:
 
     def _reserve(self, count: int, wait_s: float | None, op_id: Name | None) -> list[Delivery]:
         op = self._op_id("reserve", op_id)
-        reserved = reserve(self.store, self.declared, op=op, count=count, wait_s=wait_s)
-        reserved.raise_if_unreadable()
-        return self._deliveries(reserved, repeated=op_id is not None)
+        pending = Reservation(self.store, self.declared, op=op, count=count, wait_s=wait_s)
+        reserved = pending.run()
+        try:
+            reserved.raise_if_unreadable()
+            return self._deliveries(reserved, repeated=op_id is not None)
+        except BaseException as error:
+            clean_up_if_interrupted(error, pending.cancel)
+            raise
 
     def _deliveries(self, reserved: ReservedBatch, *, repeated: bool = False) -> list[Delivery]:
         until = reserved.trusted_until
@@ -491,29 +497,38 @@ class Queue:
         count, wait_s = options.check_batch_size(batch), options.to_wait_s(wait)
         op = self._op_id("reserve", op_id)
         declared = await aio.in_thread(lambda: self.declared, store=self.store)
-        reserved = await aio.reserve(self.store, declared, op=op, count=count, wait_s=wait_s)
-        reserved.raise_if_unreadable()
-        if op_id is None:
-            return self._deliveries(reserved)
-        return await aio.in_thread(
-            lambda: self._deliveries(reserved, repeated=True), store=self.store
-        )
+        pending = Reservation(self.store, declared, op=op, count=count, wait_s=wait_s)
+        try:
+            reserved = await aio.reserve(pending)
+            reserved.raise_if_unreadable()
+            if op_id is None:
+                return self._deliveries(reserved)
+            return await aio.in_thread(
+                lambda: self._deliveries(reserved, repeated=True), store=self.store
+            )
+        except BaseException as error:
+            await aio.abandon(pending, error)
+            raise
 
     async def aack(self, deliveries: Receipts) -> None:
-        """Async version of `ack`."""
-        await aio.in_thread(lambda: self.ack(deliveries), store=self.store)
+        """Async version of `ack`. A cancellation does not stop it."""
+        await aio.in_thread(lambda: self.ack(deliveries), store=self.store, is_cleanup=True)
 
     async def anack(
         self, deliveries: Receipts, *, delay: Seconds | None = None, error: object = ""
     ) -> None:
-        """Async version of `nack`."""
+        """Async version of `nack`. A cancellation does not stop it."""
         await aio.in_thread(
-            lambda: self.nack(deliveries, delay=delay, error=error), store=self.store
+            lambda: self.nack(deliveries, delay=delay, error=error),
+            store=self.store,
+            is_cleanup=True,
         )
 
     async def areject(self, deliveries: Receipts, *, error: object = "") -> None:
-        """Async version of `reject`."""
-        await aio.in_thread(lambda: self.reject(deliveries, error=error), store=self.store)
+        """Async version of `reject`. A cancellation does not stop it."""
+        await aio.in_thread(
+            lambda: self.reject(deliveries, error=error), store=self.store, is_cleanup=True
+        )
 
     async def aextend(self, deliveries: Receipts, *, seconds: Seconds | None = None) -> None:
         """Async version of `extend`."""

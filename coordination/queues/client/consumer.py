@@ -42,7 +42,7 @@ from coordination.queues.client.handler_call import call_handler
 from coordination.queues.client.lease_renewal import MessageLeaseRenewer, confirm_leases
 from coordination.queues.client.prefetch_buffer import STOP_CHECK_S, PrefetchBuffer
 from coordination.queues.client.queue_handle import QueueHandle
-from coordination.queues.client.reservation import ReservedBatch, reserve
+from coordination.queues.client.reservation import Reservation, ReservedBatch
 from coordination.queues.client.settler import MessageSettler
 from coordination.queues.client.tracing import handler_span
 from coordination.queues.core import prefetch_rules
@@ -198,9 +198,9 @@ class QueueConsumer:
         self._adapt_prefetch()
         count = prefetch_rules.batch_size(idle_threads=idle_workers, prefetch=self._prefetch)
         try:
-            batch = reserve(
+            batch = Reservation(
                 queue.store, self._declared, op=self._op, count=count, wait_s=STOP_CHECK_S
-            )
+            ).run()
         except OutcomeUnknown:
             self._op_reused = True
             raise  # a retry with the same op id, however late, finds any reserved messages

@@ -10,7 +10,7 @@ from coordination.exceptions import CoordinationError
 from coordination.queues.client import acknowledgements, op_ids
 from coordination.queues.client.delivery import Delivery
 from coordination.queues.client.queue_handle import QueueHandle
-from coordination.queues.client.reservation import ReservedBatch, reserve
+from coordination.queues.client.reservation import Reservation, ReservedBatch
 from coordination.queues.core.types import SettleAction, Settlement
 from coordination.queues.stores import declaration_cache
 from coordination.runtime import clock
@@ -35,13 +35,13 @@ def consume(
             op, left_s = op_ids.new(), max(0.0, idle_until - clock.monotonic())
             # Wait in short intervals, because another process may change the queue's options
             # meanwhile.
-            batch = reserve(
+            batch = Reservation(
                 store,
                 queue.declared,
                 op=op,
                 count=count,
                 wait_s=min(left_s, declaration_cache.MAX_AGE_S),
-            )
+            ).run()
             if batch.is_empty:
                 if left_s <= declaration_cache.MAX_AGE_S:
                     return

@@ -3,7 +3,7 @@
 A notification can be lost, so a waiting consumer also polls once a second.
 """
 
-import math
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -13,11 +13,19 @@ from coordination.exceptions import (
     OutcomeUnknown,
     StoreUnavailable,
 )
+from coordination.queues.client import acknowledgements
 from coordination.queues.client.decryption import decrypt_or_nack
-from coordination.queues.core.types import Declaration, ReservedMessage, ReserveResult
+from coordination.queues.core.types import (
+    Declaration,
+    ReservedMessage,
+    ReserveResult,
+    SettleAction,
+    Settlement,
+)
 from coordination.queues.stores.protocol import QueueStore
 from coordination.runtime import clock
 from coordination.runtime.retry import retry_if_unknown
+from coordination.runtime.waits import TimedWait, clean_up_if_interrupted
 
 POLL_INTERVAL_S = 1.0
 WAITER_TTL_MS = 3_000
@@ -46,72 +54,103 @@ class ReservedBatch(NamedTuple):
             raise self.failure
 
 
-def reserve(
-    store: QueueStore, declared: Declaration, *, op: str, count: int, wait_s: float | None
-) -> ReservedBatch:
-    """Reserve up to `count` messages, waiting up to `wait_s` (None: forever) for the first.
+class Reservation:
+    """The store calls of one `reserve()`, from a thread or for an asyncio task.
 
     If the store's reply is lost, a retry with the same op id `op` returns the messages that the
-    first call reserved. Raises StoreUnavailable or OutcomeUnknown.
+    first call reserved.
     """
-    batch, poll_after_s = reserve_once(
-        store, declared, op=op, count=count, keep_waiting=wait_s != 0
-    )
-    if not batch.is_empty or wait_s == 0:
+
+    def __init__(
+        self, store: QueueStore, declared: Declaration, *, op: str, count: int, wait_s: float | None
+    ) -> None:
+        """Prepare to reserve up to `count` messages, waiting up to `wait_s` (None: forever)."""
+        self.store, self.declared, self.op = store, declared, op
+        self._count = count
+        self._wait = TimedWait(wait_s)
+        self._unclaimed: Sequence[ReservedMessage] | None = ()
+        """The messages to release if the caller leaves. None while a call's reply is missing."""
+        self.sleep_s: float | None = None
+        """The seconds until the next `poll`, or None if the last one has ended the reservation."""
+
+    def run(self) -> ReservedBatch:
+        """Poll until there are messages or the wait is over.
+
+        Raises StoreUnavailable or OutcomeUnknown.
+        """
+        try:
+            batch = self.poll()
+            if self.sleep_s is not None:
+                with self.store.wakeup(self.declared, self.op) as wakeup:
+                    while self.sleep_s is not None:
+                        wakeup.wait(self.sleep_s)
+                        batch = self.poll()
+        except BaseException as error:
+            clean_up_if_interrupted(error, self.cancel)
+            raise
         return batch
-    until = math.inf if wait_s is None else clock.monotonic() + wait_s
-    with store.wakeup(declared, op) as wakeup:
-        while batch.is_empty and (left_s := until - clock.monotonic()) > 0:
-            wakeup.wait(min(left_s, poll_after_s, POLL_INTERVAL_S))
-            # The final poll also removes the waiter from the store.
-            keep_waiting = clock.monotonic() < until
-            batch, poll_after_s = reserve_once(
-                store, declared, op=op, count=count, keep_waiting=keep_waiting
+
+    def poll(self) -> ReservedBatch:
+        """Reserve messages without waiting for any to arrive, and set `sleep_s`.
+
+        Until the wait is over, the store registers the caller to be notified of the next message.
+        The final poll removes that registration.
+        """
+        keep_waiting = clock.monotonic() < self._wait.until
+        batch, poll_after_s = self._reserve(keep_waiting=keep_waiting)
+        left_s = max(0.0, self._wait.until - clock.monotonic())
+        goes_on = keep_waiting and batch.is_empty
+        self.sleep_s = min(left_s, poll_after_s, POLL_INTERVAL_S) if goes_on else None
+        return batch
+
+    def cancel(self) -> None:
+        """Release the reserved messages without counting an attempt, and stop waiting.
+
+        If the store fails, the leases and the registration expire.
+        """
+        with suppress(CoordinationError):
+            if self._unclaimed is None:
+                self._reserve(keep_waiting=False)
+            messages = self._unclaimed or ()
+            releases = [Settlement(each.receipt, SettleAction.RELEASE) for each in messages]
+            acknowledgements.try_settle(self.store, self.declared, releases)
+            self._unclaimed = ()
+            self.store.cancel_wait(self.declared, op=self.op)
+
+    def _reserve(self, *, keep_waiting: bool) -> tuple[ReservedBatch, float]:
+        """Return a batch and, in case it is empty, the seconds until the caller should poll again.
+
+        The store must first delete any expired messages at the head of the queue, which can take
+        several calls. If that lasts longer than the store's deadline, return an empty batch and 0.
+        """
+        store, declared = self.store, self.declared
+
+        def call_store(deadline_ms: int) -> ReserveResult:
+            return store.reserve(
+                declared,
+                op=self.op,
+                count=self._count,
+                waiter_ttl_ms=WAITER_TTL_MS if keep_waiting else 0,
+                result_ttl_ms=declared.visibility_ms,
+                deadline_ms=deadline_ms,
             )
-    return batch
 
-
-def cancel_wait(store: QueueStore, declared: Declaration, *, op: str) -> None:
-    """Unregister the consumer that is waiting for messages in the `reserve` call with id `op`.
-
-    If the store call fails, the registration expires after WAITER_TTL_MS.
-    """
-    with suppress(CoordinationError):
-        store.cancel_wait(declared, op=op)
-
-
-def reserve_once(
-    store: QueueStore, declared: Declaration, *, op: str, count: int, keep_waiting: bool
-) -> tuple[ReservedBatch, float]:
-    """Reserve up to `count` messages without waiting for any to arrive.
-
-    Return the batch and, in case it is empty, the seconds until the caller should poll again. With
-    `keep_waiting`, the store also registers the caller to be notified of the next message.
-
-    The store must first delete any expired messages at the head of the queue, which can take
-    several calls. If that lasts longer than `store.deadline_ms`, return an empty batch and 0.
-    """
-
-    def call_store(deadline_ms: int) -> ReserveResult:
-        return store.reserve(
-            declared,
-            op=op,
-            count=count,
-            waiter_ttl_ms=WAITER_TTL_MS if keep_waiting else 0,
-            result_ttl_ms=declared.visibility_ms,
-            deadline_ms=deadline_ms,
-        )
-
-    until = clock.monotonic() + store.deadline_ms / 1000
-    while True:
-        # If the call is retried, the lease may have started with the first try.
-        trusted_until = clock.monotonic() + declared.visibility_ms / 1000
-        # Each step gets the whole deadline: a healthy store could miss what is left of it.
-        result = retry_if_unknown(call_store, deadline_ms=store.deadline_ms)
-        if result.messages:
-            return _decrypted(store, declared, result.messages, trusted_until), 0
-        if result.poll_after_ms or clock.monotonic() >= until:
-            return ReservedBatch([], trusted_until), result.poll_after_ms / 1000
+        is_first = self.sleep_s is None
+        step_ms = store.deadline_ms if is_first else self._wait.request_ms(store.deadline_ms)
+        until = clock.monotonic() + step_ms / 1000
+        while True:
+            # If the call is retried, the lease may have started with the first try.
+            trusted_until = clock.monotonic() + declared.visibility_ms / 1000
+            self._unclaimed = None
+            # Each step gets the whole deadline: a healthy store could miss what is left of it.
+            result = retry_if_unknown(call_store, deadline_ms=step_ms)
+            self._unclaimed = result.messages
+            if result.messages:
+                batch = _decrypted(store, declared, result.messages, trusted_until)
+                self._unclaimed = batch.messages
+                return batch, 0
+            if result.poll_after_ms or clock.monotonic() >= until:
+                return ReservedBatch([], trusted_until), result.poll_after_ms / 1000
 
 
 def _decrypted(

@@ -26,7 +26,6 @@ LONG_WAIT_S = 40
 def without_polling(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make waiters poll only once a minute."""
     monkeypatch.setattr("coordination.queues.client.reservation.POLL_INTERVAL_S", 60)
-    monkeypatch.setattr("coordination.queues.client.aio.POLL_INTERVAL_S", 60)
     monkeypatch.setattr("coordination.queues.client.reservation.WAITER_TTL_MS", 180_000)
     monkeypatch.setattr("coordination.queues.stores.rabbitmq.store.POLL_AFTER_MS", 60_000)
 

@@ -36,7 +36,7 @@ def test_consumer_handles_the_next_message(fail_once, monkeypatch, redis_queues,
     source, handled, stop = queue(name, using=redis_queues), [], threading.Event()
     source.publish_many([1, 2])
     if stage == "reserve":
-        fail_once(queue_consumer, "reserve")
+        fail_once(queue_consumer, "Reservation")
 
     def handle(delivery):
         if stage == "cleanup" and not handled:

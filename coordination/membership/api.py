@@ -7,10 +7,12 @@ import secrets
 import threading
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from types import MappingProxyType
+from typing import TypeVar
 
 from coordination import registry, runtime
-from coordination.exceptions import ConflictError, CoordinationError, InvalidArgument
+from coordination.exceptions import ConflictError, InvalidArgument
 from coordination.kernel.exports import link_former_names
 from coordination.kernel.json_values import json_arguments
 from coordination.kernel.names import Name, validate_name
@@ -19,7 +21,7 @@ from coordination.membership.client.heartbeat_thread import heartbeat_thread
 from coordination.membership.core.types import Member, MemberSnapshot
 from coordination.membership.ring import Ring, check_weight
 from coordination.membership.stores.backends import member_store
-from coordination.runtime import clock
+from coordination.runtime import clock, deadlines
 
 logger = logging.getLogger(__name__)
 
@@ -39,6 +41,7 @@ JOIN_GRACE_S = 1.0
 """Extra seconds, beyond the length of one lease, for which `join` keeps retrying while another
 process holds the member name.
 """
+T = TypeVar("T")
 NO_LEASE = (-math.inf, -math.inf)
 _FORMER_NAMES = {"heartbeat": "beat", "notify_watchers": "tell", "reset_after_fork": "start_afresh"}
 
@@ -143,7 +146,7 @@ class Membership:
         if self._pid != os.getpid():
             self._start()
         deadline, pause = clock.monotonic() + self._lease_s + JOIN_GRACE_S, threading.Event()
-        while not self._try_join(member, weight, member_data):
+        while not self._exclusively(partial(self._try_join, member, weight, member_data)):
             if clock.monotonic() > deadline:
                 raise ConflictError(
                     f"Another process is member {member!r} of ring {self.name!r}. Give each "
@@ -160,12 +163,7 @@ class Membership:
         then retried in the background, and this process no longer considers itself a member.
         """
         runtime.check_fork()
-        with self._mutex:
-            self._lease = NO_LEASE
-            if self._me is not None:
-                self._pending_removals.append(self._me)
-                self._me = None
-            self._heartbeat()
+        self._exclusively(self._leave)
 
     def still_member(self) -> bool:
         """Return whether this process can still rely on being a member of the ring. Does no I/O.
@@ -199,8 +197,7 @@ class Membership:
 
     def heartbeat(self) -> None:
         """Renew the lease and fetch membership changes. Raises CoordinationError."""
-        with self._mutex:
-            self._heartbeat()
+        self._exclusively(self._heartbeat)
 
     def notify_watchers(self) -> None:
         """Call each `watch()` callback that has not received the current hash ring yet."""
@@ -237,29 +234,47 @@ class Membership:
         self.heartbeat()
         self._pid = os.getpid()
 
-    def _try_join(self, name: str, weight: int, data: Mapping[str, object]) -> bool:
+    def _exclusively(self, call: Callable[[], T]) -> T:
+        """Run `call` under the mutex, with one deadline for all its requests and for the wait.
+
+        The heartbeat thread holds the mutex while it waits for the store.
+        """
+        until = clock.monotonic() + self._member_store.deadline_ms / 1000 + deadlines.CLEANUP_S
         with self._mutex:
-            previous = self._me
-            if previous is not None and previous.name != name:
-                raise InvalidArgument(
-                    f"This process is already member {previous.name!r} of ring {self.name!r}. Call "
-                    "leave() first.",
-                    name=self.name,
-                )
-            id_ = secrets.token_hex(8) if previous is None else previous.id
-            self._me = Member(name=name, weight=weight, data=data, id=id_)
+            return deadlines.run(call, until=until)
+
+    def _try_join(self, name: str, weight: int, data: Mapping[str, object]) -> bool:
+        previous = self._me
+        if previous is not None and previous.name != name:
+            raise InvalidArgument(
+                f"This process is already member {previous.name!r} of ring {self.name!r}. Call "
+                "leave() first.",
+                name=self.name,
+            )
+        id_ = secrets.token_hex(8) if previous is None else previous.id
+        self._me = Member(name=name, weight=weight, data=data, id=id_)
+        try:
             heartbeat_thread.pin(self)
-            try:
-                self._heartbeat()
-            except CoordinationError:
-                if previous is None:
-                    self._pending_removals.append(self._me)
-                self._me = previous
-                raise
-            if self._lease is NO_LEASE:
-                self._me = previous
-                return False
-            return True
+            self._heartbeat()
+        except BaseException:
+            if previous is None:
+                self._stop_being_member()
+            self._me = previous
+            raise
+        if self._lease is NO_LEASE:
+            self._me = previous
+            return False
+        return True
+
+    def _leave(self) -> None:
+        self._stop_being_member()
+        self._heartbeat()
+
+    def _stop_being_member(self) -> None:
+        """Drop the lease, and have the next heartbeat remove the member from the store."""
+        member, self._me, self._lease = self._me, None, NO_LEASE
+        if member is not None:
+            self._pending_removals.append(member)
 
     def _heartbeat(self) -> None:
         while self._pending_removals:

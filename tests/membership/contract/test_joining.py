@@ -7,6 +7,7 @@ import pytest
 from coordination.exceptions import ConflictError, InvalidArgument, NoMembers
 from coordination.membership.api import Membership
 from coordination.membership.ring import Ring
+from tests.support.runtime.interrupted_calls import Interrupted
 from tests.support.waiting import until
 
 Make = Callable[[], Membership]
@@ -115,3 +116,23 @@ def test_ring_and_member_names_may_hold_spaces_or_be_ints(made):
     made().join(7)
 
     assert sorted(made().members()) == ["7", "node [::1] a"]
+
+
+def test_interrupted_join_leaves_no_member(made: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    one = made()
+    heartbeat = one.source.heartbeat
+
+    def interrupted(ring: str, member: object, **options: int) -> object:
+        reply = heartbeat(ring, member, **options)
+        if member is not None:
+            monkeypatch.undo()
+            raise Interrupted
+        return reply
+
+    monkeypatch.setattr(one.source, "heartbeat", interrupted)
+    with pytest.raises(Interrupted):
+        one.join("a")
+    one.heartbeat()
+
+    assert not one.still_member()
+    assert made().ring().members == {}

@@ -5,6 +5,7 @@ import zlib
 
 import pytest
 
+from coordination import lock
 from coordination.connections.zookeeper.requests import CheckVersion, GetData, Multi, SetData
 from coordination.connections.zookeeper.store import ZooKeeperStore
 from coordination.consensus.core.messages import PrepareRequest
@@ -18,10 +19,15 @@ from coordination.consensus.core.types import (
 from coordination.consensus.stores.zookeeper.acceptor import ZooKeeperAcceptor
 from coordination.counters.core.types import CounterChange, CounterOperation, CounterRules
 from coordination.counters.stores.zookeeper.store import ZooKeeperCounterStore
+from coordination.locks.core.types import Resource, ResourceKind
+from coordination.locks.stores.zookeeper.paths import LockPaths
 from tests.support.connections.own_zookeeper import OwnZooKeeper
-from tests.support.locks.zookeeper_store import close_for_good
+from tests.support.locks.zookeeper_store import close_for_good, use
+
+__all__ = ["use"]
 
 VERSIONS = (2**31 - 2, -3)
+OLD_LOCK = LockPaths("/old").name(Resource(ResourceKind.LOCK, "busy"))
 DEADLINE_MS = 20_000
 REGISTER = Register(name="outcome", period=1)
 VIEW = QuorumView(1, ())
@@ -49,7 +55,7 @@ def descendants(client, path):
 
 
 def set_versions(server, versions):
-    """Edit the versions of nodes in the newest snapshot of a stopped server."""
+    """Edit the data and child versions of nodes in the newest snapshot of a stopped server."""
     snapshots = (server.folder / "data" / "version-2").glob("snapshot.*")
     file = max(snapshots, key=lambda each: int(each.suffix[1:], 16))
     data = bytearray(file.read_bytes())
@@ -64,7 +70,7 @@ def set_versions(server, versions):
         at = data.index(name) + len(name)
         # The node's data is followed by its ACL's number, two zxids and two times.
         at += 4 + max(0, *struct.unpack_from(">i", data, at)) + 5 * 8
-        struct.pack_into(">i", data, at, version)
+        struct.pack_into(f">{len(version)}i", data, at, *version)
     for at in checksums:
         struct.pack_into(">q", data, at, zlib.adler32(data[:at]))
     file.write_bytes(data)
@@ -84,7 +90,9 @@ def server(zookeeper_installed, tmp_path_factory):
             prepare(acceptor, 1)
             close_for_good(store)
         with server.client() as client:
-            versions = {path: v for v in VERSIONS for path in descendants(client, f"/v{v}")}
+            versions = {path: [v] for v in VERSIONS for path in descendants(client, f"/v{v}")}
+            client.ensure_path(OLD_LOCK)
+            versions[OLD_LOCK] = [2**31 - 2, 2**31 - 2]
         server.kill()
         server.start()  # which writes a snapshot
         server.kill()
@@ -123,3 +131,11 @@ def test_only_one_write_succeeds_at_each_version(store):
         assert failed_later.index == 2
         assert [each.mzxid > stat.mzxid for each in first] == [True, True]
         assert (second.error_code, second.index) == ("BadVersion", 0)
+
+
+def test_lock_restarts_its_sequence_numbers_before_they_run_out(server, use):
+    use(f"{server.hosts}/old")
+    with server.client() as client, lock("busy"):
+        (holder,) = client.get_children(OLD_LOCK)
+
+    assert holder.endswith("-0000000000")

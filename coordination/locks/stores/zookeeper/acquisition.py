@@ -104,6 +104,11 @@ class AcquireOperation:
         if (index := queue.index(request.id)) is not None:
             self._adopt(queue, index)
             return None
+        if queue.is_old and not queue.names:
+            # A new node restarts the numbers. The server's own cleanup may never find it empty.
+            (deleted,) = self._op.send(Multi((Delete(self._path, queue.version),)))
+            if not isinstance(deleted, ZooKeeperRefused):
+                return None
         return self._append_claim(queue)
 
     def _append_claim(self, queue: ClaimQueue) -> AcquireResult | None:

@@ -55,6 +55,8 @@ class ClaimQueue:
 
     Every request that joins the wait queue increments it.
     """
+    is_old: bool
+    """Whether the lock's node has used up half of the sequence numbers for its children."""
 
     @cached_property
     def admitted(self) -> int:
@@ -95,7 +97,9 @@ def queue_from_reply(shared: SharedStoreState, resource: Resource, reply: Any) -
             raise reply
         return None
     names, stat = reply
-    return ClaimQueue(resource, shared.tree.name(resource), sorted_claim_names(names), stat.version)
+    path, claims = shared.tree.name(resource), sorted_claim_names(names)
+    # `cversion` counts creations and deletions in 32 bits, and only the former use a number.
+    return ClaimQueue(resource, path, claims, stat.version, is_old=stat.cversion < 0)
 
 
 def read_queue(
